@@ -17,21 +17,28 @@ pub mod placement;
 
 pub mod wire;
 
+#[cfg(feature = "server")]
 pub mod config;
 pub mod net;
 pub mod runtime;
 
 pub mod client;
+#[cfg(feature = "server")]
 pub mod data;
+#[cfg(feature = "server")]
 pub mod meta;
 
+#[cfg(feature = "server")]
 pub mod mount;
 
+#[cfg(feature = "server")]
 pub mod http;
 
+#[cfg(feature = "server")]
 pub mod cli;
 
 #[doc(hidden)]
+#[cfg(feature = "server")]
 pub mod fuzz;
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ pub mod members;
 pub mod message;
 pub mod metric;
 mod program;
+#[cfg(feature = "server")]
 pub mod status;
 
 #[cfg(test)]
