@@ -6,6 +6,7 @@ use std::path::{Component, PathBuf};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::mistakes::Mistakes;
 use super::{
     ConfigError, check_address, check_advertised, check_given_out, check_listen, check_name, check_node,
     check_range, check_rate, http_address,
@@ -188,33 +189,36 @@ impl DataConfig {
     /// Refuses values that are not allowed.
     ///
     /// # Errors
-    /// [`ConfigError::Value`] names the key, the value and what is allowed.
+    /// The error has a line for each mistake: the key, the value and what is allowed.
     pub fn validate(&self) -> Result<(), ConfigError> {
-        check_node("node", self.node)?;
-        check_name("name", &self.name)?;
-        check_listen("listen", &self.listen, self.advertise.is_empty())?;
-        check_advertised(&self.listen, &self.advertise)?;
+        let mut found = Mistakes::default();
+        self.check(&mut found);
+        found.result()
+    }
+
+    /// Adds every value that is not allowed to `found`.
+    pub(super) fn check(&self, found: &mut Mistakes) {
+        found.note(check_node("node", self.node));
+        found.note(check_name("name", &self.name));
+        found.note(check_listen("listen", &self.listen, self.advertise.is_empty()));
+        found.note(check_advertised(&self.listen, &self.advertise));
         if !self.advertise.is_empty() {
-            check_given_out("advertise", &self.advertise)?;
+            found.note(check_given_out("advertise", &self.advertise));
         }
         if !self.http_listen.is_empty() {
-            check_listen("http_listen", &self.http_listen, true)?;
+            found.note(check_listen("http_listen", &self.http_listen, true));
             if self.http_listen == self.listen && !self.listen.ends_with(":0") {
-                return Err(ConfigError::value(
-                    "http_listen",
-                    &self.http_listen,
-                    "another port than `listen`",
-                ));
+                found.add(ConfigError::value("http_listen", &self.http_listen, "another port than `listen`"));
             }
         }
         if !self.http_advertise.is_empty() {
-            check_given_out("http_advertise", &self.http_advertise)?;
+            found.note(check_given_out("http_advertise", &self.http_advertise));
         }
         if !self.domain.is_empty() {
-            check_name("domain", &self.domain)?;
+            found.note(check_name("domain", &self.domain));
         }
         if self.meta_servers.is_empty() {
-            return Err(ConfigError::value(
+            found.add(ConfigError::value(
                 "meta_servers",
                 "[]",
                 "a list with the address of at least one metadata server",
@@ -222,46 +226,47 @@ impl DataConfig {
         }
         let mut seen = BTreeSet::new();
         for address in &self.meta_servers {
-            check_address("meta_servers", address, false)?;
+            found.note(check_address("meta_servers", address, false));
             if !seen.insert(address) {
-                return Err(ConfigError::value("meta_servers", address, "unique: it is listed twice"));
+                found.add(ConfigError::value("meta_servers", address, "unique: it is listed twice"));
             }
         }
-        self.validate_directories()?;
-        check_range("reserve_bytes", self.reserve_bytes, 0, 1 << 50)?;
-        check_range("timers.heartbeat_ms", self.timers.heartbeat_ms, 50, 60_000)?;
-        check_range("timers.request_ms", self.timers.request_ms, 1_000, 600_000)?;
+        self.check_directories(found);
+        found.note(check_range("reserve_bytes", self.reserve_bytes, 0, 1 << 50));
+        found.note(check_range("timers.heartbeat_ms", self.timers.heartbeat_ms, 50, 60_000));
+        found.note(check_range("timers.request_ms", self.timers.request_ms, 1_000, 600_000));
         if self.timers.scrub_ms != 0 {
-            check_range("timers.scrub_ms", self.timers.scrub_ms, 1_000, 365 * 24 * 3_600_000)?;
+            found.note(check_range("timers.scrub_ms", self.timers.scrub_ms, 1_000, 365 * 24 * 3_600_000));
         }
-        check_range("limits.connection_count", self.limits.connection_count, 8, 1_000_000)?;
-        check_range("limits.in_flight", self.limits.in_flight, 4, 100_000)?;
-        check_rate(self.limits.requests_per_second)?;
-        check_range("limits.threads", self.limits.threads, 1, 256)
+        found.note(check_range("limits.connection_count", self.limits.connection_count, 8, 1_000_000));
+        found.note(check_range("limits.in_flight", self.limits.in_flight, 4, 100_000));
+        found.note(check_rate(self.limits.requests_per_second));
+        found.note(check_range("limits.threads", self.limits.threads, 1, 256));
     }
 
-    fn validate_directories(&self) -> Result<(), ConfigError> {
+    fn check_directories(&self, found: &mut Mistakes) {
         if self.directories.is_empty() || self.directories.len() > 16 {
             let value = format!("{} entries", self.directories.len());
-            return Err(ConfigError::value("directories", value, "a list of 1 to 16 directories"));
+            found.add(ConfigError::value("directories", value, "a list of 1 to 16 directories"));
         }
         let mut seen: BTreeSet<PathBuf> = BTreeSet::new();
         for directory in &self.directories {
             if directory.as_os_str().is_empty() {
-                return Err(ConfigError::value("directories", "\"\"", "paths that are not empty"));
+                found.add(ConfigError::value("directories", "\"\"", "paths that are not empty"));
+                continue;
             }
             // `/a`, `/a/` and `/a/./` are the same directory: two copies of a block there would be one.
             let plain: PathBuf = directory.components().filter(|c| *c != Component::CurDir).collect();
             if let Some(other) = seen.iter().find(|s| s.starts_with(&plain) || plain.starts_with(s)) {
                 let allowed = format!("neither listed twice nor inside another one ({})", other.display());
-                return Err(ConfigError::value("directories", directory.display(), allowed));
+                found.add(ConfigError::value("directories", directory.display(), allowed));
             }
             seen.insert(plain);
         }
         let count = self.directories.len();
         match self.mode {
             DirectoryMode::Spread if self.mirror_count > 1 => {
-                Err(ConfigError::value("mirror_count", self.mirror_count, "0 with mode = \"spread\""))
+                found.add(ConfigError::value("mirror_count", self.mirror_count, "0 with mode = \"spread\""))
             }
             DirectoryMode::Mirror if self.mirror_count < 2 || usize::from(self.mirror_count) > count => {
                 let allowed = if count < 2 {
@@ -269,9 +274,9 @@ impl DataConfig {
                 } else {
                     format!("2 to {count} (the number of directories) with mode = \"mirror\"")
                 };
-                Err(ConfigError::value("mirror_count", self.mirror_count, allowed))
+                found.add(ConfigError::value("mirror_count", self.mirror_count, allowed))
             }
-            _ => Ok(()),
+            _ => {}
         }
     }
 }

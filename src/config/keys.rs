@@ -164,6 +164,39 @@ pub(super) fn paths(keys: &[Key]) -> Vec<String> {
     all
 }
 
+/// The dotted path of the key `name` in the table `place`.
+pub(super) fn join(place: &str, name: &str) -> String {
+    if place.is_empty() { name.to_owned() } else { format!("{place}.{name}") }
+}
+
+/// The known path that may have been meant by `path`.
+pub(super) fn nearest(path: &str, keys: &[Key]) -> Option<String> {
+    let all = paths(keys);
+    nearest_of(path, all.iter().map(String::as_str)).map(str::to_owned)
+}
+
+/// The most similar candidate, if it is similar enough that it may have been meant.
+pub(super) fn nearest_of<'a>(key: &str, candidates: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+    let near = (key.len() / 2).max(2);
+    candidates.map(|c| (distance(key, c), c)).filter(|(d, _)| *d <= near).min().map(|(_, c)| c)
+}
+
+/// Levenshtein's edit distance, one row at a time. Keys are short, and the command line limits the length of
+/// a flag.
+fn distance(a: &str, b: &str) -> usize {
+    let mut row: Vec<usize> = (0..=b.len()).collect();
+    for (i, x) in a.bytes().enumerate() {
+        let mut diagonal = row[0];
+        row[0] = i + 1;
+        for (j, y) in b.bytes().enumerate() {
+            let change = diagonal + usize::from(x != y);
+            diagonal = row[j + 1];
+            row[j + 1] = change.min(row[j] + 1).min(diagonal + 1);
+        }
+    }
+    row[b.len()]
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::{data_keys, meta_keys};

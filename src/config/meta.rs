@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::mistakes::Mistakes;
 use super::{
     ConfigError, check_address, check_advertised, check_given_out, check_listen, check_name, check_node,
     check_range, check_rate, http_address,
@@ -285,78 +286,81 @@ impl MetaConfig {
     /// Refuses values that are not allowed.
     ///
     /// # Errors
-    /// [`ConfigError::Value`] names the key, the value and what is allowed.
+    /// The error has a line for each mistake: the key, the value and what is allowed.
     pub fn validate(&self) -> Result<(), ConfigError> {
-        check_node("node", self.node)?;
-        check_name("name", &self.name)?;
+        let mut found = Mistakes::default();
+        self.check(&mut found);
+        found.result()
+    }
+
+    /// Adds every value that is not allowed to `found`.
+    pub(super) fn check(&self, found: &mut Mistakes) {
+        found.note(check_node("node", self.node));
+        found.note(check_name("name", &self.name));
         // A single server may listen on any free port, because no other server has to find it by its
         // configuration.
         let alone = self.peers.len() == 1 && !self.join;
-        check_listen("listen", &self.listen, alone)?;
+        found.note(check_listen("listen", &self.listen, alone));
         if !self.advertise.is_empty() {
-            check_given_out("advertise", &self.advertise)?;
+            found.note(check_given_out("advertise", &self.advertise));
         }
         if !self.http_listen.is_empty() {
-            check_listen("http_listen", &self.http_listen, true)?;
+            found.note(check_listen("http_listen", &self.http_listen, true));
             if self.http_listen == self.listen && !self.listen.ends_with(":0") {
-                return Err(ConfigError::value(
-                    "http_listen",
-                    &self.http_listen,
-                    "another port than `listen`",
-                ));
+                found.add(ConfigError::value("http_listen", &self.http_listen, "another port than `listen`"));
             }
         }
         if !self.http_advertise.is_empty() {
-            check_given_out("http_advertise", &self.http_advertise)?;
+            found.note(check_given_out("http_advertise", &self.http_advertise));
         }
         if self.directory.as_os_str().is_empty() {
-            return Err(ConfigError::value("directory", "\"\"", "the path of a directory"));
+            found.add(ConfigError::value("directory", "\"\"", "the path of a directory"));
         }
-        self.validate_peers(alone)?;
-        check_advertised(&self.address().0, &self.advertise)?;
-        check_range("replicas", self.replicas, 1, 5)?;
+        self.check_peers(alone, found);
+        found.note(check_advertised(&self.address().0, &self.advertise));
+        found.note(check_range("replicas", self.replicas, 1, 5));
         if self.durable_min < 1 || self.durable_min > self.replicas {
             let allowed = format!("1 to {} (the value of replicas)", self.replicas);
-            return Err(ConfigError::value("durable_min", self.durable_min, allowed));
+            found.add(ConfigError::value("durable_min", self.durable_min, allowed));
         }
-        self.timers.validate()?;
-        self.limits.validate()
+        self.timers.check(found);
+        self.limits.check(found);
     }
 
-    fn validate_peers(&self, alone: bool) -> Result<(), ConfigError> {
+    fn check_peers(&self, alone: bool, found: &mut Mistakes) {
         let count = self.peers.len();
         if self.join && !(1..=PEERS_MAX).contains(&count) {
             let allowed = format!("1 to {PEERS_MAX} servers of the cluster that this one is to join");
-            return Err(ConfigError::value("peers", format!("{count} entries"), allowed));
+            found.add(ConfigError::value("peers", format!("{count} entries"), allowed));
         }
         if !self.join && ![1, 3, 5].contains(&count) {
             let allowed = "a list of 1, 3 or 5 initial voters, this one among them (an even number survives no \
                            more failures than one less); or set join = true for a server that is added later";
-            return Err(ConfigError::value("peers", format!("{count} entries"), allowed));
+            found.add(ConfigError::value("peers", format!("{count} entries"), allowed));
         }
         let (mut ids, mut names, mut addresses) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
         for peer in &self.peers {
-            check_node("peers.node", peer.node)?;
-            check_name("peers.name", &peer.name)?;
-            check_address("peers.address", &peer.address, alone)?;
+            found.note(check_node("peers.node", peer.node));
+            found.note(check_name("peers.name", &peer.name));
+            found.note(check_address("peers.address", &peer.address, alone));
             if !peer.http.is_empty() {
-                check_address("peers.http", &peer.http, alone)?;
+                found.note(check_address("peers.http", &peer.http, alone));
             }
             if !ids.insert(peer.node) {
-                return Err(ConfigError::value("peers.node", peer.node, "unique: two peers have it"));
+                found.add(ConfigError::value("peers.node", peer.node, "unique: two peers have it"));
             }
             if !names.insert(&peer.name) {
-                return Err(ConfigError::value("peers.name", &peer.name, "unique: two peers have it"));
+                found.add(ConfigError::value("peers.name", &peer.name, "unique: two peers have it"));
             }
             if !addresses.insert(&peer.address) {
-                return Err(ConfigError::value("peers.address", &peer.address, "unique: two peers have it"));
+                found.add(ConfigError::value("peers.address", &peer.address, "unique: two peers have it"));
             }
         }
         match self.peers.iter().find(|p| p.node == self.node) {
-            None if self.join => Ok(()),
+            None if self.join => {}
             Some(_) if self.join && count == 1 => {
                 let allowed = "other servers of the cluster that this one is to join (join = true)";
-                Err(ConfigError::value("peers", "this server alone", allowed))
+                found.add(ConfigError::value("peers", "this server alone", allowed))
             }
             None => {
                 let ids: Vec<String> = ids.iter().map(u64::to_string).collect();
@@ -364,61 +368,61 @@ impl MetaConfig {
                     "one of the ids in peers ({}): a server lists itself too, unless it is added later (join = true)",
                     ids.join(", ")
                 );
-                Err(ConfigError::value("node", self.node, allowed))
+                found.add(ConfigError::value("node", self.node, allowed))
             }
             Some(own) if own.name != self.name => {
                 let allowed = format!("{} (the name that peers gives to node {})", own.name, self.node);
-                Err(ConfigError::value("name", &self.name, allowed))
+                found.add(ConfigError::value("name", &self.name, allowed))
             }
-            Some(_) => Ok(()),
+            Some(_) => {}
         }
     }
 }
 
 impl MetaTimers {
-    fn validate(&self) -> Result<(), ConfigError> {
-        check_range("timers.heartbeat_ms", self.heartbeat_ms, 10, 10_000)?;
-        if self.election_ms_min < 2 * self.heartbeat_ms {
+    fn check(&self, found: &mut Mistakes) {
+        found.note(check_range("timers.heartbeat_ms", self.heartbeat_ms, 10, 10_000));
+        if self.election_ms_min < self.heartbeat_ms.saturating_mul(2) {
             let allowed = format!(
                 "at least {} (twice timers.heartbeat_ms), so that one late heartbeat does not depose a healthy leader",
-                2 * self.heartbeat_ms
+                self.heartbeat_ms.saturating_mul(2)
             );
-            return Err(ConfigError::value("timers.election_ms_min", self.election_ms_min, allowed));
+            found.add(ConfigError::value("timers.election_ms_min", self.election_ms_min, allowed));
         }
         if self.election_ms_max <= self.election_ms_min || self.election_ms_max > 120_000 {
             let allowed = format!("above timers.election_ms_min ({}), up to 120000", self.election_ms_min);
-            return Err(ConfigError::value("timers.election_ms_max", self.election_ms_max, allowed));
+            found.add(ConfigError::value("timers.election_ms_max", self.election_ms_max, allowed));
         }
-        check_range("timers.session_ttl_ms", self.session_ttl_ms, 1_000, 600_000)?;
-        check_range("timers.suspect_ms", self.suspect_ms, 200, 600_000)?;
+        found.note(check_range("timers.session_ttl_ms", self.session_ttl_ms, 1_000, 600_000));
+        found.note(check_range("timers.suspect_ms", self.suspect_ms, 200, 600_000));
         if self.down_ms <= self.suspect_ms || self.down_ms > 3_600_000 {
             let allowed = format!("above timers.suspect_ms ({}), up to 3600000", self.suspect_ms);
-            return Err(ConfigError::value("timers.down_ms", self.down_ms, allowed));
+            found.add(ConfigError::value("timers.down_ms", self.down_ms, allowed));
         }
         if self.request_ms <= self.election_ms_max || self.request_ms > 600_000 {
             let allowed = format!(
                 "above timers.election_ms_max ({}), so that requests outlast a change of leader, up to 600000",
                 self.election_ms_max
             );
-            return Err(ConfigError::value("timers.request_ms", self.request_ms, allowed));
+            found.add(ConfigError::value("timers.request_ms", self.request_ms, allowed));
         }
-        check_range("timers.reclaim_grace_ms", self.reclaim_grace_ms, 0, 365 * 24 * 3_600_000)
+        found.note(check_range("timers.reclaim_grace_ms", self.reclaim_grace_ms, 0, 365 * 24 * 3_600_000));
     }
 }
 
 impl MetaLimits {
-    fn validate(&self) -> Result<(), ConfigError> {
-        check_range("limits.connection_count", self.connection_count, 8, 1_000_000)?;
-        check_range("limits.in_flight", self.in_flight, 8, 1_000_000)?;
-        check_range("limits.request_bytes", self.request_bytes, 16 << 20, 1 << 40)?;
-        check_rate(self.requests_per_second)?;
-        check_range("limits.sessions", self.sessions, 8, 1_000_000)?;
-        check_range("limits.overlay_bytes", self.overlay_bytes, 1 << 20, 1 << 40)?;
-        check_range("limits.cache_bytes", self.cache_bytes, 1 << 20, 1 << 40)?;
-        check_range("limits.sled_cache_bytes", self.sled_cache_bytes, 1 << 20, 1 << 40)?;
-        check_range("limits.snapshot_entries", self.snapshot_entries, 100, 1_000_000_000)?;
-        check_range("limits.keep_entries", self.keep_entries, 0, 1_000_000_000)?;
-        check_range("limits.log_bytes", self.log_bytes, 256 << 20, 1 << 40)
+    fn check(&self, found: &mut Mistakes) {
+        found.note(check_range("limits.connection_count", self.connection_count, 8, 1_000_000));
+        found.note(check_range("limits.in_flight", self.in_flight, 8, 1_000_000));
+        found.note(check_range("limits.request_bytes", self.request_bytes, 16 << 20, 1 << 40));
+        found.note(check_rate(self.requests_per_second));
+        found.note(check_range("limits.sessions", self.sessions, 8, 1_000_000));
+        found.note(check_range("limits.overlay_bytes", self.overlay_bytes, 1 << 20, 1 << 40));
+        found.note(check_range("limits.cache_bytes", self.cache_bytes, 1 << 20, 1 << 40));
+        found.note(check_range("limits.sled_cache_bytes", self.sled_cache_bytes, 1 << 20, 1 << 40));
+        found.note(check_range("limits.snapshot_entries", self.snapshot_entries, 100, 1_000_000_000));
+        found.note(check_range("limits.keep_entries", self.keep_entries, 0, 1_000_000_000));
+        found.note(check_range("limits.log_bytes", self.log_bytes, 256 << 20, 1 << 40));
     }
 }
 

@@ -9,16 +9,27 @@
 mod data;
 mod keys;
 mod load;
+mod machine;
 mod meta;
+mod mistakes;
+mod parts;
+mod plan;
 mod read;
 pub(crate) mod units;
+mod values;
+mod write;
 
 pub use data::{DataConfig, DataLimits, DataTimers, DirectoryMode};
 pub use keys::{Key, Kind};
 #[cfg(test)]
 pub(crate) use load::is_reserved;
-pub use load::{ConfigError, ENV_PREFIX, Source, data_keys, load_data, load_meta, meta_keys};
+pub use load::{ENV_PREFIX, Source, load_data, load_meta};
+pub use machine::{MACHINE_FILE, Machine, Server};
 pub use meta::{MetaConfig, MetaLimits, MetaTimers, Peer};
+pub use mistakes::ConfigError;
+pub use parts::{Part, data_keys, meta_keys};
+pub use plan::{Host, Plan, STATE_DIRECTORY};
+pub use write::Detail;
 
 use std::fmt::Display;
 

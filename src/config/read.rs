@@ -4,9 +4,15 @@
 //! here. If something cannot be read, the error names the line and what to write instead. Not here: keys and
 //! values (`load`).
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::ConfigError;
+
+/// A file with more errors is no configuration at all.
+const ERRORS_MAX: usize = 20;
+/// An error quotes this many bytes of a line: more than a line that a person has typed.
+const QUOTED_LEN_MAX: usize = 200;
 
 /// Characters that word processors and web pages put in place of typed ones, a description of them, and what
 /// to write instead.
@@ -31,13 +37,35 @@ pub(super) fn table(file: &Path) -> Result<toml::Table, ConfigError> {
     let bytes = std::fs::read(file)
         .map_err(|e| ConfigError::Read(format!("cannot read the configuration {name}: {e}")))?;
     let text = decode(&bytes).map_err(|why| ConfigError::Read(format!("{name}: {why}")))?;
-    text.parse().map_err(|e: toml::de::Error| {
-        let begin = e.span().map_or(0, |span| span.start);
-        ConfigError::Read(match replaced(&text, begin) {
-            Some(why) => format!("{name}: {why}"),
-            None => format!("{name}: {e}"),
-        })
+    text.parse().map_err(|first: toml::de::Error| {
+        let (_, all) = toml::de::DeTable::parse_recoverable(&text);
+        let mut lines = BTreeMap::new();
+        for error in std::iter::once(&first).chain(all.iter().take(ERRORS_MAX)) {
+            let begin = text.floor_char_boundary(error.span().map_or(0, |span| span.start));
+            let line = 1 + text[..begin].matches('\n').count();
+            let why = || replaced(&text, begin).unwrap_or_else(|| not_toml(&text, line, error.message()));
+            lines.entry(line).or_insert_with(|| format!("{name}: {}", why()));
+        }
+        ConfigError::Read(lines.into_values().collect::<Vec<_>>().join("\n"))
     })
+}
+
+/// Says why a line is not TOML. The usual cause is a size, a time, a path or an address without quotes.
+fn not_toml(text: &str, line: usize, why: &str) -> String {
+    let written = text.lines().nth(line - 1).unwrap_or_default().trim();
+    let written = &written[..written.floor_char_boundary(QUOTED_LEN_MAX)];
+    let pair = written.split('#').next().and_then(|code| code.split_once('='));
+    let is_bare = |value: &str| {
+        !value.is_empty()
+            && !value.contains(['"', '\'', '[', '{', ',', ';'])
+            && value.parse::<toml::Value>().is_err()
+    };
+    match pair.map(|(key, value)| (key.trim(), value.trim())) {
+        Some((key, value)) if is_bare(value) => {
+            format!("line {line} lacks quotes: write {key} = \"{value}\"")
+        }
+        _ => format!("line {line} is not TOML ({why}): {written}"),
+    }
 }
 
 /// The text of a file. Its encoding shows in the byte order mark or in zero bytes. Line ends become those
@@ -123,6 +151,8 @@ mod tests {
                 "line 2 has a quotation mark of a word processor (`“`, U+201C): write \"",
             ),
             ("a\u{a0}= 1\n".as_bytes(), "line 1 has a special space"),
+            (b"a = 4GiB\nb = 10s # soon\n", "line 1 lacks quotes: write a = \"4GiB\""),
+            (b"a = 4GiB\nb = 10s # soon\n", "line 2 lacks quotes: write b = \"10s\""),
             (b"a = 1\nnode = [\n", "line 2"),
             (b"\xff\xfe\0\0a\0\0\0", "it is UTF-32: save it as UTF-8"),
         ] {

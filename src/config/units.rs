@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-/// Reads a size: `4096`, `1_000_000`, `64M`, `4 GiB`. K, M, G and T are powers of 1024, with or without `B`
-/// or `iB`.
+/// Reads a size: `4096`, `1_000_000`, `64M`, `1.5 GiB`. K, M, G and T are powers of 1024, with or without
+/// `B` or `iB`.
 #[must_use]
 pub fn bytes(text: &str) -> Option<u64> {
     let (number, unit) = split(text)?;
@@ -19,7 +19,7 @@ pub fn bytes(text: &str) -> Option<u64> {
         "t" => 40,
         _ => return None,
     };
-    number.checked_mul(1 << shift)
+    times(&number, 1 << shift)
 }
 
 /// Reads a time: `500ms`, `10s`, `5min`, `1h`, `7d`. A number without a unit is in `unit`.
@@ -29,21 +29,35 @@ pub fn time(text: &str, unit: Duration) -> Option<Duration> {
     let millis: u64 = match word.as_str() {
         "" => u64::try_from(unit.as_millis()).ok()?,
         "ms" => 1,
-        "s" | "sec" => 1_000,
-        "m" | "min" => 60_000,
-        "h" => 3_600_000,
-        "d" => 24 * 3_600_000,
+        "s" | "sec" | "second" | "seconds" => 1_000,
+        "m" | "min" | "minute" | "minutes" => 60_000,
+        "h" | "hour" | "hours" => 3_600_000,
+        "d" | "day" | "days" => 24 * 3_600_000,
         _ => return None,
     };
-    number.checked_mul(millis).map(Duration::from_millis)
+    times(&number, millis).map(Duration::from_millis)
 }
 
-/// The number, and the unit after it in small letters.
-fn split(text: &str) -> Option<(u64, String)> {
+/// The number, and the unit after it in small letters. Only a number with a unit may have a fraction.
+fn split(text: &str) -> Option<(String, String)> {
     let text = text.trim();
-    let end = text.find(|c: char| !c.is_ascii_digit() && c != '_').unwrap_or(text.len());
+    let end = text.find(|c: char| !c.is_ascii_digit() && c != '_' && c != '.').unwrap_or(text.len());
     let (number, unit) = text.split_at(end);
-    Some((number.replace('_', "").parse().ok()?, unit.trim_start().to_ascii_lowercase()))
+    (!unit.is_empty() || !number.contains('.'))
+        .then(|| (number.replace('_', ""), unit.trim_start().to_ascii_lowercase()))
+}
+
+/// `number` times `unit`, rounded down. A fraction has one or two digits, because `1.024` means 1024 in many
+/// countries. Bytes and milliseconds have none.
+fn times(number: &str, unit: u64) -> Option<u64> {
+    let (whole, hundredths) = match number.split_once('.') {
+        None => (number, 0),
+        Some((whole, digits)) if unit > 1 && (1..=2).contains(&digits.len()) => {
+            (whole, format!("{digits:0<2}").parse::<u64>().ok()?)
+        }
+        Some(_) => return None,
+    };
+    whole.parse::<u64>().ok()?.checked_mul(unit)?.checked_add(hundredths * unit / 100)
 }
 
 #[cfg(test)]
@@ -54,6 +68,7 @@ mod tests {
     fn sizes_are_read_as_people_write_them() {
         for (text, size) in [
             ("17", 17),
+            ("1.5GiB", 3 << 29),
             ("1_000_000", 1_000_000),
             ("64M", 64 << 20),
             ("64mb", 64 << 20),
@@ -61,7 +76,7 @@ mod tests {
         ] {
             assert_eq!(bytes(text), Some(size), "{text}");
         }
-        for bad in ["", "M", "_", "-1", "1.5G", "1X", "10s", "99999999999G"] {
+        for bad in ["", "M", "_", "-1", "1.024M", "1,5G", "1.5", "1.5B", "1X", "10s", "99999999999G"] {
             assert_eq!(bytes(bad), None, "{bad}");
         }
     }
@@ -73,8 +88,9 @@ mod tests {
             (of("10"), of("10ms"), of("10s"), of("5min")),
             (Some(10_000), Some(10), Some(10_000), Some(300_000))
         );
+        assert_eq!((of("0.25s"), of("2 Minutes")), (Some(250), Some(120_000)));
         assert_eq!((of("2 h"), of("7D")), (Some(7_200_000), Some(604_800_000)));
-        for bad in ["", "s", "10x", "1.5s", "999999999999999999d"] {
+        for bad in ["", "s", "10x", "1.5ms", "1.5", "999999999999999999d"] {
             assert_eq!(of(bad), None, "{bad}");
         }
     }

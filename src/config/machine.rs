@@ -1,0 +1,148 @@
+//! The configuration of a machine: a metadata server, a data server, or both.
+//!
+//! `pohmelfs serve` and `pohmelfs config` load it. Holds: the two servers share no id, name, port or
+//! directory.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use serde::Serialize;
+use serde_json::json;
+
+use super::load::{Source, load};
+use super::mistakes::{ConfigError, Mistakes};
+use super::parts::{File, Part};
+use super::write::{self, Detail};
+use super::{DataConfig, MetaConfig};
+use crate::types::NodeAddress;
+
+/// Where a machine has its configuration, unless a command names another file.
+pub const MACHINE_FILE: &str = "/etc/pohmelfs/pohmelfs.toml";
+
+/// The servers of one machine.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct Machine {
+    /// The part `[meta]`.
+    pub meta: Option<MetaConfig>,
+    /// The part `[data]`.
+    pub data: Option<DataConfig>,
+}
+
+/// What the configurations of both kinds of server have in common.
+#[derive(Clone, Debug)]
+pub struct Server {
+    /// Its kind.
+    pub part: Part,
+    /// Its name.
+    pub name: String,
+    /// IP:PORT on which it serves.
+    pub listen: String,
+    /// IP:PORT of its HTTP; empty if it has none.
+    pub http_listen: String,
+    /// Where others reach it.
+    pub address: NodeAddress,
+    /// Where others reach its HTTP; empty if it has none.
+    pub http: NodeAddress,
+    /// Where it stores.
+    pub directories: Vec<PathBuf>,
+}
+
+impl Machine {
+    /// Loads a file with parts, or the file of a single server.
+    ///
+    /// # Errors
+    /// The error has a line for each mistake.
+    pub fn load(source: &Source) -> Result<Self, ConfigError> {
+        let file = File::read(source.file.as_deref())?;
+        let meta = file
+            .has(Part::Meta)
+            .then(|| load(source, &file, Part::Meta, &MetaConfig::example(), MetaConfig::check));
+        let data = file
+            .has(Part::Data)
+            .then(|| load(source, &file, Part::Data, &DataConfig::example(), DataConfig::check));
+        if meta.is_none() && data.is_none() {
+            return Err(ConfigError::Read(format!(
+                "{} has neither [meta] nor [data], in small letters: `pohmelfs config example` prints a file with both",
+                file.name
+            )));
+        }
+        let mut found = Mistakes::default();
+        let machine = Self {
+            meta: meta.and_then(|meta| found.note(meta)),
+            data: data.and_then(|data| found.note(data)),
+        };
+        machine.check_shared(&mut found);
+        found.result().map(|()| machine)
+    }
+
+    /// Adds what both servers would use to `found`.
+    pub(super) fn check_shared(&self, found: &mut Mistakes) {
+        let (Some(meta), Some(data)) = (&self.meta, &self.data) else { return };
+        let mut refuse = |key: &str, value: &dyn std::fmt::Display, allowed: &str| {
+            found.add(ConfigError::value(format!("[data] {key}"), value, allowed));
+        };
+        if data.node == meta.node || meta.peers.iter().any(|peer| peer.node == data.node) {
+            refuse("node", &data.node, "an id that no metadata server has");
+        }
+        if data.name == meta.name {
+            refuse("name", &data.name, "another name than that of [meta]");
+        }
+        for (key, address) in [("listen", &data.listen), ("http_listen", &data.http_listen)] {
+            if collide(address, &meta.listen) || collide(address, &meta.http_listen) {
+                refuse(key, address, "a port that [meta] does not use");
+            }
+        }
+        for directory in &data.directories {
+            if directory.starts_with(&meta.directory) || meta.directory.starts_with(directory) {
+                let allowed = format!("apart from the directory of [meta] ({})", meta.directory.display());
+                refuse("directories", &directory.display(), &allowed);
+            }
+        }
+    }
+
+    /// Its servers, the metadata server first.
+    pub fn servers(&self) -> impl Iterator<Item = Server> {
+        let meta = self.meta.iter().map(|meta| Server {
+            part: Part::Meta,
+            name: meta.name.clone(),
+            listen: meta.listen.clone(),
+            http_listen: meta.http_listen.clone(),
+            address: meta.address(),
+            http: meta.http_address(),
+            directories: vec![meta.directory.clone()],
+        });
+        meta.chain(self.data.iter().map(|data| Server {
+            part: Part::Data,
+            name: data.name.clone(),
+            listen: data.listen.clone(),
+            http_listen: data.http_listen.clone(),
+            address: data.address(),
+            http: data.http_address(),
+            directories: data.directories.clone(),
+        }))
+    }
+
+    /// The addresses of the metadata servers that this machine knows.
+    #[must_use]
+    pub fn cluster(&self) -> Vec<String> {
+        match &self.data {
+            Some(data) => data.meta_servers.clone(),
+            None => self.meta.iter().flat_map(|meta| &meta.peers).map(|peer| peer.address.clone()).collect(),
+        }
+    }
+
+    /// The text of a file that loads as this configuration.
+    #[must_use]
+    pub fn to_toml(&self, detail: Detail) -> String {
+        let values = json!(self);
+        let table = |part: Part| write::table(part.name(), &part.keys(), &values[part.name()], detail);
+        self.servers().map(|server| table(server.part)).collect()
+    }
+}
+
+/// True if two servers cannot listen on these addresses at the same time.
+fn collide(one: &str, other: &str) -> bool {
+    let (Ok(one), Ok(other)) = (one.parse::<SocketAddr>(), other.parse::<SocketAddr>()) else { return false };
+    let share_ip = one.ip() == other.ip() || one.ip().is_unspecified() || other.ip().is_unspecified();
+    share_ip && one.port() == other.port() && one.port() != 0
+}

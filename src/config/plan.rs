@@ -1,0 +1,202 @@
+//! Makes the configurations of a new cluster from the names of its machines.
+//!
+//! `pohmelfs init`, `try` and `config example` call it. Holds: the result depends on the plan alone, so every
+//! machine can compute its own file.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use super::machine::Machine;
+use super::mistakes::{ConfigError, Mistakes};
+use super::{DataConfig, MetaConfig, Peer};
+
+/// Where servers store, unless a plan says otherwise.
+pub const STATE_DIRECTORY: &str = "/var/lib/pohmelfs";
+
+/// The port of a metadata server, which `mount -t pohmelfs` assumes too.
+const PORT: u16 = 7000;
+/// Distances of the other ports of a machine from that of its metadata server.
+const META_HTTP: u16 = 10;
+const DATA: u16 = 20;
+const DATA_HTTP: u16 = 50;
+/// Ids up to this one are left for metadata servers.
+const META_NODE_MAX: u64 = 100;
+
+/// A machine, and the first of its ports: `HOST` or `HOST:PORT`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Host {
+    /// Its IP address, or its name in small letters.
+    name: String,
+    port: u16,
+}
+
+impl std::str::FromStr for Host {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let text = text.trim().to_ascii_lowercase();
+        let ip_of = |text: &str| text.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>().ok();
+        let (name, port) = match text.rsplit_once(':').filter(|_| ip_of(&text).is_none()) {
+            Some((name, port)) => (name, port.parse().ok()),
+            None => (text.as_str(), Some(PORT)),
+        };
+        let is_name = name.starts_with(|c: char| c.is_ascii_alphanumeric())
+            && name.contains(|c: char| c.is_ascii_alphabetic())
+            && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
+        let name = match ip_of(name) {
+            Some(ip) if !ip.is_unspecified() => ip.to_string(),
+            None if is_name => name.to_owned(),
+            _ => {
+                return Err(
+                    "give the name or the IP address under which other machines reach this one".into()
+                );
+            }
+        };
+        let last = u16::MAX - DATA_HTTP;
+        let port = port.filter(|port| (1..=last).contains(port));
+        Ok(Self {
+            name,
+            port: port.ok_or_else(|| format!("give HOST or HOST:PORT, with a port from 1 to {last}"))?,
+        })
+    }
+}
+
+impl Host {
+    /// Its name in the names of files.
+    #[must_use]
+    pub fn label(&self) -> String {
+        let name = self.name.replace(':', "-");
+        if self.port == PORT { name } else { format!("{name}-{}", self.port) }
+    }
+
+    /// HOST:PORT of the port `distance` above its first.
+    #[must_use]
+    pub fn address(&self, distance: u16) -> String {
+        let (name, port) = (&self.name, self.port + distance);
+        if name.contains(':') { format!("[{name}]:{port}") } else { format!("{name}:{port}") }
+    }
+
+    /// A machine that is known by a name listens on all its addresses: the name may resolve differently
+    /// there.
+    fn listen_ip(&self) -> IpAddr {
+        let of_name = if self.name == "localhost" { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
+        self.name.parse().unwrap_or(of_name.into())
+    }
+
+    fn listen(&self, distance: u16) -> String {
+        SocketAddr::new(self.listen_ip(), self.port + distance).to_string()
+    }
+}
+
+/// A new cluster. Each machine gets a data server. The first three get a metadata server too; of fewer than
+/// three machines, only the first does.
+#[derive(Clone, Debug)]
+pub struct Plan {
+    /// The machines.
+    pub hosts: Vec<Host>,
+    /// Each metadata server gets a directory in this one.
+    pub meta_directory: PathBuf,
+    /// Each data server gets a directory in each of these.
+    pub data_directories: Vec<PathBuf>,
+}
+
+impl Plan {
+    /// A cluster whose servers all store below `directory`.
+    #[must_use]
+    pub fn new(hosts: Vec<Host>, directory: &Path) -> Self {
+        Self { hosts, meta_directory: directory.to_owned(), data_directories: vec![directory.to_owned()] }
+    }
+
+    /// The configuration of each machine, in the order of the hosts.
+    ///
+    /// # Errors
+    /// When the hosts or the directories cannot make a cluster.
+    pub fn machines(&self) -> Result<Vec<Machine>, ConfigError> {
+        self.check()?;
+        let voter_count = if self.hosts.len() < 3 { 1 } else { 3 };
+        let peer = |(node, host): (u64, &Host)| Peer {
+            node,
+            name: format!("meta-{node}"),
+            address: host.address(0),
+            http: host.address(META_HTTP),
+        };
+        let peers: Vec<Peer> = (1..=voter_count).zip(&self.hosts).map(peer).collect();
+        let machine = |(number, host): (u64, &Host)| {
+            let meta = peers.iter().find(|peer| peer.node == number).map(|own| self.meta(own, host, &peers));
+            let data = self.data(number, host, &peers);
+            let mut found = Mistakes::default();
+            data.check(&mut found);
+            let machine = Machine { meta, data: Some(data) };
+            machine.check_shared(&mut found);
+            found.result().map(|()| machine)
+        };
+        (1..).zip(&self.hosts).map(machine).collect()
+    }
+
+    fn check(&self) -> Result<(), ConfigError> {
+        let mut found = Mistakes::default();
+        if self.hosts.is_empty() {
+            found.add(ConfigError::value("hosts", "[]", "at least one machine"));
+        }
+        let is_local = |host: &Host| host.listen_ip().is_loopback();
+        for (index, host) in self.hosts.iter().enumerate() {
+            if self.hosts[..index].contains(host) {
+                found.add(ConfigError::value("host", &host.name, "listed only once"));
+            }
+            if is_local(host) && !self.hosts.iter().all(is_local) {
+                found.add(ConfigError::value(
+                    "host",
+                    &host.name,
+                    "a name under which the other machines reach it",
+                ));
+            }
+        }
+        for directory in self.data_directories.iter().chain([&self.meta_directory]) {
+            if directory.to_str().is_none() || directory.is_relative() {
+                found.add(ConfigError::value(
+                    "directory",
+                    directory.display(),
+                    "a path in UTF-8 that begins with /",
+                ));
+            }
+        }
+        found.result()
+    }
+
+    fn meta(&self, own: &Peer, host: &Host, peers: &[Peer]) -> MetaConfig {
+        let (replicas, durable_min) = match self.hosts.len() {
+            1 => (1, 1),
+            2 => (2, 1),
+            _ => (3, 2),
+        };
+        MetaConfig {
+            node: own.node,
+            name: own.name.clone(),
+            listen: host.listen(0),
+            advertise: String::new(),
+            http_listen: host.listen(META_HTTP),
+            http_advertise: String::new(),
+            directory: self.meta_directory.join(&own.name),
+            peers: peers.to_vec(),
+            replicas,
+            durable_min,
+            ..MetaConfig::example()
+        }
+    }
+
+    fn data(&self, number: u64, host: &Host, peers: &[Peer]) -> DataConfig {
+        let name = format!("data-{number}");
+        DataConfig {
+            node: META_NODE_MAX + number,
+            listen: host.listen(DATA),
+            advertise: host.address(DATA),
+            http_listen: host.listen(DATA_HTTP),
+            http_advertise: String::new(),
+            meta_servers: peers.iter().map(|peer| peer.address.clone()).collect(),
+            directories: self.data_directories.iter().map(|directory| directory.join(&name)).collect(),
+            domain: String::new(),
+            name,
+            ..DataConfig::example()
+        }
+    }
+}
