@@ -7,11 +7,15 @@ RUN RUSTFLAGS='-C target-feature=+crt-static' \
     cargo build --release --locked --target "$(uname -m)-unknown-linux-gnu" \
  && cp "target/$(uname -m)-unknown-linux-gnu/release/pohmelfs" /pohmelfs \
  && strip /pohmelfs \
- && mkdir /data
+ && mkdir -p /data /image/usr/bin \
+ && mkdir -m 1777 /image/tmp \
+ && ln -s /pohmelfs /image/usr/bin/pohmelfs
 
 FROM scratch
+COPY --from=build /image /
 COPY --from=build /pohmelfs /pohmelfs
 COPY cluster-configs/compose /etc/pohmelfs
 COPY --from=build /data /data
+ENV PATH=/usr/bin POHMELFS_CLUSTER=meta-1:7000,meta-2:7000,meta-3:7000
 VOLUME /data
 ENTRYPOINT ["/pohmelfs"]

@@ -1,5 +1,12 @@
 # Three metadata servers and three data servers. First `scripts/image` (or `docker build -t pohmelfs:local .`), then
 # `docker-compose up -d`; the status page is at http://127.0.0.1:8001/ then. Any metadata server takes any request.
+#
+#   docker-compose exec meta-1 pohmelfs status
+#   pohmelfs mount --cluster 127.0.0.1:7201,127.0.0.1:7202,127.0.0.1:7203 /mnt      # on the host
+#
+# Clients get the addresses of the data servers from the cluster, so one address must work on both sides. A name such as
+# data-1.localhost is the container within this network, and 127.0.0.1 on the host, where the same port is published.
+#
 # Accepted by docker-compose 1.29 and by Compose v2.
 version: "3.8"
 
@@ -20,7 +27,10 @@ services:
     <<: *server
     command: ["meta", "--config", "/etc/pohmelfs/meta-1.toml"]
     hostname: meta-1
+    environment:
+      POHMELFS_HTTP_ADVERTISE: 127.0.0.1:${POHMELFS_META_1_HTTP:-8001}
     ports:
+      - "127.0.0.1:${POHMELFS_META_1_PORT:-7201}:7000"
       - "127.0.0.1:${POHMELFS_META_1_HTTP:-8001}:8000"
     volumes:
       - meta-1:/data
@@ -29,7 +39,10 @@ services:
     <<: *server
     command: ["meta", "--config", "/etc/pohmelfs/meta-2.toml"]
     hostname: meta-2
+    environment:
+      POHMELFS_HTTP_ADVERTISE: 127.0.0.1:${POHMELFS_META_2_HTTP:-8002}
     ports:
+      - "127.0.0.1:${POHMELFS_META_2_PORT:-7202}:7000"
       - "127.0.0.1:${POHMELFS_META_2_HTTP:-8002}:8000"
     volumes:
       - meta-2:/data
@@ -38,7 +51,10 @@ services:
     <<: *server
     command: ["meta", "--config", "/etc/pohmelfs/meta-3.toml"]
     hostname: meta-3
+    environment:
+      POHMELFS_HTTP_ADVERTISE: 127.0.0.1:${POHMELFS_META_3_HTTP:-8003}
     ports:
+      - "127.0.0.1:${POHMELFS_META_3_PORT:-7203}:7000"
       - "127.0.0.1:${POHMELFS_META_3_HTTP:-8003}:8000"
     volumes:
       - meta-3:/data
@@ -46,8 +62,16 @@ services:
   data-1:
     <<: *server
     command: ["data", "--config", "/etc/pohmelfs/data-1.toml"]
-    hostname: data-1
+    hostname: data-1.localhost
+    networks:
+      default:
+        aliases: [data-1.localhost]
+    environment:
+      POHMELFS_LISTEN: 0.0.0.0:${POHMELFS_DATA_1_PORT:-7221}
+      POHMELFS_ADVERTISE: data-1.localhost:${POHMELFS_DATA_1_PORT:-7221}
+      POHMELFS_HTTP_ADVERTISE: 127.0.0.1:${POHMELFS_DATA_1_HTTP:-8101}
     ports:
+      - "127.0.0.1:${POHMELFS_DATA_1_PORT:-7221}:${POHMELFS_DATA_1_PORT:-7221}"
       - "127.0.0.1:${POHMELFS_DATA_1_HTTP:-8101}:8000"
     volumes:
       - data-1:/data
@@ -55,8 +79,16 @@ services:
   data-2:
     <<: *server
     command: ["data", "--config", "/etc/pohmelfs/data-2.toml"]
-    hostname: data-2
+    hostname: data-2.localhost
+    networks:
+      default:
+        aliases: [data-2.localhost]
+    environment:
+      POHMELFS_LISTEN: 0.0.0.0:${POHMELFS_DATA_2_PORT:-7222}
+      POHMELFS_ADVERTISE: data-2.localhost:${POHMELFS_DATA_2_PORT:-7222}
+      POHMELFS_HTTP_ADVERTISE: 127.0.0.1:${POHMELFS_DATA_2_HTTP:-8102}
     ports:
+      - "127.0.0.1:${POHMELFS_DATA_2_PORT:-7222}:${POHMELFS_DATA_2_PORT:-7222}"
       - "127.0.0.1:${POHMELFS_DATA_2_HTTP:-8102}:8000"
     volumes:
       - data-2:/data
@@ -64,8 +96,16 @@ services:
   data-3:
     <<: *server
     command: ["data", "--config", "/etc/pohmelfs/data-3.toml"]
-    hostname: data-3
+    hostname: data-3.localhost
+    networks:
+      default:
+        aliases: [data-3.localhost]
+    environment:
+      POHMELFS_LISTEN: 0.0.0.0:${POHMELFS_DATA_3_PORT:-7223}
+      POHMELFS_ADVERTISE: data-3.localhost:${POHMELFS_DATA_3_PORT:-7223}
+      POHMELFS_HTTP_ADVERTISE: 127.0.0.1:${POHMELFS_DATA_3_HTTP:-8103}
     ports:
+      - "127.0.0.1:${POHMELFS_DATA_3_PORT:-7223}:${POHMELFS_DATA_3_PORT:-7223}"
       - "127.0.0.1:${POHMELFS_DATA_3_HTTP:-8103}:8000"
     volumes:
       - data-3:/data

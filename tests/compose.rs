@@ -123,7 +123,9 @@ struct Project {
     name: String,
     image: String,
     own_image: bool,
+    /// Published ports: of HTTP, and for clients.
     ports: BTreeMap<&'static str, u16>,
+    client_ports: BTreeMap<&'static str, u16>,
 }
 
 impl Project {
@@ -140,11 +142,10 @@ impl Project {
         }
         // All ports are held at the same time, so that they differ, and are released before the containers
         // take them.
-        let held: Vec<TcpListener> =
-            NODES.iter().map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-        let ports = NODES.iter().zip(&held).map(|(n, l)| (*n, l.local_addr().unwrap().port())).collect();
-        drop(held);
-        let project = Self { compose, name, image, own_image, ports };
+        let held = [(); 2].map(|()| NODES.map(|node| (node, TcpListener::bind("127.0.0.1:0").unwrap())));
+        let [ports, client_ports] =
+            held.map(|all| all.map(|(node, held)| (node, held.local_addr().unwrap().port())).into());
+        let project = Self { compose, name, image, own_image, ports, client_ports };
         tell("bringing it up");
         project.compose(&["up", "-d"]);
         project
@@ -160,8 +161,10 @@ impl Project {
         let mut command = Command::new(self.compose[0]);
         command.args(&self.compose[1..]).arg("-p").arg(&self.name).arg("-f").arg(file).args(args);
         command.env("POHMELFS_IMAGE", &self.image);
-        for (node, port) in &self.ports {
-            command.env(format!("POHMELFS_{}_HTTP", node.to_uppercase().replace('-', "_")), port.to_string());
+        for node in NODES {
+            let prefix = format!("POHMELFS_{}", node.to_uppercase().replace('-', "_"));
+            command.env(format!("{prefix}_HTTP"), self.ports[node].to_string());
+            command.env(format!("{prefix}_PORT"), self.client_ports[node].to_string());
         }
         bounded(&mut command, b"")
     }
@@ -232,7 +235,6 @@ impl Project {
     fn tool(&self, args: &[&str], input: &[u8]) -> Output {
         let network = self.network();
         let mut all = vec!["run", "--rm", "-i", "--network", &network, &self.image];
-        all.extend(["--cluster", "meta-1:7000,meta-2:7000,meta-3:7000"]);
         all.extend(args);
         bounded(Command::new("docker").args(all), input)
     }
@@ -295,6 +297,7 @@ fn compose_cluster_survives_kill_pause_and_disconnect_under_load() {
         assert_eq!(project.http(node, "/healthz").unwrap().0, 200);
     }
     assert!(project.tool(&["fs", "mkdir", "/load"], b"").status.success());
+    use_from_the_host(&project);
 
     let progress = Arc::new((Mutex::new(Progress::default()), Condvar::new()));
     let stop = AtomicBool::new(false);
@@ -342,6 +345,36 @@ fn compose_cluster_survives_kill_pause_and_disconnect_under_load() {
     assert_eq!(status, 200, "{body}");
     assert_eq!(found["size"], (4 << 20) + 1);
     assert!(found["extents"][0]["servers"].as_array().unwrap().len() >= 2, "{found:#}");
+}
+
+/// The host reaches every server and every page, although it does not know the names of the containers.
+fn use_from_the_host(project: &Project) {
+    project.await_cluster("links to the published pages", |status| {
+        let mut servers = ["meta", "data"].into_iter().flat_map(|role| status[role].as_array().unwrap());
+        servers.all(|s| s["http"] == format!("127.0.0.1:{}", project.ports[s["name"].as_str().unwrap()]))
+    });
+    let cluster: Vec<_> =
+        NODES[..3].iter().map(|node| format!("127.0.0.1:{}", project.client_ports[node])).collect();
+    let on_host = |args: &[&str], input: &[u8]| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_pohmelfs"));
+        let out = bounded(command.env("POHMELFS_CLUSTER", cluster.join(",")).args(args), input);
+        assert!(out.status.success(), "{args:?}: {}", String::from_utf8_lossy(&out.stderr));
+    };
+    let in_container =
+        |path| run("docker", &["exec", &project.container("meta-1"), "pohmelfs", "fs", "cat", path]).stdout;
+    on_host(&["fs", "put", "-", "/from-host"], &contents(4));
+    assert!(in_container("/from-host") == contents(4));
+    if !rustix::process::geteuid().is_root() || !Path::new("/dev/fuse").exists() {
+        return tell("no mount on the host: it needs root and /dev/fuse");
+    }
+    let (folder, log) = (tempfile::tempdir().unwrap(), tempfile::NamedTempFile::new().unwrap());
+    let dir = folder.path().to_str().unwrap();
+    on_host(&["mount", dir, "--log-file", log.path().to_str().unwrap()], b"");
+    let copied = std::fs::read(format!("{dir}/from-host"))
+        .and_then(|bytes| std::fs::write(format!("{dir}/copy"), bytes));
+    on_host(&["umount", dir], b"");
+    copied.unwrap();
+    assert!(in_container("/copy") == contents(4));
 }
 
 /// One fault after the other under load; each is healed before the next.

@@ -44,7 +44,7 @@ fn all_configurations_are_valid_and_agree() {
                 "{folder}: {} is not where its peers look",
                 config.name
             );
-            assert_eq!(own.http, config.http_address(), "{folder}: {}", config.name);
+            assert!(own.http.0.is_empty() || own.http == config.http_address(), "{folder}: {}", config.name);
         }
         for config in &data {
             let listed: Vec<String> = meta[0].peers.iter().map(|p| p.address.clone()).collect();

@@ -169,7 +169,8 @@ impl StatusSource for DataStatusSource {
     }
 
     fn lookup(&self, _path: Vec<u8>) -> BoxFuture<'_, Result<PathStatus, StatusError>> {
-        let servers: Vec<String> = self.0.map().meta.values().map(|m| m.http.0.clone()).collect();
+        let servers: Vec<String> =
+            self.0.map().meta.values().map(|m| m.http.0.clone()).filter(|http| !http.is_empty()).collect();
         let hint = if servers.is_empty() {
             "ask a metadata server".into()
         } else {

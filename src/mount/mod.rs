@@ -8,6 +8,7 @@
 pub mod fs;
 pub mod fuse;
 mod options;
+mod reach;
 pub mod service;
 mod sharing;
 pub mod status;

@@ -94,11 +94,13 @@ impl Service {
         if root.kind != FileKind::Dir {
             return Err(StartError::NotDirectory(options.subdir.clone()));
         }
+        let unreached = super::reach::warning(client).await;
         let may_share = !options.separate && rustix::process::geteuid().is_root();
         // Held until other mounts can find this one.
         let _turn = if may_share { Turn::wait().await } else { None };
         let others = Others::find(client.map().cluster, options).await;
-        let (joined, warnings) = others.join(dir, options).await;
+        let (joined, mut warnings) = others.join(dir, options).await;
+        warnings.extend(unreached);
         let behind = if let Some(joined) = joined {
             let (with, pid) = (joined.with.display(), joined.pid);
             tracing::info!(dir = %dir.display(), %with, pid, "mounted: joined the filesystem of another mount, whose program serves both");

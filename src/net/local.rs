@@ -54,7 +54,7 @@ const fn everywhere(ip: IpAddr) -> IpAddr {
 
 /// True if the kernel would use `ip` itself as the source of packets to `ip`. Nothing is sent. For a second
 /// address of a network device this is false, and TCP is used.
-fn is_of_this_machine(ip: IpAddr) -> bool {
+pub(super) fn is_of_this_machine(ip: IpAddr) -> bool {
     let source = || -> io::Result<IpAddr> {
         let socket = UdpSocket::bind((everywhere(ip), 0))?;
         socket.connect((ip, 9))?;

@@ -21,6 +21,7 @@ mod unix;
 
 pub use channel::{Channel, ChannelOptions};
 pub use server::{Handler, Limits, PeerInfo, Request, Server};
+pub use socket::{is_free, is_this_machine};
 pub use unix::{ROOT_SOCKETS, UnixSocket, make_own};
 
 use bytes::Bytes;

@@ -12,13 +12,42 @@ use std::time::Duration;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 
-use crate::runtime::{cannot_listen, connect_any};
+use crate::runtime::{cannot_listen, connect_any, timeout};
 use crate::types::NodeAddress;
 
 use super::stream::{Listener, Stream};
 use super::{BACKLOG, local};
 
+/// Longest wait for the resolver when a name ends in `.localhost`. Only a resolver on this machine can know
+/// such a name, and the rest of the time for a connection must suffice to make it.
+const LOCAL_LOOKUP_MAX: Duration = Duration::from_millis(400);
+
+/// A name that ends in `.localhost` means this machine (RFC 6761), also where the resolver does not know
+/// that. The resolver is asked first: in a network of containers, such a name may be that of a container.
 async fn resolve(address: &NodeAddress) -> io::Result<Vec<SocketAddr>> {
+    let local_port = address.0.rsplit_once(".localhost:").and_then(|(_, port)| port.parse::<u16>().ok());
+    let Some(port) = local_port else { return look_up(address).await };
+    match timeout(LOCAL_LOOKUP_MAX, look_up(address)).await {
+        Ok(Ok(found)) => Ok(found),
+        _ => Ok(vec![SocketAddr::from(([127, 0, 0, 1], port))]),
+    }
+}
+
+/// True if the host of `address` is this machine.
+///
+/// # Errors
+/// When its name cannot be resolved.
+pub async fn is_this_machine(address: &NodeAddress) -> io::Result<bool> {
+    Ok(resolve(address).await?.iter().any(|found| local::is_of_this_machine(found.ip())))
+}
+
+/// True if a server could listen on IP:PORT now.
+#[must_use]
+pub fn is_free(address: &str) -> bool {
+    std::net::TcpListener::bind(address).is_ok()
+}
+
+async fn look_up(address: &NodeAddress) -> io::Result<Vec<SocketAddr>> {
     let found: Vec<SocketAddr> = tokio::net::lookup_host(address.0.as_str())
         .await
         .map_err(|e| io::Error::new(e.kind(), format!("cannot resolve {address}: {e}")))?
