@@ -265,6 +265,22 @@ fn rule_unfinished(source: &Source) -> Vec<String> {
     breaches
 }
 
+/// An installed program has no repository, so its messages name neither scripts nor pages of one.
+fn rule_installed(source: &Source) -> Vec<String> {
+    if source.test || source.folder().is_none_or(|folder| folder == "golden") {
+        return Vec::new();
+    }
+    let shipped = source.text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+    let lines = shipped.lines().enumerate().filter(|(_, line)| {
+        let code = line.split("// ").next().unwrap_or_default();
+        let is_message = !code.contains("//!") && !code.contains("include_str!");
+        is_message && ["scripts/", "cluster-configs", "cargo ", ".md"].iter().any(|word| code.contains(word))
+    });
+    lines
+        .map(|(l, _)| source.breach(l, "an installed program does not have this: name one of its commands"))
+        .collect()
+}
+
 fn rule_length(source: &Source) -> Vec<String> {
     let lines = source.text.lines().count();
     if lines < LINES_MAX {
@@ -431,6 +447,13 @@ fn nothing_is_left_for_later() {
     assert!(breaks(rule_unfinished, "src/x.rs", concat!("// TO", "DO: later")));
     assert!(breaks(rule_unfinished, "src/x.rs", concat!("fn f() { to", "do!() }")));
     hold(rule_unfinished);
+}
+
+#[test]
+fn messages_name_only_what_an_installed_program_has() {
+    assert!(breaks(rule_installed, "src/cli/x.rs", "fail(\"run scripts/cluster env\")"));
+    assert!(!breaks(rule_installed, "src/cli/x.rs", "/// See docs/start.md."));
+    hold(rule_installed);
 }
 
 #[test]

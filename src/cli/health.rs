@@ -54,7 +54,7 @@ pub(super) async fn run(args: &HealthArgs) -> Result<ExitCode, Failure> {
 }
 
 /// The reason that a server gives for not being ready.
-fn reason(status: u16, body: &[u8]) -> String {
+pub(super) fn reason(status: u16, body: &[u8]) -> String {
     serde_json::from_slice::<serde_json::Value>(body)
         .ok()
         .and_then(|v| v.get("reason").or(v.get("error")).and_then(|r| r.as_str().map(str::to_owned)))

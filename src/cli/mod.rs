@@ -25,6 +25,8 @@ mod interrupt;
 mod keep;
 mod locate;
 mod logging;
+mod machine;
+mod manual;
 mod mount;
 mod restore;
 mod roles;
@@ -45,9 +47,10 @@ pub use cluster::{Operator, Outcome};
 
 const EXAMPLES: &str = "\
 Examples:
-  pohmelfs meta --config meta-1.toml                runs a metadata server
-  pohmelfs data --config data-1.toml                runs a data server
-  export POHMELFS_CLUSTER=host1:7001,host2:7001     what all commands below need
+  pohmelfs try                                      a cluster on this machine
+  pohmelfs init --hosts host1,host2,host3           writes a file for each host
+  pohmelfs serve --config host1.toml                runs the servers of a host
+  export POHMELFS_CLUSTER=host1:7000,host2:7000     what all commands below need
   pohmelfs status
   pohmelfs fs put -r photos /";
 
@@ -93,6 +96,14 @@ pub(crate) struct Global {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Run a whole cluster on this machine, to try it out
+    Try(machine::trial::TryArgs),
+    /// Write the configuration of a new cluster: one file for each machine
+    Init(machine::init::InitArgs),
+    /// Run the servers of this machine
+    Serve(machine::service::ServiceArgs),
+    /// Print an example of a configuration, or check one
+    Config(machine::configure::ConfigArgs),
     /// Run a metadata server
     #[command(after_help = "\
 Examples:
@@ -135,6 +146,11 @@ Examples:
     /// Watch over a directory of a data server. The data server starts this command itself
     #[command(hide = true)]
     Keep(keep::KeepArgs),
+    /// Print the completions for a shell
+    Completions(manual::CompletionsArgs),
+    /// Write the man pages of all commands
+    #[command(hide = true)]
+    Manual(manual::ManualArgs),
     /// Print the version
     #[command(after_help = "\
 Examples:
@@ -154,6 +170,9 @@ pub(crate) struct ServeArgs {
     /// Check the configuration and exit
     #[arg(long)]
     pub(crate) check: bool,
+    /// Set by `serve` and `try`: the server stops when this process, its parent, ends
+    #[arg(long, env = "POHMELFS_PARENT", hide = true, value_name = "PID")]
+    pub(crate) parent: Option<i32>,
 }
 
 fn key_value(text: &str) -> Result<(String, String), String> {
@@ -203,19 +222,25 @@ impl Failure {
 }
 
 impl Global {
-    /// The metadata servers that `--cluster` or `POHMELFS_CLUSTER` names.
+    /// The metadata servers that `--cluster` or `POHMELFS_CLUSTER` names; without both, those in the
+    /// configuration of this machine.
     ///
     /// # Errors
     /// When the list is missing or empty, or an address is invalid.
     pub(crate) fn servers(&self) -> Result<Vec<NodeAddress>, Failure> {
+        if self.cluster.is_none()
+            && let Some(servers) = machine::own_cluster()?
+        {
+            return Ok(servers);
+        }
         let list = self.cluster.as_deref().unwrap_or_default();
         let given = || list.split(',').map(str::trim).filter(|s| !s.is_empty());
         given().try_for_each(|s| config::check_address("--cluster", s, false)).map_err(Failure::usage)?;
         let servers: Vec<NodeAddress> = given().map(|s| NodeAddress(s.to_owned())).collect();
         if servers.is_empty() {
             return Err(Failure::usage(
-                "no metadata servers: give --cluster HOST:PORT,... or set POHMELFS_CLUSTER (for a local cluster: \
-                 eval \"$(scripts/cluster env)\")",
+                "no metadata servers: give --cluster HOST:PORT,... or set POHMELFS_CLUSTER (`pohmelfs try` starts \
+                 a cluster on this machine)",
             ));
         }
         Ok(servers)
@@ -244,6 +269,12 @@ pub fn main() -> ExitCode {
 fn run(cli: Cli) -> Result<ExitCode, Failure> {
     let Cli { global, command } = cli;
     match command {
+        Command::Try(args) => tool(&global, machine::trial::run(&global, &args)),
+        Command::Init(args) => tool(&global, machine::init::run(&args)),
+        Command::Serve(args) => machine::service::run(&global, &args),
+        Command::Config(args) => machine::configure::run(&global, &args),
+        Command::Completions(args) => manual::completions(&args),
+        Command::Manual(args) => manual::pages(&args),
         Command::Meta(args) => serve::meta(&global, &args),
         Command::Data(args) => serve::data(&global, &args),
         Command::Status(args) => tool(&global, status::run(&global, &args)),

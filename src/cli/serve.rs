@@ -115,6 +115,9 @@ fn serve(
         text::print(&format!("{}: fine\n", args.config.display()))?;
         return Ok(ExitCode::SUCCESS);
     }
+    if let Some(parent) = args.parent {
+        super::machine::end_with(parent)?;
+    }
     logging::raise_file_limit();
     let config: &Path = &args.config;
     let (role, name) = (identity.role, identity.name.clone());
@@ -171,19 +174,19 @@ async fn run(
 }
 
 /// The signals that ask the server to stop.
-struct Stop {
+pub(super) struct Stop {
     term: Signal,
     int: Signal,
 }
 
 impl Stop {
-    fn listen() -> Result<Self, Failure> {
+    pub(super) fn listen() -> Result<Self, Failure> {
         let on = |kind| signal(kind).map_err(|e| Failure::new(format!("cannot listen for signals: {e}")));
         Ok(Self { term: on(SignalKind::terminate())?, int: on(SignalKind::interrupt())? })
     }
 
     /// Returns at the next signal. Dropping it loses nothing.
-    async fn asked(&mut self) {
+    pub(super) async fn asked(&mut self) {
         let name = tokio::select! {
             _ = self.term.recv() => "SIGTERM",
             _ = self.int.recv() => "SIGINT",

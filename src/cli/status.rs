@@ -177,7 +177,7 @@ fn in_grace(grace: &GraceStatus, servers: usize) -> String {
     let time = |secs| text::time(Timestamp::from_parts(secs, 0));
     format!(
         "  note: restored from a dump at {} UTC; older blocks that nothing refers to are kept until {} UTC: {} replicas, {} ({} of {servers} \
-         data servers have reported)\n    if the dump was too old, restore a newer one before that time: docs/backup.md",
+         data servers have reported)\n    if the dump was too old, restore a newer one before that time: `pohmelfs restore --help`",
         time(grace.restored),
         time(grace.until),
         grace.kept.replicas,

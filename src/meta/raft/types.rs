@@ -230,7 +230,7 @@ fn read_record(position: &Position) -> Result<PositionRecord, StoreError> {
 
 /// What to do with a server whose files are damaged.
 pub(super) const WAY_OUT: &str = "put this server's directory aside and start it with an empty one while all other metadata servers run: it rejoins by snapshot. If there are none, or \
-     others are damaged too, keep all of them and restore the newest dump (docs/backup.md)";
+     others are damaged too, keep all of them and restore the newest dump (`pohmelfs restore --help`)";
 
 #[cfg(test)]
 mod tests {

@@ -1,0 +1,94 @@
+//! `pohmelfs config`: an example of a configuration, and what the program understands of a given one.
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use clap::{Args, Subcommand};
+use serde_json::json;
+
+use super::files;
+use super::service::FileArgs;
+use crate::cli::{Failure, Global, logging, text};
+use crate::config::{Detail, Machine, Plan, STATE_DIRECTORY};
+
+const EXAMPLE_HEADER: &str = "\
+# A cluster of one machine, which only that machine reaches:
+#   pohmelfs serve --config FILE
+# For several machines, `pohmelfs init --hosts A,B,C` writes the files.
+#
+# A machine may have [meta], [data] or both. A key after `#` shows its default.
+# Sizes and times stand in quotes: \"4GiB\", \"10s\".
+";
+
+#[derive(Clone, Debug, Args)]
+#[command(after_help = "\
+Examples:
+  pohmelfs config example > pohmelfs.toml
+  pohmelfs config check pohmelfs.toml")]
+pub(in crate::cli) struct ConfigArgs {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Clone, Debug, Subcommand)]
+enum Command {
+    /// Print a configuration that works, with the meaning of every key
+    #[command(after_help = "Examples:\n  pohmelfs config example > pohmelfs.toml")]
+    Example,
+    /// Print what a configuration means, or all its mistakes
+    #[command(after_help = "\
+Examples:
+  pohmelfs config check
+  pohmelfs config check host1.toml --set meta.limits.cache_bytes=4GiB
+  pohmelfs config check --json | jq -r '.data.directories[]'")]
+    Check {
+        /// The file, instead of --config
+        file: Option<PathBuf>,
+        #[command(flatten)]
+        source: FileArgs,
+        /// Print JSON, with sizes in bytes and times in milliseconds
+        #[arg(long)]
+        json: bool,
+    },
+    /// Print a line for each directory: `meta` or `data`, and its path. The service waits for their disks
+    #[command(hide = true, after_help = "Examples:\n  pohmelfs config directories --config host1.toml")]
+    Directories(FileArgs),
+}
+
+pub(in crate::cli) fn run(global: &Global, args: &ConfigArgs) -> Result<ExitCode, Failure> {
+    logging::start(global, "warn").map_err(Failure::usage)?;
+    let output = match &args.command {
+        Command::Example => {
+            let plan =
+                Plan::new(vec!["127.0.0.1".parse().map_err(Failure::new)?], Path::new(STATE_DIRECTORY));
+            EXAMPLE_HEADER.to_owned() + &plan.machines().map_err(Failure::new)?[0].to_toml(Detail::Explained)
+        }
+        Command::Check { file, source, json } => {
+            let machine = files::load(file.as_ref().unwrap_or(&source.config), &source.set)?;
+            if *json { format!("{:#}\n", json!(machine)) } else { understood(&machine) }
+        }
+        Command::Directories(source) => {
+            let mut lines = String::new();
+            for server in files::load(&source.config, &source.set)?.servers() {
+                lines.extend(
+                    server
+                        .directories
+                        .iter()
+                        .map(|dir| format!("{} {}\n", server.part.name(), dir.display())),
+                );
+            }
+            lines
+        }
+    };
+    text::end(text::print(&output), ExitCode::SUCCESS)
+}
+
+/// Every key, and then the verdict, where it stays on the screen.
+fn understood(machine: &Machine) -> String {
+    let mut text =
+        format!("{}\n# The configuration is fine. It runs:\n", machine.to_toml(Detail::All).trim_start());
+    for server in machine.servers() {
+        text += &format!("#   the {} {}, reached at {}\n", server.part.title(), server.name, server.address);
+    }
+    text
+}

@@ -1,0 +1,89 @@
+//! Reads and writes the configuration files of machines for commands.
+//!
+//! Holds: a file that says something else is never replaced, because it may be all that names a cluster's
+//! disks.
+
+use std::io::Write;
+use std::path::Path;
+
+use crate::cli::Failure;
+use crate::config::{Detail, MACHINE_FILE, Machine, Source};
+use crate::types::NodeAddress;
+
+const HEADER: &str = "\
+# `pohmelfs serve --config FILE` runs the servers of this file.
+# `pohmelfs config example` explains every key.
+";
+
+/// Loads a file, with the variables of this process and the flags `set`.
+pub(super) fn load(file: &Path, set: &[(String, String)]) -> Result<Machine, Failure> {
+    let name = file.display();
+    if matches!(file.try_exists(), Ok(false)) {
+        return Err(Failure::usage(format!("{name} does not exist: `pohmelfs init` writes a configuration")));
+    }
+    Machine::load(&Source { flags: set.to_vec(), ..Source::file_and_env(file) }).map_err(|error| {
+        let (text, prefix) = (error.to_string(), format!("{name}: "));
+        if !file.is_file() || std::fs::File::open(file).is_err() {
+            return Failure::usage(text);
+        }
+        let lines: Vec<&str> = text.lines().map(|line| line.strip_prefix(&prefix).unwrap_or(line)).collect();
+        let count =
+            if lines.len() == 1 { "a mistake".to_owned() } else { format!("{} mistakes", lines.len()) };
+        Failure::usage(format!("{name} has {count}:\n  {}", lines.join("\n  ")))
+    })
+}
+
+/// The metadata servers in the configuration of this machine, if it has one.
+pub(in crate::cli) fn own_cluster() -> Result<Option<Vec<NodeAddress>>, Failure> {
+    let file = Path::new(MACHINE_FILE);
+    if !file.exists() {
+        return Ok(None);
+    }
+    let machine =
+        load(file, &[]).map_err(|why| Failure::usage(format!("--cluster is not given, and {why}")))?;
+    Ok(Some(machine.cluster().into_iter().map(NodeAddress).collect()))
+}
+
+/// Whether `file` still has to be written. Fails if it exists and says something else.
+pub(super) fn is_new(file: &Path, machine: &Machine) -> Result<bool, Failure> {
+    if file.symlink_metadata().is_err() {
+        return Ok(true);
+    }
+    match Machine::load(&Source { file: Some(file.to_owned()), ..Source::default() }) {
+        Ok(there) if there == *machine => Ok(false),
+        _ => Err(Failure::new(format!(
+            "{} exists and says something else: edit it, or move it away; nothing was changed",
+            file.display()
+        ))),
+    }
+}
+
+/// Writes a new file durably, and makes its directory.
+pub(super) fn write(file: &Path, machine: &Machine) -> Result<(), Failure> {
+    if !is_new(file, machine)? {
+        return Ok(());
+    }
+    let text = HEADER.to_owned() + &machine.to_toml(Detail::Changed);
+    file.parent().map_or(Ok(()), std::fs::create_dir_all).map_err(cannot("make the directory of", file))?;
+    let mut opened = std::fs::File::create_new(file).map_err(cannot("write", file))?;
+    let written = opened.write_all(text.as_bytes()).and_then(|()| opened.sync_all());
+    if written.is_err() {
+        std::fs::remove_file(file).map_err(cannot("remove the incomplete", file))?;
+    }
+    written.map_err(cannot("write", file))
+}
+
+/// Turns the error of a call on `path` into "cannot VERB PATH: REASON".
+pub(super) fn cannot(verb: &str, path: &Path) -> impl Fn(std::io::Error) -> Failure {
+    move |error| Failure::new(format!("cannot {verb} {}: {error}", path.display()))
+}
+
+/// A path as one word of a command that a person pastes into a shell.
+pub(super) fn quoted(path: &Path) -> String {
+    let text = path.to_string_lossy();
+    if text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c)) {
+        text.into_owned()
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
+    }
+}

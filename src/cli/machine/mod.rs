@@ -1,0 +1,16 @@
+//! The commands that set a machine up and run its servers: `try`, `init`, `config` and `serve`.
+//!
+//! Each server is a process of its own (`process`), so that it fails alone.
+//! Not here: what happens within such a process (`cli/serve`).
+
+pub(super) mod configure;
+mod files;
+pub(super) mod init;
+mod process;
+pub(super) mod service;
+mod systemd;
+pub(super) mod trial;
+mod trial_dir;
+
+pub(super) use files::own_cluster;
+pub(super) use process::end_with;

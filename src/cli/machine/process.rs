@@ -1,0 +1,127 @@
+//! A server as a child process of `serve` or `try`.
+//!
+//! Holds: a server stops when its parent ends, even by `kill -9`. It gets the signals of a terminal only
+//! through its parent, because a second signal would end it without handing over.
+
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal};
+
+use crate::cli::serve::Stop;
+use crate::cli::{Failure, Global, health, logging};
+use crate::config::{Part, Server};
+use crate::{http, runtime};
+
+/// Time between two looks at the servers. Nobody notices such a delay.
+pub(super) const LOOK_GAP: Duration = Duration::from_millis(100);
+/// Longer than a server waits for its own tasks when it stops.
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+/// Longest wait for the answer to `/readyz`.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A command that runs this program, even if a newer one has replaced its file.
+pub(super) fn this_program() -> Command {
+    let mut command = Command::new("/proc/self/exe");
+    command.arg0("pohmelfs").stdin(Stdio::null()).process_group(0);
+    command
+}
+
+/// In the child: asks the kernel for a SIGTERM when `parent` ends.
+pub(in crate::cli) fn end_with(parent: i32) -> Result<(), Failure> {
+    rustix::process::set_parent_process_death_signal(Some(Signal::TERM))
+        // Without a name, `top` shows this process as `exe`.
+        .and_then(|()| rustix::thread::set_name(c"pohmelfs"))
+        .map_err(|e| Failure::new(format!("cannot tie this server to process {parent}: {e}")))?;
+    if Pid::as_raw(rustix::process::getppid()) != parent {
+        return Err(Failure::new(format!("process {parent}, which started this server, has ended")));
+    }
+    Ok(())
+}
+
+/// Why a server is not ready; `None` if it is. Fails if the server does not answer.
+pub(super) async fn why_not_ready(server: &Server) -> Result<Option<String>, Failure> {
+    let address = server.http_listen.strip_prefix("0.0.0.0:").map(|port| format!("127.0.0.1:{port}"));
+    let answer = http::get(address.as_ref().unwrap_or(&server.http_listen), "/readyz", ANSWER_TIMEOUT).await;
+    let (status, body) = answer.map_err(Failure::new)?;
+    Ok((status != 200).then(|| health::reason(status, &body)))
+}
+
+/// A server that can be started, again and again.
+pub(super) struct Process {
+    pub(super) server: Server,
+    pub(super) command: Command,
+    child: Option<Child>,
+}
+
+impl Process {
+    pub(super) fn new(global: &Global, server: Server, file: &Path) -> Self {
+        let mut command = this_program();
+        command.arg(server.part.name()).arg("--config").arg(file).stdout(Stdio::null());
+        command.env("POHMELFS_PARENT", std::process::id().to_string());
+        command.env(
+            "POHMELFS_LOG_FORMAT",
+            if global.log_format == logging::Format::Json { "json" } else { "text" },
+        );
+        command.envs(global.log.iter().map(|filter| ("POHMELFS_LOG", filter)));
+        command.envs(global.threads.map(|count| ("POHMELFS_THREADS", count.to_string())));
+        Self { server, command, child: None }
+    }
+
+    /// Starts the server and returns its process id. Only the main thread may call this: the kernel signals
+    /// the child when the thread that started it ends.
+    pub(super) fn start(&mut self) -> Result<u32, Failure> {
+        let child = self
+            .command
+            .spawn()
+            .map_err(|e| Failure::new(format!("cannot start {}: {e}", self.server.name)))?;
+        Ok(self.child.insert(child).id())
+    }
+
+    /// Its process id, while it runs.
+    pub(super) fn id(&self) -> Option<u32> {
+        self.child.as_ref().map(Child::id)
+    }
+
+    /// How the server ended, if it has ended since the last call.
+    pub(super) fn ended(&mut self) -> Result<Option<ExitStatus>, Failure> {
+        let status = self.child.as_mut().map_or(Ok(None), Child::try_wait)?;
+        self.child.take_if(|_| status.is_some());
+        Ok(status)
+    }
+
+    fn signal(&self, signal: Signal) -> Result<(), Failure> {
+        let Some(child) = &self.child else { return Ok(()) };
+        rustix::process::kill_process(Pid::from_child(child), signal)
+            .map_err(|e| Failure::new(format!("cannot stop {}: {e}", self.server.name)))
+    }
+}
+
+/// Stops all servers in order. A further signal, or too long a wait, kills them.
+pub(super) async fn stop_all(processes: &mut [Process], stop: &mut Stop) -> Result<(), Failure> {
+    let in_order = async {
+        // Data servers go first, so that they do not wait for metadata servers that are gone.
+        for part in [Part::Data, Part::Meta] {
+            for process in processes.iter().filter(|process| process.server.part == part) {
+                // A suspended process handles no signal until it continues.
+                process.signal(Signal::TERM).and_then(|()| process.signal(Signal::CONT))?;
+            }
+            for process in processes.iter_mut().filter(|process| process.server.part == part) {
+                while process.id().is_some() && process.ended()?.is_none() {
+                    runtime::sleep(LOOK_GAP).await;
+                }
+            }
+        }
+        Ok(())
+    };
+    // Killing a server loses nothing that it has acknowledged.
+    let why = tokio::select! {
+        stopped = in_order => return stopped,
+        () = stop.asked() => "a second signal came".to_owned(),
+        () = runtime::sleep(STOP_TIMEOUT) => format!("they did not stop within {STOP_TIMEOUT:?}"),
+    };
+    processes.iter().try_for_each(|process| process.signal(Signal::KILL))?;
+    Err(Failure::new(format!("the servers were killed, because {why}")))
+}

@@ -1,0 +1,122 @@
+//! `pohmelfs serve`: runs the servers of one file, and starts a server again when it has ended.
+//!
+//! Holds: the end of one server never stops the other. If all servers fail at their start, the command fails.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Args;
+
+use super::files;
+use super::process::{LOOK_GAP, Process, stop_all};
+use crate::cli::serve::Stop;
+use crate::cli::{Failure, Global, key_value, logging, run_to_end};
+use crate::config::{MACHINE_FILE, Part};
+use crate::runtime::{self, Instant};
+
+/// The pause before a server is started again. It doubles while the server keeps ending, so that a dead disk
+/// does not flood the log. A server that has run for the longest pause begins with the shortest again.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Debug, Args)]
+#[command(after_help = "\
+Examples:
+  pohmelfs serve
+  pohmelfs serve --config host1.toml
+  pohmelfs serve --config host1.toml --set meta.limits.cache_bytes=4GiB
+
+The parts [meta] and [data] of the file each run as a process of their own.
+A server that ends is started again; the other one goes on meanwhile.")]
+pub(in crate::cli) struct ServiceArgs {
+    #[command(flatten)]
+    source: FileArgs,
+}
+
+// The flags that name the configuration of a machine.
+#[derive(Clone, Debug, Args)]
+pub(super) struct FileArgs {
+    /// Configuration file, TOML
+    #[arg(long, env = "POHMELFS_CONFIG", value_name = "FILE", default_value = MACHINE_FILE)]
+    pub(super) config: PathBuf,
+    /// Set a key, such as data.reserve_bytes=1GiB; overrides environment and file
+    #[arg(long, value_name = "KEY=VALUE", value_parser = key_value)]
+    pub(super) set: Vec<(String, String)>,
+}
+
+pub(in crate::cli) fn run(global: &Global, args: &ServiceArgs) -> Result<ExitCode, Failure> {
+    logging::start(global, "info").map_err(Failure::usage)?;
+    let FileArgs { config, set } = &args.source;
+    let machine = files::load(config, set)?;
+    if !config.is_file() {
+        return Err(Failure::usage(format!(
+            "{} must be a regular file: each server reads it at its start",
+            config.display()
+        )));
+    }
+    let mut processes: Vec<Process> =
+        machine.servers().map(|server| Process::new(global, server, config)).collect();
+    for process in &mut processes {
+        process.command.args(set.iter().map(|(key, value)| format!("--set={key}={value}")));
+    }
+    run_to_end(tokio::runtime::Builder::new_current_thread().enable_all().build()?, async {
+        let mut stop = Stop::listen()?;
+        // `keep_running` is dropped only while it sleeps.
+        let outcome = tokio::select! {
+            failed = keep_running(&mut processes) => failed,
+            () = stop.asked() => Ok(ExitCode::SUCCESS),
+        };
+        stop_all(&mut processes, &mut stop).await?;
+        outcome
+    })
+}
+
+/// When a server is started.
+#[derive(Clone)]
+struct Schedule {
+    /// Its last start while it runs, otherwise its next one.
+    start: Instant,
+    pause: Duration,
+    /// It has ended with an error of its own, soon after its last start.
+    cannot_start: bool,
+}
+
+impl Schedule {
+    fn ended(&mut self, now: Instant, is_error: bool) {
+        let is_soon = now - self.start < PAUSE_MAX;
+        self.pause = if is_soon { (self.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX) } else { PAUSE_MIN };
+        (self.start, self.cannot_start) = (now + self.pause, is_soon && is_error);
+    }
+}
+
+/// Returns only with a failure.
+async fn keep_running(processes: &mut [Process]) -> Result<ExitCode, Failure> {
+    for process in processes.iter_mut() {
+        process.start()?;
+        if process.server.part == Part::Data {
+            // An operator gives up missing directories for one start, not for those that happen by
+            // themselves.
+            process.command.arg("--set=forget_missing=false");
+        }
+    }
+    let first = Schedule { start: runtime::now(), pause: Duration::ZERO, cannot_start: false };
+    let mut schedules = vec![first; processes.len()];
+    while !schedules.iter().all(|schedule| schedule.cannot_start) {
+        runtime::sleep(LOOK_GAP).await;
+        let now = runtime::now();
+        for (process, schedule) in processes.iter_mut().zip(&mut schedules) {
+            if let Some(status) = process.ended()? {
+                schedule.ended(now, status.code().is_some_and(|code| code != 0));
+                tracing::error!(name = %process.server.name, %status, next_start_in = ?schedule.pause, "server has ended");
+            } else if process.id().is_none() && now >= schedule.start {
+                schedule.cannot_start = false;
+                if let Err(reason) = process.start() {
+                    schedule.ended(now, true);
+                    tracing::error!(%reason, next_start_in = ?schedule.pause, "server was not started");
+                }
+            }
+        }
+    }
+    Err(Failure::new("no server of this machine can start: the lines above say why"))
+}

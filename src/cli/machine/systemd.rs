@@ -1,0 +1,99 @@
+//! Sets up and starts the service that the package has installed, for `pohmelfs init --start`.
+//!
+//! Holds: only the servers' own directories are given to the user of the service, never those above them.
+
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use super::files::{self, cannot};
+use super::process::{LOOK_GAP, why_not_ready};
+use crate::cli::Failure;
+use crate::config::{MACHINE_FILE, Machine, STATE_DIRECTORY};
+use crate::runtime;
+
+const UNIT: &str = "pohmelfs.service";
+const USER: &str = "pohmelfs";
+/// A server that answers and is not ready after this time probably waits for other machines.
+const READY_WAIT: Duration = Duration::from_secs(2);
+/// A server answers before it opens its disks, so this is enough for a very busy machine.
+const ANSWER_WAIT: Duration = Duration::from_secs(20);
+
+/// Fails unless this process can start the service.
+pub(super) fn check() -> Result<(), Failure> {
+    let why = if !Path::new("/run/systemd/system").exists() {
+        "systemd does not run on this machine"
+    } else if run(Command::new("systemctl").args(["cat", UNIT])).is_err() {
+        "the service of the package pohmelfs is not installed"
+    } else if rustix::process::geteuid().is_root() {
+        return Ok(());
+    } else {
+        return Err(Failure::new(format!(
+            "--start writes {MACHINE_FILE} and starts a service: run it as root"
+        )));
+    };
+    Err(Failure::new(format!(
+        "{why}: leave out --start, and run `pohmelfs serve --config FILE` with the file of this host"
+    )))
+}
+
+/// Makes `machine` the configuration of this machine and starts it. Returns a line for each server.
+pub(super) async fn start(machine: &Machine) -> Result<String, Failure> {
+    let file = Path::new(MACHINE_FILE);
+    let is_new = files::is_new(file, machine)?;
+    let directories: Vec<_> = machine.servers().flat_map(|server| server.directories).collect();
+    let mut disks = directories.iter().filter_map(|directory| directory.parent());
+    if let Some(disk) = disks.find(|disk| !disk.is_dir() && *disk != Path::new(STATE_DIRECTORY)) {
+        return Err(Failure::usage(format!(
+            "{} is not a directory: mount its disk, or make it",
+            disk.display()
+        )));
+    }
+    run(Command::new("install").args(["-d", "-m", "750", "-o", USER, "-g", USER]).args(&directories))?;
+    files::write(file, machine)?;
+    if is_new {
+        // The service and the commands of all users read it, whatever the umask of root is.
+        std::fs::set_permissions(file, std::fs::Permissions::from_mode(0o644))
+            .map_err(cannot("set the mode of", file))?;
+    }
+    // `enable` also reloads the units, and so the service learns which disks it waits for.
+    run(Command::new("systemctl").args(["enable", UNIT]))?;
+    run(Command::new("systemctl").args([if is_new { "restart" } else { "start" }, UNIT]))?;
+    states(machine).await
+}
+
+async fn states(machine: &Machine) -> Result<String, Failure> {
+    let (began, mut lines) = (runtime::now(), String::new());
+    for server in machine.servers() {
+        let name = &server.name;
+        lines += &loop {
+            match why_not_ready(&server).await {
+                Ok(None) => break format!("  {name} is ready\n"),
+                // The reasons of the servers are written for failures, and would alarm at a first start.
+                Ok(Some(_)) if began.elapsed() > READY_WAIT => {
+                    break format!(
+                        "  {name} runs, and waits for the others (`pohmelfs health {}`)\n",
+                        server.http
+                    );
+                }
+                Err(why) if began.elapsed() > ANSWER_WAIT => {
+                    return Err(Failure::new(format!(
+                        "{name} does not run ({why}): `journalctl -u pohmelfs` says why"
+                    )));
+                }
+                _ => runtime::sleep(LOOK_GAP).await,
+            }
+        };
+    }
+    Ok(lines)
+}
+
+fn run(command: &mut Command) -> Result<(), Failure> {
+    let program = command.get_program().display().to_string();
+    let output = command.output().map_err(cannot("run", Path::new(&program)))?;
+    if output.status.success() {
+        return Ok(());
+    }
+    Err(Failure::new(format!("{program} failed: {}", String::from_utf8_lossy(&output.stderr))))
+}

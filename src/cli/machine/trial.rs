@@ -1,0 +1,234 @@
+//! `pohmelfs try`: a whole cluster on this machine, until it is stopped.
+//!
+//! Holds: the addresses are printed only when files can be written. A server that ends stays away until
+//! SIGUSR1, so that a person can watch the cluster without it.
+
+use std::fs;
+use std::io::IsTerminal;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Args;
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::files::{cannot, quoted};
+use super::process::{LOOK_GAP, Process, stop_all, this_program, why_not_ready};
+use super::trial_dir::TrialDir;
+use crate::cli::serve::Stop;
+use crate::cli::{Failure, Global, text};
+use crate::client::{Client, ClientOptions};
+use crate::config::Part;
+use crate::mount::table;
+use crate::runtime;
+use crate::types::{Cred, NodeAddress, SetAttr};
+
+/// A new cluster is ready in a second or two; an old one may have to read a long log first.
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
+
+#[derive(Clone, Debug, Args)]
+#[command(after_help = "\
+Examples:
+  pohmelfs try                       a cluster that is deleted when it stops
+  pohmelfs try ~/cluster             a cluster that keeps its files
+  pohmelfs try --servers 3           a cluster that survives dead servers
+
+It prints how to use the cluster, and runs until Ctrl-C or SIGTERM.
+SIGUSR1 starts the servers again that were killed.")]
+pub(in crate::cli) struct TryArgs {
+    /// Where the cluster stores, and is found again at the next start [default: a temporary directory]
+    dir: Option<PathBuf>,
+    /// Number of data servers. From 3 on, there are three metadata servers and three replicas [default: 1]
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..=9))]
+    servers: Option<u8>,
+    /// The first of 60 ports [default: free ports]
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1024..=65_400))]
+    port: Option<u16>,
+}
+
+pub(in crate::cli) async fn run(global: &Global, args: &TryArgs) -> Result<ExitCode, Failure> {
+    let mut stop = Stop::listen()?;
+    let mut hang_up = signal(SignalKind::hangup())?;
+    let mut trial = Trial { dir: TrialDir::open(args.dir.as_deref())?, processes: Vec::new() };
+    // Whatever `run` has started is in `trial`, and is stopped below.
+    let outcome = tokio::select! {
+        ended = Box::pin(trial.run(global, args)) => ended,
+        () = stop.asked() => Ok(()),
+        // Under nohup, the cluster outlives its terminal.
+        _ = hang_up.recv(), if std::io::stdout().is_terminal() => Ok(()),
+    };
+    let kept = format!("`{} try {}` starts it again", program(), quoted(&trial.dir.path));
+    let files = if trial.dir.is_temporary { "its files are deleted" } else { &kept };
+    let unmounted = unmount(&trial.dir.mount_point());
+    let stopped = stop_all(&mut trial.processes, &mut stop).await;
+    outcome.and(unmounted).and(stopped).and(trial.dir.close())?;
+    text::note(&format!("\nThe cluster has stopped; {files}.\n"));
+    Ok(ExitCode::SUCCESS)
+}
+
+struct Trial {
+    dir: TrialDir,
+    processes: Vec<Process>,
+}
+
+impl Trial {
+    /// Returns when all servers have ended.
+    async fn run(&mut self, global: &Global, args: &TryArgs) -> Result<(), Failure> {
+        let mut again = signal(SignalKind::user_defined1())?;
+        for server in self.dir.servers(args.servers, args.port)? {
+            let file = self.dir.file(&server.name, "toml");
+            self.processes.push(Process::new(global, server, &file));
+        }
+        let mount_point = self.dir.mount_point();
+        if table::at(&mount_point).is_none() {
+            fs::create_dir_all(&mount_point).map_err(cannot("make", &mount_point))?;
+        }
+        self.start_missing()?;
+        self.await_ready().await?;
+        let replica_count = self.prepare().await?;
+        text::print(&self.welcome(replica_count))?;
+        while self.processes.iter().any(|process| process.id().is_some()) {
+            // A signal that comes at another moment is kept for the next round.
+            tokio::select! {
+                _ = again.recv() => self.report_ended().and_then(|()| self.start_missing())?,
+                () = runtime::sleep(LOOK_GAP) => self.report_ended()?,
+            }
+        }
+        Ok(())
+    }
+
+    fn start_missing(&mut self) -> Result<(), Failure> {
+        for process in self.processes.iter_mut().filter(|process| process.id().is_none()) {
+            let [log, pid] = ["log", "pid"].map(|ending| self.dir.file(&process.server.name, ending));
+            process.command.stderr(
+                fs::File::options().create(true).append(true).open(&log).map_err(cannot("write", &log))?,
+            );
+            fs::write(&pid, format!("{}\n", process.start()?)).map_err(cannot("write", &pid))?;
+        }
+        Ok(())
+    }
+
+    fn report_ended(&mut self) -> Result<(), Failure> {
+        for process in &mut self.processes {
+            if let Some(status) = process.ended()? {
+                let (name, own) = (&process.server.name, std::process::id());
+                text::note(&format!("{name} has ended, {status}; `kill -USR1 {own}` starts it again\n"));
+            }
+        }
+        Ok(())
+    }
+
+    async fn await_ready(&mut self) -> Result<(), Failure> {
+        let deadline = runtime::now() + READY_TIMEOUT;
+        loop {
+            let mut waiting = None;
+            for process in &mut self.processes {
+                let (ended, name) = (process.ended()?, &process.server.name);
+                if let Some(status) = ended {
+                    let file = self.dir.file(name, "log");
+                    let log = fs::read_to_string(&file).map_err(cannot("read", &file))?;
+                    let why = log.lines().last().unwrap_or_default().trim_start_matches("pohmelfs: ");
+                    return Err(Failure::new(format!("{name} has ended ({status}): {why}")));
+                }
+                if waiting.is_none() {
+                    let why =
+                        why_not_ready(&process.server).await.unwrap_or_else(|failure| Some(failure.message));
+                    waiting = why.map(|why| format!("{name} is not ready after {READY_TIMEOUT:?}: {why}"));
+                }
+            }
+            match waiting {
+                None => return Ok(()),
+                Some(why) if runtime::now() > deadline => return Err(Failure::new(why)),
+                Some(_) => runtime::sleep(LOOK_GAP).await,
+            }
+        }
+    }
+
+    fn cluster(&self) -> Vec<NodeAddress> {
+        let servers = self.processes.iter().map(|process| &process.server);
+        servers.filter(|server| server.part == Part::Meta).map(|server| server.address.clone()).collect()
+    }
+
+    /// Gives the top directory to the caller, who need not be root, and waits until blocks can be stored.
+    /// Returns the number of replicas.
+    async fn prepare(&self) -> Result<u8, Failure> {
+        let options = ClientOptions {
+            label: "pohmelfs try".to_owned(),
+            cred: Cred::root(),
+            ..ClientOptions::default()
+        };
+        let client = Client::connect(&self.cluster(), options).await?;
+        let (user, group) = (rustix::process::geteuid(), rustix::process::getegid());
+        if !user.is_root() {
+            let owner = SetAttr { uid: Some(user.as_raw()), gid: Some(group.as_raw()), ..SetAttr::default() };
+            client.setattr("/", owner, false).await?;
+        }
+        let deadline = runtime::now() + READY_TIMEOUT;
+        while client.refresh_map().await?.groups.is_empty() {
+            if runtime::now() > deadline {
+                return Err(Failure::new(format!(
+                    "the data servers take no blocks: is the disk of {} full?",
+                    self.dir.path.display()
+                )));
+            }
+            runtime::sleep(LOOK_GAP).await;
+        }
+        let replica_count = client.map().layout.replica_count;
+        client.close().await;
+        Ok(replica_count)
+    }
+
+    fn welcome(&self, replica_count: u8) -> String {
+        let cluster = self.cluster().into_iter().map(|address| address.0).collect::<Vec<_>>().join(",");
+        let replicas = match replica_count {
+            1 => "one replica of each block".to_owned(),
+            count => format!("{count} replicas of each block"),
+        };
+        let fate = if self.dir.is_temporary {
+            "That deletes its files; `pohmelfs try DIR` makes a cluster that keeps them."
+        } else {
+            "Its files are kept."
+        };
+        let line = |process: &Process| {
+            let (server, id) = (&process.server, process.id().unwrap_or_default());
+            format!("  {}  {}  process {id}\n", server.name, server.address)
+        };
+        format!(
+            "A cluster with {replicas} runs in {dir}\n{servers}\n\
+             Use it, in another terminal:\n  export POHMELFS_CLUSTER={cluster}\n  {program} status\n\n\
+             Its page:\n  http://{page}/\n\n\
+             Mount it:\n  {program} mount --cluster {cluster} {mount_point}\n\n\
+             Stop it with Ctrl-C or `kill {own}`.\n{fate}\n",
+            dir = quoted(&self.dir.path),
+            servers = self.processes.iter().map(line).collect::<String>(),
+            program = program(),
+            page = self.processes[0].server.http,
+            mount_point = quoted(&self.dir.mount_point()),
+            own = std::process::id(),
+        )
+    }
+}
+
+/// How a shell in any directory calls this program.
+fn program() -> String {
+    let called = PathBuf::from(std::env::args_os().next().unwrap_or_else(|| "pohmelfs".into()));
+    let is_on_path = called.components().count() == 1;
+    quoted(&std::path::absolute(&called).ok().filter(|_| !is_on_path).unwrap_or(called))
+}
+
+/// Unmounts `dir` while the servers still run, by force if it is in use.
+fn unmount(dir: &Path) -> Result<(), Failure> {
+    let attempt = |flags: &[&str]| this_program().arg("umount").args(flags).arg(dir).output();
+    if table::at(dir).is_none() || attempt(&[])?.status.success() {
+        return Ok(());
+    }
+    let forced = attempt(&["--force"])?;
+    if forced.status.success() {
+        return Ok(());
+    }
+    text::note(&String::from_utf8_lossy(&forced.stderr));
+    Err(Failure::new(format!(
+        "the cluster has stopped, but its mount and its files are left: run `sudo umount -l {}`",
+        quoted(dir)
+    )))
+}

@@ -1,0 +1,116 @@
+#!/usr/bin/env bash
+# A new user follows docs/start.md on machines that have only the package; then the package is upgraded, removed and
+# purged, and the files of the cluster stay. POHMELFS_BIN names the program. Exit code 77: it cannot run here.
+# shellcheck disable=SC2016  # the shells of the machines expand the scripts in single quotes
+set -Eeuo pipefail
+root=$(cd "$(dirname "$0")/../.." && pwd)
+
+if [ $$ != 1 ]; then
+    skip() { echo "skipped: it needs $*"; exit 77; }
+    for tool in dpkg-deb apt ip pgrep /usr/lib/systemd/systemd; do command -v "$tool" >/dev/null || skip "$tool"; done
+    { [ -e /dev/fuse ] && [ -L /bin ] && unshare --mount --net true; } || skip "root, /dev/fuse and a merged /usr"
+    POHMELFS_BIN=${POHMELFS_BIN:-$("$root/scripts/static")}
+    export POHMELFS_BIN
+    own=$(findmnt --first-only --noheadings --types cgroup2 --output TARGET) || skip "cgroup2"
+    cgroup=$(mktemp -d -p "$own$(sed -n 's/^0:://p' /proc/self/cgroup)" pohmelfs-XXXXXX) || skip "a control group"
+    work=$(mktemp -d)
+    trap 'rmdir "$work"; find "$cgroup" -depth -type d -delete' EXIT
+    work=$work cgroup=$cgroup unshare --mount --net --pid --fork --kill-child --mount-proc "$0"
+    exit
+fi
+
+mount -t tmpfs -o mode=755 tmpfs "$work"
+# shellcheck source=tests/package/machines.sh
+. "$root/tests/package/machines.sh"
+trap 'echo "FAILED in lines $LINENO ${BASH_LINENO[*]}"; for host in "${!init_of[@]}"; do on "$host" "journalctl -n 25" || true; done' ERR
+step() { printf '\n== %s (%d s so far)\n' "$*" "$SECONDS"; }
+fails() { ! on "$@"; }
+is_healthy() { [[ $(on host2 'pohmelfs status --json') == *$'\n  "health": "ok"'* ]]; }
+
+# Reads the first commands below a heading of docs/start.md into `commands`.
+read_commands() { # HEADING
+    mapfile -t commands < <(sed -n "/^## $1\$/,/^\`\`\`\$/p" "$root/docs/start.md" | sed '1,/^```sh/d; $d; s/ *#.*//; s/^sudo //')
+    [ "${#commands[@]}" = 3 ]
+}
+
+step "packages and machines"
+"$root/scripts/package" --quick --out "$work/packages" deb tar
+"$root/scripts/package" --quick --out "$work/packages/next" --revision 2 deb
+head -c 9000000 /dev/urandom >"$work/packages/file"
+for number in 1 2 3; do boot "$number"; done
+
+step "the tarball has a program that runs"
+on host3 'tar -C /tmp --strip-components=1 -xf pohmelfs-*.tar.gz; /tmp/bin/pohmelfs version; test -s /tmp/share/man/man1/pohmelfs.1.gz'
+
+step "one machine: from the package to a mounted directory"
+read_commands "On one machine"
+on host1 "${commands[0]}"
+on host1 "${commands[1]}" >"$work/try" &
+await grep 'Stop it' "$work/try"
+mount=$(grep -o 'pohmelfs mount .*' "$work/try")
+on host1 "$mount; cp file ${mount##* }; cmp file ${mount##* }/file"
+
+step "a user who is not root can try it too; stopping leaves nothing behind"
+on host1 "$(grep -o 'kill [0-9]*' "$work/try")"
+wait $!
+as_user() { on host1 "HOME=/tmp setpriv --reuid=nobody --regid=nogroup --clear-groups bash -ec ${1@Q}"; }
+as_user "${commands[1]}" >"$work/user" &
+await grep 'Stop it' "$work/user"
+as_user "$(grep export "$work/user"); pohmelfs fs put file /file; $(grep -o 'kill [0-9]*' "$work/user")"
+wait $!
+fails host1 'ls -d /tmp/pohmelfs-try-* || grep fuse.pohmelfs /proc/mounts'
+
+step "three machines: three commands on each"
+read_commands "On three machines"
+for command in "${commands[@]}"; do
+    for host in host1 host2 host3; do on "$host" "$command"; done
+done
+on host1 'cp file /mnt/'
+on host3 'cmp file /mnt/file'
+
+step "the user, the helper of mount(8), completions and pages"
+on host1 'test "$(pgrep --count --uid pohmelfs --full "^pohmelfs (serve|meta|data)")" -ge 2'
+on host1 'umount /mnt; mount -t pohmelfs host2:/ /mnt; cmp file /mnt/file; umount /mnt'
+on host1 '. /usr/share/bash-completion/completions/pohmelfs; set +u; COMP_WORDS=(pohmelfs ser) COMP_CWORD=1
+    _pohmelfs pohmelfs ser pohmelfs; test "${COMPREPLY[*]}" = serve'
+on host1 'zgrep -c EXAMPLES /usr/share/man/man1/pohmelfs-config-check.1.gz; test -z "$(dpkg --verify pohmelfs)"'
+if command -v logrotate; then
+    on host1 'logrotate --force --state /tmp/rotated /etc/logrotate.d/pohmelfs; test -s /var/log/pohmelfs/mount-mnt.log.1.gz'
+fi
+
+step "an upgrade restarts the servers, and the mount stays"
+before=$(on host2 'systemctl show --value -p MainPID pohmelfs')
+on host2 "dpkg -i next/*.deb; systemctl is-active pohmelfs; test ! -e /proc/$before; cmp file /mnt/file"
+await is_healthy
+
+step "the service does not start without the disk of its metadata"
+on host1 'systemctl stop pohmelfs; mkdir /disks
+    for name in meta-1 data-1; do
+        mv /var/lib/pohmelfs/$name /disks/
+        echo "/disks/$name /srv/a\040disk/$name none bind,noauto" >>/etc/fstab
+    done
+    sed -i "s|/var/lib/pohmelfs|/srv/a disk|" /etc/pohmelfs/pohmelfs.toml
+    sed -i.good "1s/none bind,/ext4 /" /etc/fstab; systemctl daemon-reload'
+fails host1 'systemctl start pohmelfs'
+step "without a disk of blocks, the metadata server runs"
+on host1 'sed "2s/none bind,/ext4 /" /etc/fstab.good >/etc/fstab; systemctl daemon-reload; systemctl start pohmelfs'
+await on host1 'pohmelfs health host1:7010'
+step "after a power cut it starts by itself, and mounts its disks first"
+on host1 'mv /etc/fstab.good /etc/fstab'
+cut_power host1
+boot 1
+await on host1 'pohmelfs health host1:7010; pohmelfs health host1:7050'
+on host1 'mountpoint "/srv/a disk/meta-1"; mountpoint "/srv/a disk/data-1"'
+
+step "removing keeps the configuration, and purging keeps the files"
+on host2 'pohmelfs umount /mnt'
+on host3 'pohmelfs umount /mnt'
+on host1 'systemctl stop pohmelfs'
+for host in host2 host3; do
+    on "$host" 'dpkg --remove pohmelfs; test -s /etc/pohmelfs/pohmelfs.toml; test ! -e /usr/bin/pohmelfs'
+    fails "$host" 'systemctl is-active pohmelfs'
+    on "$host" 'dpkg --purge pohmelfs; test -z "$(find /etc /var/log -name "*pohmelfs*")"'
+done
+for host in host2 host3; do on "$host" "dpkg -i next/*.deb; ${commands[1]}"; done
+await on host3 'pohmelfs fs cat /file | cmp - file'
+step "all held"

@@ -1,0 +1,278 @@
+//! The first minute of a user: `try`, `init`, `config`, `serve` and the package.
+
+use std::fs;
+use std::path::Path;
+use std::process::{Child, Command};
+use std::time::{Duration, Instant};
+
+use rand::RngExt;
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+
+use super::{PATIENCE, output, pohmelfs, signal, stderr};
+
+/// The directory in which commands run. It is their temporary directory too.
+struct Folder(tempfile::TempDir);
+
+impl Folder {
+    fn new() -> Self {
+        Self(tempfile::tempdir().unwrap())
+    }
+
+    fn command(&self, line: &str) -> Command {
+        let mut command = pohmelfs();
+        command.args(line.split(' ')).current_dir(&self.0).env("TMPDIR", self.0.path());
+        command
+    }
+
+    fn done(&self, line: &str) -> String {
+        let out = self.command(line).output().unwrap();
+        assert!(out.status.success(), "{line}: {}", stderr(&out));
+        String::from_utf8(out.stdout).unwrap()
+    }
+
+    fn refused(&self, line: &str, code: i32, wanted: &str) -> String {
+        let out = self.command(line).output().unwrap();
+        assert!(out.status.code() == Some(code) && stderr(&out).contains(wanted), "{line}: {out:?}");
+        stderr(&out)
+    }
+
+    fn understood(&self, args: &str) -> Value {
+        serde_json::from_str(&self.done(&format!("config check --json {args}"))).unwrap()
+    }
+
+    fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.0.path().join(name)).unwrap()
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        fs::write(self.0.path().join(name), text).unwrap();
+    }
+
+    /// Starts a command that prints to the file `out`.
+    fn start(&self, line: &str) -> Running {
+        let out = fs::File::create(self.0.path().join("out")).unwrap();
+        Running(self.command(line).stdout(out.try_clone().unwrap()).stderr(out).spawn().unwrap())
+    }
+
+    fn wait_until(&self, mut condition: impl FnMut() -> bool) {
+        let until = Instant::now() + PATIENCE;
+        while !condition() {
+            assert!(Instant::now() < until, "waited in vain:\n{}", self.read("out"));
+            std::thread::sleep(Duration::from_millis(50));
+        }
+    }
+
+    /// Waits for `words` in the output, and returns the rest of their line.
+    fn printed(&self, words: &str) -> String {
+        self.wait_until(|| self.read("out").contains(words));
+        self.read("out").split_once(words).unwrap().1.lines().next().unwrap_or_default().to_owned()
+    }
+
+    /// Writes `one.toml` for a cluster of one machine, and returns its first port.
+    fn init_one(&self) -> u16 {
+        let is_free = |port: &u16| [0, 10, 20, 50].iter().all(|n| pohmelfs::net::is_free(&at(port + n)));
+        let port = std::iter::repeat_with(|| rand::rng().random_range(10_000..32_000)).find(is_free).unwrap();
+        let dir = self.0.path().display();
+        self.done(&format!("init --hosts {} --meta-dir {dir}/new --data-dirs {dir}/new", at(port)));
+        self.write("one.toml", &self.read(&format!("127.0.0.1-{port}.toml")));
+        port
+    }
+}
+
+/// A command that is killed when it is dropped.
+struct Running(Child);
+
+impl Running {
+    fn stop(mut self, with: Signal) {
+        signal(&self.0, with);
+        assert_eq!(self.0.wait().unwrap().code(), Some(0));
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.0.kill().unwrap();
+        self.0.wait().unwrap();
+    }
+}
+
+fn at(port: u16) -> String {
+    format!("127.0.0.1:{port}")
+}
+
+fn is_ready(port: u16) -> bool {
+    output(&["health", &at(port)]).status.success()
+}
+
+#[test]
+fn try_with_three_servers_survives_two_kills_and_keeps_its_files() {
+    let folder = Folder::new();
+    let trial = folder.start("try it's --servers 3");
+    let cluster = folder.printed("export POHMELFS_CLUSTER=");
+    assert!(folder.printed(" mount --cluster ").ends_with(r"/it'\''s/mnt'"));
+    folder.refused("try it's", 1, "runs already");
+    folder.write("file", &"large".repeat(100_000));
+    folder.done(&format!("--cluster {cluster} fs put file /file"));
+    for name in ["meta-1", "data-2"] {
+        let id = folder.read(&format!("it's/{name}.pid")).trim().parse().unwrap();
+        kill_process(Pid::from_raw(id).unwrap(), Signal::KILL).unwrap();
+        folder.printed(&format!("{name} has ended"));
+    }
+    let is_kept = || folder.done(&format!("--cluster {cluster} fs cat /file")) == folder.read("file");
+    assert!(is_kept());
+    signal(&trial.0, Signal::USR1);
+    let page = folder.printed("http://127.0.0.1:").trim_end_matches('/').parse().unwrap();
+    folder.wait_until(|| is_ready(page));
+    trial.stop(Signal::INT);
+    assert!(!is_ready(page));
+
+    folder.refused("try it's --servers 1", 2, "was made with --servers 3");
+    let trial = folder.start("try it's");
+    assert_eq!(folder.printed("export POHMELFS_CLUSTER="), cluster);
+    assert!(is_kept());
+    trial.stop(Signal::TERM);
+    fs::rename(folder.0.path().join("it's"), folder.0.path().join("moved")).unwrap();
+    folder.refused("try moved", 2, "was moved or copied");
+}
+
+#[test]
+fn try_without_a_directory_leaves_nothing_behind() {
+    let folder = Folder::new();
+    let trial = folder.start("try");
+    let dir = folder.printed("one replica of each block runs in ");
+    assert!(Path::new(&dir).is_dir());
+    trial.stop(Signal::INT);
+    assert!(!Path::new(&dir).exists());
+}
+
+#[test]
+fn each_server_of_a_machine_fails_alone_and_none_outlives_serve() {
+    let folder = Folder::new();
+    let port = folder.init_one();
+    let [of_meta, of_data] =
+        [port + 10, port + 50].map(|port| std::net::TcpListener::bind(at(port)).unwrap());
+    folder.refused("serve --config one.toml", 1, "no server of this machine can start");
+    drop(of_meta);
+    let service = folder.start("serve --config one.toml");
+    assert!(folder.printed("server has ended").contains("name=data-1"));
+    folder.wait_until(|| is_ready(port + 10));
+    drop(of_data);
+    folder.wait_until(|| is_ready(port + 50));
+    assert_eq!(folder.read("out").matches("server starts role=meta").count(), 1);
+    drop(service);
+    folder.wait_until(|| folder.read("out").matches("server stopped role=").count() == 2);
+}
+
+#[test]
+fn a_mount_names_the_data_server_that_it_cannot_reach() {
+    if !rustix::process::geteuid().is_root() || !Path::new("/dev/fuse").exists() {
+        return eprintln!("skipped: it needs root and /dev/fuse");
+    }
+    let folder = Folder::new();
+    let port = folder.init_one();
+    let silent = std::net::TcpListener::bind(at(0)).unwrap();
+    let wrong = silent.local_addr().unwrap();
+    let service = folder
+        .start(&format!("serve --config one.toml --set data.advertise={wrong} --set timers.suspect_ms=9s"));
+    folder.wait_until(|| is_ready(port + 50));
+    fs::create_dir(folder.0.path().join("mnt")).unwrap();
+    let said = stderr(
+        &folder.command(&format!("mount --cluster {} --log-file log mnt", at(port))).output().unwrap(),
+    );
+    folder.done("umount mnt");
+    assert!(said.contains("cannot reach 1 of 1 data servers") && said.contains(&wrong.to_string()), "{said}");
+    service.stop(Signal::TERM);
+}
+
+#[test]
+fn init_writes_files_that_agree_and_replaces_none() {
+    let folder = Folder::new();
+    folder.done("init --hosts A,10.0.0.2,fd00::3,d:9000");
+    let [a, b, c, d] =
+        ["a", "10.0.0.2", "fd00--3", "d-9000"].map(|host| folder.understood(&format!("{host}.toml")));
+    assert!(a["meta"]["peers"] == b["meta"]["peers"] && a["meta"]["peers"] == c["meta"]["peers"]);
+    assert_eq!(
+        [&a, &b, &c].map(|m| &m["meta"]["listen"]),
+        ["0.0.0.0:7000", "10.0.0.2:7000", "[fd00::3]:7000"]
+    );
+    assert!(d["meta"].is_null() && d["data"]["advertise"] == "d:9020");
+    assert_eq!(d["data"]["meta_servers"], serde_json::json!(["a:7000", "10.0.0.2:7000", "[fd00::3]:7000"]));
+    folder.done("init --hosts a, 10.0.0.2 [fd00::3],");
+    folder.refused("init --hosts x,y,a", 1, "a.toml exists and says something else");
+    assert!(!folder.0.path().join("x.toml").exists());
+    for (hosts, why) in [
+        ("x,y,X", "listed only once"),
+        ("x,localhost,y", "the other machines reach it"),
+        ("../x", "the name or the IP address"),
+        ("10.0.0.256", "the name or the IP address"),
+        ("x:65535", "with a port from 1"),
+        (",", "at least one"),
+        ("x --data-dirs disk", "begins with /"),
+    ] {
+        folder.refused(&format!("init --hosts {hosts}"), 2, why);
+    }
+}
+
+#[test]
+fn the_example_its_defaults_and_what_check_prints_mean_the_same() {
+    let folder = Folder::new();
+    let example = folder.done("config example");
+    folder.write("example", &example);
+    folder.write("checked", &folder.done("config check example"));
+    assert!(folder.read("checked").contains("log_bytes = \"4GiB\""));
+    let is_key = |rest: &&str| rest.starts_with(char::is_alphabetic);
+    let lines: Vec<&str> =
+        example.lines().map(|line| line.strip_prefix('#').filter(is_key).unwrap_or(line)).collect();
+    folder.write("defaults", &lines.join("\r\n"));
+    let plain = folder.understood("example");
+    assert!(plain == folder.understood("checked") && plain == folder.understood("defaults"));
+
+    let mut command =
+        folder.command("config check example --json --set reserve_bytes=1.5K --set limits.in_flight=9");
+    let out = command.env("POHMELFS_META__TIMERS__REQUEST_MS", "1min").output().unwrap();
+    let mut wanted = plain;
+    wanted["data"]["reserve_bytes"] = 1536.into();
+    wanted["data"]["limits"]["in_flight"] = 9.into();
+    wanted["meta"]["limits"]["in_flight"] = 9.into();
+    wanted["meta"]["timers"]["request_ms"] = 60_000.into();
+    assert_eq!(serde_json::from_slice::<Value>(&out.stdout).unwrap(), wanted);
+
+    folder.write("single", include_str!("../../cluster-configs/local/data-2.toml"));
+    assert_eq!(folder.understood("single")["data"]["node"], 102);
+}
+
+#[test]
+fn check_names_all_mistakes_at_once_and_none_that_only_follows_from_another() {
+    let folder = Folder::new();
+    folder.done("init --hosts a,b,c");
+    let text = folder
+        .read("b.toml")
+        .replace("\nnode = 2", "\nnod = 2\nreplicas = 0")
+        .replace("name = \"data-2\"", "");
+    folder.write("bad", &format!("{text}reserve_bytes = \"lots\"\nlimits.threads = 70000\n[timers]\n"));
+    let said = folder.refused("config check bad", 2, "bad has 6 mistakes");
+    for wanted in [
+        "[meta] unknown key `nod`: did you mean `node`?",
+        "[meta] replicas = 0: must be 1 to 5",
+        "[data] missing: `name`",
+        "[data] reserve_bytes = lots",
+        "[data] limits.threads = 70000",
+        "write [meta.timers] or [data.timers]",
+    ] {
+        assert!(said.contains(wanted), "{wanted}: {said}");
+    }
+    folder.refused("serve --config bad", 2, &said);
+    folder.refused("config check b.toml --set data.node=1 --set data.listen=10.0.0.2:7010", 2, "2 mistakes");
+    folder.write("empty", "");
+    folder.refused("config check empty", 2, "neither [meta] nor [data]");
+    folder.refused("serve --config none", 2, "`pohmelfs init`");
+}
+
+#[test]
+fn the_package_is_installed_upgraded_removed_and_purged_and_the_files_stay() {
+    const SKIPPED: i32 = 77;
+    let mut script = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/package/run.sh"));
+    let status = script.env("POHMELFS_BIN", env!("CARGO_BIN_EXE_pohmelfs")).status().unwrap();
+    assert!(matches!(status.code(), Some(0 | SKIPPED)), "{status}");
+}
