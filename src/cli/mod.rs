@@ -33,6 +33,7 @@ mod roles;
 mod serve;
 mod status;
 mod text;
+mod top;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -121,6 +122,8 @@ Examples:
     Data(ServeArgs),
     /// Show the state of the whole cluster: health, servers, groups, space
     Status(status::StatusArgs),
+    /// Show which client and which server does what, live
+    Top(top::TopArgs),
     /// Add, replace and remove metadata servers while the cluster runs, and choose the leader
     Cluster(cluster::ClusterArgs),
     /// Mount the filesystem on a directory, for all programs
@@ -278,6 +281,7 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
         Command::Meta(args) => serve::meta(&global, &args),
         Command::Data(args) => serve::data(&global, &args),
         Command::Status(args) => tool(&global, status::run(&global, &args)),
+        Command::Top(args) => tool(&global, top::run(&global, &args)),
         Command::Cluster(args) => tool(&global, cluster::run(&global, &args)),
         Command::Mount(args) => mount::run(&global, &args),
         Command::Umount(args) => tool(&global, mount::umount(&args)),

@@ -34,7 +34,7 @@ pub(super) fn start_meta(config: MetaConfig) -> BoxFuture<'static, Result<Box<dy
         let mut is_waiting = false;
         loop {
             match MetaServer::start(config.clone()).await {
-                Ok(server) => return Ok(Box::new(server) as Box<dyn Role>),
+                Ok(server) => return Ok(Box::new(server.with_history()) as Box<dyn Role>),
                 Err(error) if error.is_full => {
                     if !std::mem::replace(&mut is_waiting, true) {
                         tracing::error!(%error, "the disk is full: this server starts as soon as there is space");

@@ -20,6 +20,7 @@ use crate::http::{self, HttpServer};
 #[cfg(any(debug_assertions, feature = "simulation"))]
 use crate::types::Level;
 use crate::types::{LevelRange, NodeId};
+use crate::wire::message::Topic;
 use crate::wire::status::{ClusterStatus, PathStatus, ServerRole, ServerStatus, StatusError, StatusSource};
 #[cfg(any(debug_assertions, feature = "simulation"))]
 use crate::wire::{Program, VersionRange};
@@ -222,6 +223,10 @@ impl StatusSource for Switch {
 
     fn cluster(&self) -> BoxFuture<'_, Result<ClusterStatus, StatusError>> {
         self.role.get().map_or_else(|| self.not_yet(), |role| role.cluster())
+    }
+
+    fn report(&self, topic: Topic) -> BoxFuture<'_, Result<String, StatusError>> {
+        self.role.get().map_or_else(|| self.not_yet(), |role| role.report(topic))
     }
 
     fn lookup(&self, path: Vec<u8>) -> BoxFuture<'_, Result<PathStatus, StatusError>> {

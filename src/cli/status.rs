@@ -22,7 +22,7 @@ use crate::wire::status::{ClusterStatus, DataNodeStatus, GraceStatus, Health, Me
 use crate::wire::{Class, Hello, Role};
 
 /// Longest wait for one server, which asks all other servers first, with a shorter timeout.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
@@ -71,7 +71,7 @@ pub(super) async fn run(global: &Global, args: &StatusArgs) -> Result<ExitCode, 
 
 /// Channels to metadata servers, for a command.
 pub(super) fn channels(servers: &[NodeAddress]) -> Vec<(NodeAddress, Channel)> {
-    let hello = Hello::new(Role::Client, "pohmelfs status");
+    let hello = Hello::new(Role::Tool, "pohmelfs status");
     let open = |a: &NodeAddress| {
         (a.clone(), Channel::new(a.clone(), hello.clone(), Class::Metadata, ChannelOptions::default()))
     };
@@ -293,7 +293,7 @@ fn lacks(server: &DataNodeStatus) -> Cell {
 
 /// A rate of a data server, or `-` if the server is silent.
 fn rate(server: &DataNodeStatus, rate: u64) -> Cell {
-    known(matches!(server.state.as_str(), "up" | "draining").then(|| HumanBytes(rate)))
+    known(server.answers().then_some(HumanBytes(rate)))
 }
 
 fn data_table(status: &ClusterStatus, width: Option<u16>) -> String {

@@ -14,16 +14,18 @@ use super::store::{DirectoryState, DirectoryUsage, Spread};
 use crate::config::{DataConfig, DirectoryMode};
 use crate::runtime;
 use crate::types::{BLOCK_LEN_MAX, NodeLoad};
-use crate::wire::message::{MetaReply, MetaRequest};
+use crate::wire::message::{MetaReply, MetaRequest, Topic};
 use crate::wire::status::{
     ClusterStatus, DataCounters, DataStatus, DirectoryStatus, KeptStatus, PathStatus, ServerRole,
-    ServerStatus, StatusError, StatusSource, TroubleStatus, state_word,
+    ServerStatus, StatusError, StatusSource, TroubleStatus, report_in, state_word,
 };
 
 /// Shortest time over which rates are computed.
 const RATE_SPAN: Duration = Duration::from_secs(2);
 /// Timeout for the status of the cluster: the metadata server first waits for its peers.
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout for a report: the metadata server may walk a tree for three seconds.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// How the configuration spreads blocks over the directories.
 pub(super) fn spread(config: &DataConfig) -> Spread {
@@ -140,6 +142,7 @@ pub(super) async fn server_now(core: &Core) -> ServerStatus {
         http: core.config.http_address().0,
         resident_bytes: runtime::resident_bytes(),
         workers: [&core.catch_up, &core.reclaim, &core.scrub].map(super::worker::Worker::status).to_vec(),
+        traffic: Some(core.server.traffic()),
         meta: None,
         data: Some(data),
     }
@@ -165,6 +168,13 @@ impl StatusSource for DataStatusSource {
                 Ok((other, _)) => Err(failed(2008, format!("unexpected answer {other:?}"))),
                 Err(error) => Err(failed(error.code(), error.to_string())),
             }
+        })
+    }
+
+    fn report(&self, topic: Topic) -> BoxFuture<'_, Result<String, StatusError>> {
+        Box::pin(async {
+            let asked = self.0.meta.ask_within(&MetaRequest::Show(topic), REPORT_TIMEOUT).await;
+            report_in(asked.map_err(|error| StatusError::no_report(&error))?.0)
         })
     }
 

@@ -8,6 +8,7 @@ use crate::wire::dump::{DumpReply, DumpRequest, RestoreProgress, RestoreRefusal}
 use crate::wire::frame::{Flags, Header};
 use crate::wire::members::{MembersOutcome, MembersRequest, Refusal};
 use crate::wire::message::*;
+use crate::wire::traffic::RequestKind;
 use crate::wire::{Class, Greeting, Hello, Program, Role, RpcError, VersionRange};
 
 /// Checks an enum that has a file of its own, with samples of every variant.
@@ -120,7 +121,17 @@ fn golden_meta_messages() {
             own: vec![InodeId(7)],
             then: vec![Query::StatFs],
         }),
+        MetaRequest::Show(Topic::Activity),
     ];
+    for request in &requests {
+        let expected = match request {
+            MetaRequest::Query { .. } | MetaRequest::Lease(_) | MetaRequest::Records(_) => Some("query"),
+            MetaRequest::Update(_) | MetaRequest::Change(_) => Some("update"),
+            _ => None,
+        };
+        let counted = RequestKind::of(kind::META, &codec::encode(request).unwrap());
+        assert_eq!(counted.map(RequestKind::word), expected, "{request:?}");
+    }
     freeze("MetaRequest", "meta_request", "src/wire/message.rs", requests);
     let addresses = vec![(node, NodeAddress(ADDRESS.into()))];
     let replies = vec![
@@ -160,8 +171,16 @@ fn golden_meta_messages() {
         MetaReply::Records(records_reply()),
         MetaReply::Watched(records_reply().terms),
         MetaReply::Changed { result: Ok(UpdateReply::Done), epoch: Epoch(4), then: Some(records_reply()) },
+        MetaReply::Shown { http: 200, json: "{}".into() },
     ];
     freeze("MetaReply", "meta_reply", "src/wire/message.rs", replies);
+}
+
+#[test]
+fn golden_topics() {
+    let files = Topic::Files { path: b"/a".into(), after: Cookie(300) };
+    let topics = vec![Topic::Activity, Topic::History, files, Topic::Usage { path: b"/a".into() }];
+    freeze("Topic", "topic", "src/wire/topic.rs", topics);
 }
 
 #[test]

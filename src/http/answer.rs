@@ -16,6 +16,7 @@ pub(super) mod code {
     pub(in crate::http) const BAD_QUERY: u16 = 2905;
     pub(in crate::http) const TOO_LONG: u16 = 2906;
     pub(in crate::http) const INTERNAL: u16 = 2907;
+    pub(in crate::http) const FOREIGN: u16 = 2908;
 }
 
 /// A response with `value` as JSON.

@@ -15,10 +15,15 @@ use tokio::sync::Semaphore;
 use utoipa::{OpenApi, ToSchema};
 
 use super::answer::{code, error, json, refuse, text};
+use super::origins::Origins;
 use super::{docs, metrics, page};
 use crate::runtime;
+use crate::types::Cookie;
+use crate::wire::message::Topic;
 use crate::wire::metric;
-use crate::wire::status::{ClusterStatus, PathStatus, ServerStatus, StatusError, StatusSource};
+use crate::wire::status::{
+    Activity, ClusterStatus, Files, History, PathStatus, ServerStatus, StatusError, StatusSource, Usage,
+};
 
 /// Requests handled at the same time. More than the processors, because a cluster status may wait for other
 /// servers.
@@ -38,12 +43,14 @@ pub(super) struct App {
     source: Arc<dyn StatusSource>,
     metrics: Option<PrometheusHandle>,
     turns: Semaphore,
+    origins: Origins,
 }
 
 type Shared = State<Arc<App>>;
 
 pub(super) fn router(source: Arc<dyn StatusSource>, metrics: Option<PrometheusHandle>) -> Router {
-    let app = Arc::new(App { source, metrics, turns: Semaphore::new(IN_FLIGHT_MAX) });
+    let app =
+        Arc::new(App { source, metrics, turns: Semaphore::new(IN_FLIGHT_MAX), origins: Origins::default() });
     Router::new()
         .route("/", get(status_page))
         .route("/healthz", get(healthz))
@@ -51,6 +58,10 @@ pub(super) fn router(source: Arc<dyn StatusSource>, metrics: Option<PrometheusHa
         .route("/status", get(status))
         .route("/cluster", get(cluster))
         .route("/lookup", get(lookup))
+        .route("/activity", get(activity))
+        .route("/history", get(history))
+        .route("/files", get(files))
+        .route("/usage", get(usage))
         .route("/metrics", get(prometheus))
         .route("/openapi.json", get(openapi_json))
         .route("/docs", get(docs_page))
@@ -90,7 +101,7 @@ async fn turn(app: &App, request: Request, next: Next) -> Response {
         return refuse(StatusCode::SERVICE_UNAVAILABLE, code::BUSY, what, "try again later, and less often");
     };
     // Dropping a handler at the timeout loses nothing: all handlers only read.
-    runtime::timeout(ANSWER_TIMEOUT, next.run(request)).await.unwrap_or_else(|_| {
+    runtime::timeout(ANSWER_TIMEOUT, share(app, request, next)).await.unwrap_or_else(|_| {
         let what = format!("no answer within {} s", ANSWER_TIMEOUT.as_secs());
         refuse(
             StatusCode::GATEWAY_TIMEOUT,
@@ -101,11 +112,36 @@ async fn turn(app: &App, request: Request, next: Next) -> Response {
     })
 }
 
+/// Lets the pages of the cluster's other servers read the answer.
+async fn share(app: &App, request: Request, next: Next) -> Response {
+    let origin = request.headers().get(header::ORIGIN).cloned();
+    let mut response = next.run(request).await;
+    if let Some(origin) = origin
+        && app.origins.has_page(&*app.source, origin.to_str().unwrap_or_default()).await
+    {
+        response.headers_mut().insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+    }
+    response
+}
+
 /// The path as a metric label. Unknown paths become "other", so that clients cannot create any number of time
 /// series.
 fn known_path(path: &str) -> &'static str {
-    const KNOWN: &[&str] =
-        &["/", "/healthz", "/readyz", "/status", "/cluster", "/lookup", "/metrics", "/openapi.json", "/docs"];
+    const KNOWN: &[&str] = &[
+        "/",
+        "/healthz",
+        "/readyz",
+        "/status",
+        "/cluster",
+        "/lookup",
+        "/activity",
+        "/history",
+        "/files",
+        "/usage",
+        "/metrics",
+        "/openapi.json",
+        "/docs",
+    ];
     KNOWN.iter().find(|k| **k == path).copied().unwrap_or("other")
 }
 
@@ -170,10 +206,7 @@ async fn cluster(State(app): Shared) -> Response {
 async fn lookup(State(app): Shared, request: Request) -> Response {
     let path = match path_of(request.uri().query().unwrap_or_default()) {
         Ok(path) => path,
-        Err(what) => {
-            let hint = "use /lookup?path=/a/b, and percent-encode bytes that are not text, such as %FF";
-            return refuse(StatusCode::BAD_REQUEST, code::BAD_QUERY, what, hint);
-        }
+        Err(what) => return bad_query(request.uri().path(), what),
     };
     match app.source.lookup(path).await {
         Ok(found) => json(StatusCode::OK, &found),
@@ -181,15 +214,82 @@ async fn lookup(State(app): Shared, request: Request) -> Response {
     }
 }
 
+/// Who does what now: clients, servers, background work.
+#[utoipa::path(get, path = "/activity", tag = "status",
+    responses((status = 200, body = Activity), (status = 503, body = StatusError)))]
+async fn activity(State(app): Shared) -> Response {
+    report(&app, Topic::Activity).await
+}
+
+/// Requests, latency, throughput and space of the last hour and day.
+#[utoipa::path(get, path = "/history", tag = "status",
+    responses((status = 200, body = History), (status = 503, body = StatusError)))]
+async fn history(State(app): Shared) -> Response {
+    report(&app, Topic::History).await
+}
+
+/// A page of a directory, or a file with its blocks.
+#[utoipa::path(get, path = "/files", tag = "namespace",
+    params(("path" = String, Query, description = "As for /lookup", example = "/"),
+        ("after" = Option<String>, Query, description = "`next` of the page before")),
+    responses((status = 200, body = Files), (status = 400, body = StatusError),
+        (status = 403, body = StatusError, description = "The cluster does not know this host name"),
+        (status = 404, body = StatusError), (status = 503, body = StatusError)))]
+async fn files(State(app): Shared, request: Request) -> Response {
+    report_names(&app, request, |query| Ok(Topic::Files { path: path_of(query)?, after: after_of(query)? }))
+        .await
+}
+
+/// Who uses the space below a directory, and which files there lack replicas. Takes up to three seconds.
+#[utoipa::path(get, path = "/usage", tag = "namespace",
+    params(("path" = String, Query, description = "As for /lookup", example = "/")),
+    responses((status = 200, body = Usage), (status = 400, body = StatusError),
+        (status = 403, body = StatusError, description = "The cluster does not know this host name"),
+        (status = 404, body = StatusError), (status = 503, body = StatusError)))]
+async fn usage(State(app): Shared, request: Request) -> Response {
+    report_names(&app, request, |query| Ok(Topic::Usage { path: path_of(query)? })).await
+}
+
+/// A report that lists names of files. `topic` parses the query.
+async fn report_names(
+    app: &App,
+    request: Request,
+    topic: fn(&str) -> Result<Topic, &'static str>,
+) -> Response {
+    let (request, _) = request.into_parts();
+    let host = request.headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
+    if !app.origins.has_host(&*app.source, host).await {
+        let what =
+            format!("files are not listed under the address {host:?}, which the cluster does not know");
+        let hint = "use the IP address of the server, or set `http_advertise` to this address";
+        return refuse(StatusCode::FORBIDDEN, code::FOREIGN, what, hint);
+    }
+    match topic(request.uri.query().unwrap_or_default()) {
+        Ok(topic) => report(app, topic).await,
+        Err(what) => bad_query(request.uri.path(), what),
+    }
+}
+
+async fn report(app: &App, topic: Topic) -> Response {
+    match app.source.report(topic).await {
+        Ok(json) => text(StatusCode::OK, "application/json", json + "\n"),
+        Err(e) => error(&e),
+    }
+}
+
+fn bad_query(route: &str, what: &str) -> Response {
+    let hint = format!("use {route}?path=/a/b, and percent-encode bytes that are not text, such as %FF");
+    refuse(StatusCode::BAD_REQUEST, code::BAD_QUERY, what, hint)
+}
+
 /// Metrics for Prometheus.
 #[utoipa::path(get, path = "/metrics", tag = "status",
     responses((status = 200, body = String, content_type = "text/plain")))]
 async fn prometheus(State(app): Shared) -> Response {
     let server = app.source.server().await;
-    let body = match &app.metrics {
-        Some(handle) => metrics::render(handle, &server),
-        None => metrics::render_alone(&server),
-    };
+    // A data server would only repeat the figures of a metadata server, and would have to wait for one.
+    let cluster = if server.meta.is_some() { app.source.cluster().await.ok() } else { None };
+    let body = metrics::render(app.metrics.as_ref(), &server, cluster.as_ref());
     text(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", body)
 }
 
@@ -213,9 +313,9 @@ async fn status_page(State(app): Shared) -> Response {
 
 fn html(markup: maud::Markup) -> Response {
     let mut response = text(StatusCode::OK, "text/html; charset=utf-8", markup.into_string());
-    // Names on the page come from other servers. This policy prevents the browser from running or loading
-    // anything that such a name could contain.
-    let policy = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; connect-src 'self'; \
+    // The page loads nothing from elsewhere. It may connect to any address, because it learns of the other
+    // servers only after it has been loaded.
+    let policy = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; connect-src 'self' http:; \
                   img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
     response.headers_mut().insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(policy));
     response
@@ -250,6 +350,12 @@ fn path_of(query: &str) -> Result<Vec<u8>, &'static str> {
     Ok(path)
 }
 
+/// The value of `after=` in a query; without one, the start of the directory.
+fn after_of(query: &str) -> Result<Cookie, &'static str> {
+    let given = query.split('&').find_map(|pair| pair.strip_prefix("after=")).unwrap_or("0");
+    given.parse().map(Cookie).map_err(|_| "after= is not the `next` of a page")
+}
+
 #[derive(OpenApi)]
 #[openapi(
     info(
@@ -257,11 +363,11 @@ fn path_of(query: &str) -> Result<Vec<u8>, &'static str> {
         description = "Status of a POHMELFS server and of its cluster. Everything is read-only. \
                        Errors are JSON: code, error, hint."
     ),
-    paths(healthz, readyz, status, cluster, lookup, prometheus, openapi_json, docs_page, status_page),
+    paths(healthz, readyz, status, cluster, activity, history, lookup, files, usage, prometheus, openapi_json, docs_page, status_page),
     tags(
         (name = "health", description = "For load balancers and orchestrators"),
         (name = "status", description = "For people and dashboards"),
-        (name = "namespace", description = "Where the data of a file is stored"),
+        (name = "namespace", description = "Files, and where their data is stored"),
         (name = "pages", description = "For browsers")
     )
 )]

@@ -3,14 +3,11 @@
 use std::fmt::Write as _;
 use std::io;
 
-use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
+use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 
 use crate::wire::metric::{self, Kind};
-use crate::wire::status::ServerStatus;
-
-/// Upper bounds of the histogram buckets of durations, in seconds: from a cached answer to the longest
-/// deadline.
-const BUCKETS: &[f64] = &[0.0001, 0.0003, 0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1.0, 3.0, 10.0, 30.0];
+use crate::wire::status::{ClusterStatus, DataStatus, Health, MetaStatus, ServerRole, ServerStatus};
+use crate::wire::traffic::{BUCKET_MICROS, RequestKind, Traffic};
 
 /// Starts recording metrics in this process; returns the handle that reads them. Call it once, before
 /// anything is recorded.
@@ -18,10 +15,7 @@ const BUCKETS: &[f64] = &[0.0001, 0.0003, 0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1.
 /// # Errors
 /// When this process already records metrics.
 pub fn install() -> io::Result<PrometheusHandle> {
-    let builder = PrometheusBuilder::new()
-        .set_buckets_for_metric(Matcher::Suffix("_seconds".to_owned()), BUCKETS)
-        .map_err(io::Error::other)?;
-    let handle = builder.install_recorder().map_err(io::Error::other)?;
+    let handle = PrometheusBuilder::new().install_recorder().map_err(io::Error::other)?;
     for m in metric::ALL {
         match m.kind {
             Kind::Counter => ::metrics::describe_counter!(m.name, m.help),
@@ -32,17 +26,31 @@ pub fn install() -> io::Result<PrometheusHandle> {
     Ok(handle)
 }
 
-/// All recorded metrics, then the figures from the status.
-pub(super) fn render(handle: &PrometheusHandle, server: &ServerStatus) -> String {
-    handle.run_upkeep();
-    let mut out = handle.render();
-    out.push_str(&render_alone(server));
-    out
+/// All recorded metrics, then the figures from the status of the server and of the cluster.
+pub(super) fn render(
+    handle: Option<&PrometheusHandle>,
+    server: &ServerStatus,
+    cluster: Option<&ClusterStatus>,
+) -> String {
+    let mut out = Out { text: handle.map(PrometheusHandle::render).unwrap_or_default(), last: "" };
+    of_server(&mut out, server);
+    if let Some(traffic) = &server.traffic {
+        of_traffic(&mut out, server.role, traffic);
+    }
+    if let Some(meta) = &server.meta {
+        of_meta(&mut out, meta);
+    }
+    if let Some(data) = &server.data {
+        of_data(&mut out, data);
+    }
+    if let Some(cluster) = cluster {
+        of_members(&mut out, cluster);
+        of_cluster(&mut out, cluster);
+    }
+    out.text
 }
 
-/// The figures from the status.
-pub(super) fn render_alone(server: &ServerStatus) -> String {
-    let mut out = Out::default();
+fn of_server(out: &mut Out, server: &ServerStatus) {
     let node = server.node.to_string();
     let info: &[(&str, &str)] = &[
         ("version", &server.version),
@@ -63,55 +71,128 @@ pub(super) fn render_alone(server: &ServerStatus) -> String {
     for worker in &server.workers {
         out.value(metric::WORKER_ERRORS, &[("worker", &worker.name)], worker.error_count);
     }
-    if let Some(meta) = &server.meta {
-        out.value(metric::META_LEADER, &[], u64::from(meta.raft_state == "leader"));
-        out.value(metric::META_REQUESTS, &[], meta.request_count);
-        out.value(metric::META_TERM, &[], meta.term);
-        out.value(metric::META_LAST_LOG, &[], meta.last_log);
-        out.value(metric::META_COMMITTED, &[], meta.committed);
-        out.value(metric::META_APPLIED, &[], meta.applied);
-        out.value(metric::META_SNAPSHOT, &[], meta.snapshot);
-        for member in &meta.members {
-            if let Some(matched) = member.matched {
-                out.value(metric::META_MATCHED, &[("member", &member.name)], matched);
-            }
+}
+
+fn of_traffic(out: &mut Out, role: ServerRole, traffic: &Traffic) {
+    let kinds = match role {
+        ServerRole::Meta => [RequestKind::Query, RequestKind::Update],
+        ServerRole::Data => [RequestKind::Read, RequestKind::Write],
+    };
+    let tallies = || kinds.iter().filter_map(|kind| Some((kind.word(), traffic.total.0.get(kind.word())?)));
+    let seconds = |micros: u64| (micros as f64 / 1e6).to_string();
+    for (kind, tally) in tallies() {
+        let bounds = BUCKET_MICROS.into_iter().map(seconds).chain(["+Inf".to_owned()]);
+        let mut below = 0;
+        for (count, bound) in tally.buckets.iter().zip(bounds) {
+            below += count;
+            out.part(metric::REQUEST_SECONDS, "_bucket", &[("kind", kind), ("le", &bound)], below);
         }
-        out.value(metric::META_OVERLAY, &[], meta.overlay_bytes);
-        out.value(metric::META_CACHE, &[], meta.cache_bytes);
-        out.value(metric::META_SLED, &[], meta.sled_bytes);
-        out.value(metric::META_LOG, &[], meta.log_bytes);
-        out.value(metric::META_DISK_FREE, &[], meta.disk_free);
-        out.value(metric::META_DISK_NEEDED, &[], meta.disk_needed);
-        out.value(metric::META_SESSIONS, &[], meta.session_count);
-        out.value(metric::META_INODES, &[], meta.inode_count);
-        out.value(metric::META_EPOCH, &[], meta.epoch);
+        out.part(metric::REQUEST_SECONDS, "_sum", &[("kind", kind)], seconds(tally.micros));
+        out.part(metric::REQUEST_SECONDS, "_count", &[("kind", kind)], below);
     }
-    if let Some(data) = &server.data {
-        for directory in &data.directories {
-            out.value(metric::DATA_TOTAL, &[("directory", &directory.path)], directory.total);
-        }
-        for directory in &data.directories {
-            out.value(metric::DATA_FREE, &[("directory", &directory.path)], directory.free);
-        }
-        for directory in &data.directories {
-            let ok = u64::from(directory.state.starts_with("ok"));
-            out.value(metric::DATA_DIRECTORY_OK, &[("directory", &directory.path)], ok);
-        }
-        out.value(metric::DATA_BLOCKS, &[], data.block_count);
-        out.value(metric::DATA_READS, &[], data.counters.reads);
-        out.value(metric::DATA_READ_BYTES, &[], data.counters.read_bytes);
-        out.value(metric::DATA_WRITES, &[], data.counters.writes);
-        out.value(metric::DATA_WRITE_BYTES, &[], data.counters.write_bytes);
-        out.value(metric::DATA_CORRUPT, &[], data.counters.corrupt);
-        out.value(metric::DATA_MENDED, &[], data.counters.mended);
-        out.value(metric::DATA_RECLAIMED, &[], data.counters.reclaimed);
-        out.value(metric::DATA_IN_FLIGHT, &[], data.in_flight);
+    for (kind, tally) in tallies() {
+        out.value(metric::REQUEST_ERRORS, &[("kind", kind)], tally.errors);
     }
-    out.text
+    out.value(metric::CLIENTS, &[], traffic.client_count);
+}
+
+fn of_meta(out: &mut Out, meta: &MetaStatus) {
+    out.value(metric::META_LEADER, &[], u64::from(meta.raft_state == "leader"));
+    out.value(metric::META_REQUESTS, &[], meta.request_count);
+    out.value(metric::META_TERM, &[], meta.term);
+    out.value(metric::META_LAST_LOG, &[], meta.last_log);
+    out.value(metric::META_COMMITTED, &[], meta.committed);
+    out.value(metric::META_APPLIED, &[], meta.applied);
+    out.value(metric::META_SNAPSHOT, &[], meta.snapshot);
+    for member in &meta.members {
+        if let Some(matched) = member.matched {
+            out.value(metric::META_MATCHED, &[("member", &member.name)], matched);
+        }
+    }
+    out.value(metric::META_OVERLAY, &[], meta.overlay_bytes);
+    out.value(metric::META_CACHE, &[], meta.cache_bytes);
+    out.value(metric::META_SLED, &[], meta.sled_bytes);
+    out.value(metric::META_LOG, &[], meta.log_bytes);
+    out.value(metric::META_DISK_FREE, &[], meta.disk_free);
+    out.value(metric::META_DISK_NEEDED, &[], meta.disk_needed);
+    out.value(metric::META_DISK_RESERVE, &[], meta.disk_reserve);
+    out.value(metric::META_DISK_SIZE, &[], meta.disk_total);
+    out.value(metric::META_SESSIONS, &[], meta.session_count);
+    out.value(metric::META_INODES, &[], meta.inode_count);
+    out.value(metric::META_EPOCH, &[], meta.epoch);
+}
+
+fn of_data(out: &mut Out, data: &DataStatus) {
+    for directory in &data.directories {
+        out.value(metric::DATA_TOTAL, &[("directory", &directory.path)], directory.total);
+    }
+    for directory in &data.directories {
+        out.value(metric::DATA_FREE, &[("directory", &directory.path)], directory.free);
+    }
+    for directory in &data.directories {
+        let ok = u64::from(directory.state.starts_with("ok"));
+        out.value(metric::DATA_DIRECTORY_OK, &[("directory", &directory.path)], ok);
+    }
+    out.value(metric::DATA_BLOCKS, &[], data.block_count);
+    out.value(metric::DATA_READS, &[], data.counters.reads);
+    out.value(metric::DATA_READ_BYTES, &[], data.counters.read_bytes);
+    out.value(metric::DATA_WRITES, &[], data.counters.writes);
+    out.value(metric::DATA_WRITE_BYTES, &[], data.counters.write_bytes);
+    out.value(metric::DATA_CORRUPT, &[], data.counters.corrupt);
+    out.value(metric::DATA_MENDED, &[], data.counters.mended);
+    out.value(metric::DATA_RECLAIMED, &[], data.counters.reclaimed);
+    out.value(metric::DATA_IN_FLIGHT, &[], data.in_flight);
+    out.value(metric::DATA_LACKING, &[], data.lacking);
+    out.value(metric::DATA_COMPARED, &[], u64::from(data.compared));
+}
+
+fn of_members(out: &mut Out, cluster: &ClusterStatus) {
+    let voters = cluster.meta.iter().filter(|server| server.is_voter()).count();
+    let voting = cluster.meta.iter().filter(|server| server.may_vote()).count();
+    out.value(metric::CLUSTER_HAS_LEADER, &[], u64::from(cluster.leader.is_some()));
+    out.value(metric::CLUSTER_VOTERS, &[], voters);
+    out.value(metric::CLUSTER_SPARE_VOTERS, &[], voting.cast_signed() - (voters / 2 + 1).cast_signed());
+    out.value(metric::CLUSTER_CHANGING, &[], u64::from(cluster.is_changing));
+    for server in &cluster.meta {
+        if let Some(lag) = server.lag {
+            out.value(
+                metric::CLUSTER_LAG,
+                &[("server", &server.name), ("node", &server.node.to_string())],
+                lag,
+            );
+        }
+    }
+    let meta = cluster.meta.iter().map(|server| ("meta", &server.name, server.node, server.reachable));
+    let data = cluster.data.iter().filter(|server| server.state != "removed");
+    for (role, name, node, is_up) in meta.chain(data.map(|s| ("data", &s.name, s.node, s.answers()))) {
+        let labels = [("role", role), ("server", name), ("node", &node.to_string())];
+        out.value(metric::CLUSTER_SERVER_UP, &labels, u64::from(is_up));
+    }
+    for state in ["up", "suspect", "down", "draining"] {
+        let count = cluster.data.iter().filter(|server| server.state == state).count();
+        out.value(metric::CLUSTER_DATA_SERVERS, &[("state", state)], count);
+    }
+}
+
+fn of_cluster(out: &mut Out, cluster: &ClusterStatus) {
+    let ClusterStatus { groups, totals, .. } = cluster;
+    out.value(metric::CLUSTER_HEALTH, &[], cluster.health as u8);
+    for health in [Health::Ok, Health::Degraded, Health::Down] {
+        let count = cluster.reasons.iter().filter(|reason| reason.health == health).count();
+        out.value(metric::CLUSTER_REASONS, &[("health", &health.to_string())], count);
+    }
+    out.value(metric::CLUSTER_LEVEL, &[], cluster.level);
+    for (state, count) in [("whole", groups.whole), ("not_whole", groups.not_whole), ("lost", groups.lost)] {
+        out.value(metric::CLUSTER_GROUPS, &[("state", state)], count);
+    }
+    out.value(metric::CLUSTER_MISSING, &[], cluster.data.iter().map(|server| server.missing).sum::<u64>());
+    out.value(metric::CLUSTER_SIZE, &[], totals.total);
+    out.value(metric::CLUSTER_FREE, &[], totals.free);
+    out.value(metric::CLUSTER_USED, &[], totals.used);
+    out.value(metric::CLUSTER_KEPT, &[], cluster.grace.map_or(0, |grace| grace.kept.bytes));
 }
 
 /// Prometheus's text format. Each metric has one HELP and one TYPE line, before its first value.
-#[derive(Default)]
 struct Out {
     text: String,
     last: &'static str,
@@ -119,15 +200,30 @@ struct Out {
 
 impl Out {
     fn value(&mut self, name: &'static str, labels: &[(&str, &str)], value: impl std::fmt::Display) {
+        self.part(name, "", labels, value);
+    }
+
+    /// A value of one of the series of a histogram, whose name ends in `suffix`.
+    fn part(
+        &mut self,
+        name: &'static str,
+        suffix: &str,
+        labels: &[(&str, &str)],
+        value: impl std::fmt::Display,
+    ) {
         // Writing to a String cannot fail.
         if self.last != name {
             self.last = name;
             if let Some(m) = metric::ALL.iter().find(|m| m.name == name) {
-                let kind = if m.kind == Kind::Counter { "counter" } else { "gauge" };
+                let kind = match m.kind {
+                    Kind::Counter => "counter",
+                    Kind::Gauge => "gauge",
+                    Kind::Histogram => "histogram",
+                };
                 let _ = writeln!(self.text, "# HELP {name} {}\n# TYPE {name} {kind}", m.help);
             }
         }
-        self.text.push_str(name);
+        self.text.extend([name, suffix]);
         for (i, (key, label)) in labels.iter().enumerate() {
             let label = label.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
             let _ = write!(self.text, "{}{key}=\"{label}\"", if i == 0 { '{' } else { ',' });
@@ -139,7 +235,7 @@ impl Out {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::status::{DataStatus, DirectoryStatus};
+    use crate::wire::status::DirectoryStatus;
 
     #[test]
     fn values_have_help_once_and_labels_are_escaped() {
@@ -147,7 +243,7 @@ mod tests {
             |path: &str| DirectoryStatus { path: path.into(), state: "ok".into(), ..Default::default() };
         let data =
             DataStatus { directories: vec![directory("/a\"b"), directory("/c")], ..Default::default() };
-        let text = render_alone(&ServerStatus { data: Some(data), ready: true, ..Default::default() });
+        let text = render(None, &ServerStatus { data: Some(data), ready: true, ..Default::default() }, None);
         assert!(text.contains("pohmelfs_ready 1\n"), "{text}");
         assert!(text.contains("pohmelfs_data_directory_ok{directory=\"/a\\\"b\"} 1\n"), "{text}");
         let help =

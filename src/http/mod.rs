@@ -1,4 +1,4 @@
-//! Status over HTTP: health, readiness, status of server and cluster, lookup, metrics, two pages.
+//! Status over HTTP: health, readiness, status of server and cluster, lookup, reports, metrics, two pages.
 //!
 //! `cli` starts one [`HttpServer`] for each metadata or data server, which it reads only through
 //! [`StatusSource`]. All requests are read-only. Holds: the number of connections and requests, and their
@@ -11,6 +11,7 @@ mod docs;
 mod get;
 mod listener;
 mod metrics;
+mod origins;
 mod page;
 
 pub use api::openapi;

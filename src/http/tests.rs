@@ -11,6 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::{HttpServer, get};
 use crate::golden;
 use crate::types::{FileKind, FsError, NodeId};
+use crate::wire::message::Topic;
 use crate::wire::status::{
     ClusterStatus, DataNodeStatus, GroupTotals, Health, HealthReason, MetaNodeStatus, PathStatus, ServerRole,
     ServerStatus, StatusError, StatusSource, Totals, kind_word, percent_encode,
@@ -52,6 +53,10 @@ impl StatusSource for Fake {
             Ok(cluster())
         }
         .boxed()
+    }
+
+    fn report(&self, topic: Topic) -> BoxFuture<'_, Result<String, StatusError>> {
+        async move { Ok(serde_json::json!(topic).to_string()) }.boxed()
     }
 
     fn lookup(&self, path: Vec<u8>) -> BoxFuture<'_, Result<PathStatus, StatusError>> {
@@ -206,6 +211,37 @@ async fn errors_are_json_with_code_and_hint() {
 async fn a_path_arrives_byte_for_byte() {
     let (_, _server, address) = start().await;
     assert_eq!(json(&address, "/lookup?path=/a%ff+%25").await.1["path"], "/a%FF+%25");
+}
+
+#[tokio::test]
+async fn only_pages_of_the_cluster_may_read_names() {
+    let (_, _server, address) = start().await;
+    let ask = async |route: &str, headers: &str| {
+        let mut stream = tokio::net::TcpStream::connect(&address).await.unwrap();
+        let request = format!("GET {route}?path=/ HTTP/1.1\r\n{headers}\r\n\r\n");
+        stream.write_all(request.as_bytes()).await.unwrap();
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).await.unwrap();
+        answer
+    };
+    let ours = ["http://127.0.0.1:8003", "http://localhost:8101"];
+    let foreign = [
+        "null",
+        "http://",
+        "http://127.0.0.1:7001",
+        "http://127.0.0.1.example:8001",
+        "https://127.0.0.1:8001",
+    ];
+    for route in ["/files", "/usage"] {
+        for origin in ours.iter().chain(&foreign) {
+            let answer = ask(route, &format!("Host: {address}\r\nOrigin: {origin}")).await;
+            assert_eq!(answer.contains("access-control-allow-origin"), ours.contains(origin), "{origin}");
+        }
+        assert!(ask(route, "Host: foreign.example:8001").await.starts_with("HTTP/1.1 403"));
+        assert!(ask(route, "Host: [::1]:9").await.starts_with("HTTP/1.1 200"));
+    }
+    assert!(ask("/lookup", "Host: alias.example").await.starts_with("HTTP/1.1 200"), "as released");
+    assert_eq!(json(&address, "/files?path=/&after=x").await.0, 400);
 }
 
 #[tokio::test]

@@ -13,7 +13,8 @@ use parking_lot::RwLock;
 
 use crate::net::{Channel, ChannelOptions};
 use crate::types::{ClusterId, LogIndex, NodeAddress, NodeId, codec};
-use crate::wire::message::{Introduction, MetaReply, PeerRequest, Process, Pulse, kind};
+use crate::wire::message::{Introduction, MetaReply, MetaRequest, PeerRequest, Process, Pulse, Topic, kind};
+use crate::wire::status::report_in;
 use crate::wire::{Class, Hello, Program, RpcError};
 
 /// The other metadata servers.
@@ -154,6 +155,17 @@ impl Peers {
             MetaReply::Status(json) => Ok(json),
             other => Err(RpcError::Internal { reason: format!("{other:?} is no status") }),
         }
+    }
+
+    /// A report of another metadata server, in JSON.
+    ///
+    /// # Errors
+    /// When the exchange failed, or the other server cannot make the report.
+    pub async fn report(&self, of: NodeId, topic: Topic, deadline: Duration) -> Result<String, RpcError> {
+        let request = codec::encode(&MetaRequest::Show(topic))
+            .map_err(|e| RpcError::Refused { reason: e.to_string() })?;
+        let reply = self.channel(of)?.call(kind::META, request, Bytes::new(), deadline).await?;
+        report_in(decode(&reply.meta)?).map_err(|e| RpcError::NotReady { reason: e.to_string() })
     }
 
     /// The status of each of the others, if it comes within `patience`.

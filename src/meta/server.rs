@@ -118,6 +118,7 @@ impl MetaServer {
             .await
             .map_err(|e| StoreError::new("starting", e))?;
         let local = server.local_addr();
+        source.set_listener(server.clone());
 
         worker::start(service.clone(), server, identity, leader_config(&config, configured), tasks);
         let (stop, founds) = (tasks.stopping(), !config.join);
@@ -145,6 +146,21 @@ impl MetaServer {
     #[must_use]
     pub fn status_source(&self) -> Arc<dyn StatusSource> {
         self.source.clone()
+    }
+
+    /// Keeps the history of the cluster's load from now on, for the charts of the page. For that the server
+    /// asks all others for their figures every few seconds.
+    #[must_use]
+    pub fn with_history(self) -> Self {
+        let (source, stop) = (self.source.clone(), self.tasks.stopping());
+        self.tasks.spawn("history", async move {
+            // The history is in memory, and ends with the server anyway.
+            tokio::select! {
+                () = source.keep_history() => {}
+                () = stop.stopped() => {}
+            }
+        });
+        self
     }
 
     /// Returns when the server cannot go on: a disk failed, or the state cannot follow the log. The process

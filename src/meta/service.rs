@@ -42,7 +42,7 @@ use crate::types::{
 use crate::wire::message::{
     BLOCKS_MAX, ChangeRequest, Introduction, KeepAlive, MetaReply, MetaRequest, PeerRequest, Reading, kind,
 };
-use crate::wire::status::StatusSource;
+use crate::wire::status::{StatusSource, report_reply};
 use crate::wire::{Applied, Program, Role, RpcError};
 
 /// Longest wait of a request until this server has taken over after its election.
@@ -238,6 +238,7 @@ impl Service {
                 Ok(status) => Ok(MetaReply::Status(json(&status)?)),
                 Err(e) => Err(RpcError::NotReady { reason: e.to_string() }),
             },
+            MetaRequest::Show(topic) => Ok(report_reply(self.status()?.report(topic).await)),
             MetaRequest::Check => {
                 self.linearize(deadline).await?;
                 self.read(|_, _| Ok(()))?;

@@ -10,6 +10,7 @@ mod channel;
 mod connector;
 mod link;
 mod local;
+mod meter;
 mod origin;
 mod serve;
 mod server;

@@ -29,11 +29,13 @@ use parking_lot::Mutex;
 use crate::runtime::{HEAD_ROOM, Instant, StopSignal, Task, now, sleep, spawn, timeout};
 use crate::types::{NodeAddress, codec};
 use crate::wire::frame::{Decoder, Flags, Frame, FrameError, Header, KIND_HELLO, WAITS_MAX};
+use crate::wire::traffic::RequestKind;
 use crate::wire::{Class, Greeting, PROTOCOL_VERSION, Role, RpcError};
 
 use super::Reply;
 use super::channel::WAITS_SINCE;
 use super::link::{Broken, Link, Outbox, Side};
+use super::meter::{Account, Stopwatch};
 use super::origin::{Place, Seat};
 use super::server::{Counted, Handler, PeerInfo, Request, Shared};
 use super::stream::Stream;
@@ -90,6 +92,7 @@ pub(super) async fn connection<H: Handler>(
     }
     let mut side = Callee {
         handler,
+        account: account(&shared, &peer),
         peer: Arc::new(peer),
         outbox: outbox.clone(),
         running: Arc::default(),
@@ -126,6 +129,12 @@ pub(super) async fn connection<H: Handler>(
             tracing::debug!(%remote, local = %shared.address, reason = %broken, "connection ended");
         }
     }
+}
+
+/// Only clients are counted: not other servers, nor tools that look at the cluster.
+fn account(shared: &Shared, peer: &PeerInfo) -> Option<Arc<Account>> {
+    let open = || Arc::new(shared.meter.open(&peer.name, peer.remote.ip(), &peer.program.version));
+    (peer.role == Role::Client).then(open)
 }
 
 fn bad_frame(remote: SocketAddr, reason: String) -> RpcError {
@@ -277,6 +286,7 @@ struct Answered {
 struct Callee<H> {
     handler: Arc<H>,
     peer: Arc<PeerInfo>,
+    account: Option<Arc<Account>>,
     outbox: Arc<Outbox>,
     /// Handlers in tasks of their own.
     running: Arc<Running>,
@@ -401,6 +411,13 @@ impl<H: Handler> Callee<H> {
         }
     }
 
+    /// None for a request that is not counted. How long a request waits for a lock or a recall says nothing
+    /// about the server.
+    fn stopwatch(&self, request: &Request, waits: bool) -> Option<Stopwatch> {
+        let account = self.account.as_ref().filter(|_| !waits)?;
+        Some(account.time(RequestKind::of(request.kind, &request.meta)?, self.read_at?))
+    }
+
     fn start(&mut self, header: Header, request: Request) -> Result<(), FrameError> {
         let (id, kind, version) = (header.id, header.kind, self.version);
         let answered = !header.flags.has(Flags::ONE_WAY);
@@ -411,9 +428,11 @@ impl<H: Handler> Callee<H> {
         if waits && (version < WAITS_SINCE || self.peer.class == Class::Bulk) {
             return Err(FrameError::Flags(header.flags.0));
         }
+        let stopwatch = self.stopwatch(&request, waits);
         let (place, held_back) = match self.admit(&request, waits) {
             Ok(admitted) => admitted,
             Err(error) => {
+                stop(stopwatch, None);
                 if answered {
                     push_error(&self.outbox, version, kind, id, &error);
                 }
@@ -427,7 +446,10 @@ impl<H: Handler> Callee<H> {
                 if !held_back.is_zero() {
                     sleep(held_back).await;
                 }
-                handler.handle(&peer, request).await
+                let received = request.payload.len();
+                let answer = handler.handle(&peer, request).await;
+                stop(stopwatch, answer.as_ref().ok().map(|reply| received + reply.payload.len()));
+                answer
             })
             .catch_unwind(),
         );
@@ -463,6 +485,12 @@ impl<H: Handler> Callee<H> {
         });
         tasks.insert(id, task);
         Ok(())
+    }
+}
+
+fn stop(stopwatch: Option<Stopwatch>, moved: Option<usize>) {
+    if let Some(stopwatch) = stopwatch {
+        stopwatch.stop(moved);
     }
 }
 

@@ -17,8 +17,10 @@ use parking_lot::Mutex;
 use crate::runtime::{Failures, Instant, Tasks, sleep};
 use crate::types::{ClusterId, NodeAddress, NodeId};
 use crate::wire::frame::{FrameLimit, WAITS_MAX, widest};
+use crate::wire::traffic::Traffic;
 use crate::wire::{Class, Hello, Program, Role, RpcError};
 
+use super::meter::Meter;
 use super::origin::{Origins, Seat};
 use super::stream::Listener;
 use super::{Reply, serve, socket};
@@ -167,6 +169,7 @@ pub(super) struct Shared {
     /// Decides which failed accepts and refused connections are logged.
     pub(super) failures: Failures,
     pub(super) origins: Origins,
+    pub(super) meter: Arc<Meter>,
 }
 
 /// Adds one to a counter for as long as it lives.
@@ -218,6 +221,7 @@ impl Server {
             refused: AtomicUsize::new(0),
             failures: Failures::new(),
             origins: Origins::default(),
+            meter: Arc::new(Meter::new()),
         });
         tasks.spawn("net-listener", accept(listener, shared.clone(), Arc::new(handler), tasks.clone()));
         Ok(Self { local, shared })
@@ -233,6 +237,12 @@ impl Server {
     /// known.
     pub fn set_cluster(&self, cluster: ClusterId) {
         self.shared.hello.lock().cluster = Some(cluster);
+    }
+
+    /// What clients ask of this server.
+    #[must_use]
+    pub fn traffic(&self) -> Traffic {
+        self.shared.meter.traffic()
     }
 
     /// Number of open connections.

@@ -16,6 +16,7 @@ use crate::types::{
 
 use super::dump::{DumpReply, DumpRequest, RestoreProgress, RestoreRefusal};
 use super::members::{MembersOutcome, MembersRequest, Refusal};
+pub use super::topic::Topic;
 
 /// Kinds of frames. Each range of numbers belongs to one kind of sender.
 pub mod kind {
@@ -164,6 +165,8 @@ pub enum MetaRequest {
     },
     /// An `Update` of a client that keeps records. Answered by [`MetaReply::Changed`].
     Change(ChangeRequest),
+    /// A report as JSON, as the HTTP endpoints give it. Answered by [`MetaReply::Shown`].
+    Show(Topic),
 }
 
 /// Most troubles in one report of a data server.
@@ -426,6 +429,13 @@ pub enum MetaReply {
         epoch: Epoch,
         /// The records that answer the queries in `then`, if the update took effect.
         then: Option<RecordsReply>,
+    },
+    /// To `Show`.
+    Shown {
+        /// The HTTP status: 200 for a report, another one for an error.
+        http: u16,
+        /// The report or the error.
+        json: String,
     },
 }
 

@@ -44,7 +44,9 @@ metrics! {
     RESIDENT = "pohmelfs_resident_bytes", Gauge, "Resident memory of the process.";
     WORKER_ERRORS = "pohmelfs_worker_errors_total", Counter, "Errors of a background task; label: worker.";
     HTTP_REQUESTS = "pohmelfs_http_requests_total", Counter, "HTTP requests answered; labels: path, status.";
-    REQUEST_SECONDS = "pohmelfs_request_seconds", Histogram, "Time to answer a request; label: kind.";
+    REQUEST_SECONDS = "pohmelfs_request_seconds", Histogram, "Time to answer a request of a client; label: kind (query, update, read, write).";
+    REQUEST_ERRORS = "pohmelfs_request_errors_total", Counter, "Requests of clients that were refused or failed; label: kind.";
+    CLIENTS = "pohmelfs_clients", Gauge, "Connected clients; those with the same name count once.";
     META_REQUESTS = "pohmelfs_meta_requests_total", Counter, "Requests that a metadata server answered.";
     META_LEADER = "pohmelfs_meta_is_leader", Gauge, "1 on the metadata server that leads, else 0.";
     META_TERM = "pohmelfs_meta_term", Gauge, "Raft term.";
@@ -59,6 +61,8 @@ metrics! {
     META_LOG = "pohmelfs_meta_log_bytes", Gauge, "Bytes of the raft log on disk.";
     META_DISK_FREE = "pohmelfs_meta_disk_free_bytes", Gauge, "Free bytes on the disk of the database and the log.";
     META_DISK_NEEDED = "pohmelfs_meta_disk_needed_bytes", Gauge, "Free bytes needed there for the next snapshot and the log meanwhile.";
+    META_DISK_RESERVE = "pohmelfs_meta_disk_reserve_bytes", Gauge, "Free bytes needed there so that files can be made.";
+    META_DISK_SIZE = "pohmelfs_meta_disk_size_bytes", Gauge, "Size of that disk.";
     META_SESSIONS = "pohmelfs_meta_sessions", Gauge, "Live sessions.";
     META_INODES = "pohmelfs_meta_inodes", Gauge, "Inodes in the namespace.";
     META_EPOCH = "pohmelfs_meta_map_epoch", Gauge, "Epoch of the cluster map.";
@@ -74,6 +78,24 @@ metrics! {
     DATA_MENDED = "pohmelfs_data_mended_total", Counter, "Bad copies replaced by good ones.";
     DATA_RECLAIMED = "pohmelfs_data_reclaimed_total", Counter, "Blocks deleted because nothing refers to them.";
     DATA_IN_FLIGHT = "pohmelfs_data_in_flight", Gauge, "Requests in flight.";
+    DATA_LACKING = "pohmelfs_data_lacking_blocks", Gauge, "Blocks that this data server is known to lack.";
+    DATA_COMPARED = "pohmelfs_data_compared", Gauge, "1 if it has compared all its blocks since it was last away, else 0.";
+    CLUSTER_HEALTH = "pohmelfs_cluster_health", Gauge, "0: ok, 1: degraded, 2: down.";
+    CLUSTER_REASONS = "pohmelfs_cluster_health_reasons", Gauge, "Reasons that the status names; label: health.";
+    CLUSTER_HAS_LEADER = "pohmelfs_cluster_has_leader", Gauge, "1 if this server knows a leader, else 0.";
+    CLUSTER_VOTERS = "pohmelfs_cluster_voters", Gauge, "Metadata servers that count in majorities.";
+    CLUSTER_SPARE_VOTERS = "pohmelfs_cluster_spare_voters", Gauge, "Voters that may still fail; below 0 there is no majority.";
+    CLUSTER_CHANGING = "pohmelfs_cluster_members_changing", Gauge, "1 while the voters are being changed, else 0.";
+    CLUSTER_LEVEL = "pohmelfs_cluster_format_level", Gauge, "Format level of the cluster.";
+    CLUSTER_SERVER_UP = "pohmelfs_cluster_server_up", Gauge, "1 if a server answers, else 0; labels: role, server, node.";
+    CLUSTER_LAG = "pohmelfs_cluster_lag_entries", Gauge, "Log entries of the leader that a metadata server lacks; labels: server, node.";
+    CLUSTER_DATA_SERVERS = "pohmelfs_cluster_data_servers", Gauge, "Data servers; label: state.";
+    CLUSTER_GROUPS = "pohmelfs_cluster_groups", Gauge, "Groups; label: state (whole, not_whole, lost).";
+    CLUSTER_MISSING = "pohmelfs_cluster_missing_replicas", Gauge, "Replicas that data servers lack, or last held before they fell silent.";
+    CLUSTER_SIZE = "pohmelfs_cluster_size_bytes", Gauge, "Bytes that files can use in all; replicas count once.";
+    CLUSTER_FREE = "pohmelfs_cluster_free_bytes", Gauge, "Bytes that are still free; replicas count once.";
+    CLUSTER_USED = "pohmelfs_cluster_used_bytes", Gauge, "Bytes that extents cover.";
+    CLUSTER_KEPT = "pohmelfs_cluster_grace_kept_bytes", Gauge, "Bytes that are kept only for the grace after a restore.";
 }
 
 #[cfg(test)]

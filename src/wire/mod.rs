@@ -13,6 +13,8 @@ pub mod metric;
 mod program;
 #[cfg(feature = "server")]
 pub mod status;
+mod topic;
+pub mod traffic;
 
 #[cfg(test)]
 pub(crate) use error::tests::one_of_each as error_samples;

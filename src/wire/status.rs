@@ -7,17 +7,23 @@
 
 use std::fmt;
 
-use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::message::{Kept, Trouble};
-use crate::types::{ClusterId, LevelRange, NodeId, NodeState, RetryClass};
+use super::traffic::Traffic;
+use crate::types::{ClusterId, LevelRange, NodeId, NodeState};
 
 mod path;
+mod reports;
+mod source;
 mod space;
 
 pub use path::{AttrStatus, ExtentStatus, PathStatus, ServerAddress, kind_word, percent_encode};
+pub use reports::{
+    Activity, EntryStatus, Files, History, HistoryPoint, LackingFile, ServerActivity, Share, Usage,
+};
+pub use source::{StatusError, StatusSource, report_in, report_reply};
 pub use space::SpaceStatus;
 
 /// The role of a server.
@@ -73,6 +79,8 @@ pub struct ServerStatus {
     pub resident_bytes: u64,
     /// Background tasks.
     pub workers: Vec<WorkerStatus>,
+    /// What clients ask of it; absent while it starts, or if its program does not say.
+    pub traffic: Option<Traffic>,
     /// The rest, of a metadata server.
     pub meta: Option<MetaStatus>,
     /// The rest, of a data server.
@@ -534,7 +542,7 @@ pub struct DataNodeStatus {
     pub domain: String,
     /// `up`, `suspect`, `down`, `draining`, `removed`.
     pub state: String,
-    /// When `state` last changed, in seconds since 1970.
+    /// When `state` last changed, in nanoseconds since 1970.
     pub since: i64,
     /// Bytes that it can hold.
     pub total: u64,
@@ -553,10 +561,21 @@ pub struct DataNodeStatus {
     pub compared: Option<bool>,
     /// Blocks known to be missing on it at its last heartbeat; until it has compared all, those found so far.
     pub lacking: u64,
+    /// Replicas that readers miss on it: those that it lacks, and while it is silent also those that it held
+    /// last. 0 once no group needs it.
+    pub missing: u64,
     /// Version of its program, from its last connection to a metadata server; empty: not known.
     pub version: String,
     /// What it keeps for the grace period after a restore; absent without one, or before it has looked.
     pub kept: Option<KeptStatus>,
+}
+
+impl DataNodeStatus {
+    /// True if its heartbeats arrive.
+    #[must_use]
+    pub fn answers(&self) -> bool {
+        matches!(self.state.as_str(), "up" | "draining")
+    }
 }
 
 /// Numbers of groups.
@@ -605,75 +624,6 @@ pub const fn state_word(state: NodeState) -> &'static str {
 #[must_use]
 pub fn cluster_word(cluster: ClusterId) -> Option<String> {
     (cluster != ClusterId::default()).then(|| cluster.to_string())
-}
-
-/// Why a status cannot be given. As JSON: `{"code":..,"error":..,"hint":..}`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema, thiserror::Error)]
-#[error("{error} ({hint})")]
-pub struct StatusError {
-    /// Error code: 1xxx namespace, 2xxx exchange, 3xxx metadata server, 4xxx data server.
-    pub code: u16,
-    /// What happened.
-    pub error: String,
-    /// What the caller can do.
-    pub hint: String,
-    /// The matching HTTP status.
-    #[serde(skip, default = "StatusError::default_http")]
-    pub http: u16,
-}
-
-impl StatusError {
-    const fn default_http() -> u16 {
-        503
-    }
-
-    /// The answer is not available now; another server or a later attempt may have it (HTTP 503).
-    #[must_use]
-    pub fn unavailable(code: u16, error: impl Into<String>, hint: impl Into<String>) -> Self {
-        Self { code, error: error.into(), hint: hint.into(), http: 503 }
-    }
-
-    /// The request itself is wrong (HTTP 400).
-    #[must_use]
-    pub fn bad_request(code: u16, error: impl Into<String>, hint: impl Into<String>) -> Self {
-        Self { code, error: error.into(), hint: hint.into(), http: 400 }
-    }
-}
-
-impl From<crate::types::FsError> for StatusError {
-    fn from(e: crate::types::FsError) -> Self {
-        use crate::types::FsError;
-        let http = match e {
-            FsError::NotFound | FsError::Stale | FsError::NotDir => 404,
-            FsError::Denied | FsError::NotOwner => 403,
-            _ => 400,
-        };
-        let hint = match e.retry() {
-            RetryClass::Never => "check the path and its parents",
-            RetryClass::SameNode => "try again later",
-            RetryClass::OtherNode => "try another server",
-            RetryClass::RefreshMap => "see /cluster",
-        };
-        Self { code: e.code(), error: e.to_string(), hint: hint.to_owned(), http }
-    }
-}
-
-/// What a server of either role shows about itself. `http` knows the roles only through this trait.
-pub trait StatusSource: Send + Sync + 'static {
-    /// The status of this server. Cheap enough to ask every second; never waits for another server.
-    fn server(&self) -> BoxFuture<'_, ServerStatus>;
-
-    /// The status of the cluster, as far as this server can find out within a limited time.
-    ///
-    /// # Errors
-    /// Not even a part of the status is available.
-    fn cluster(&self) -> BoxFuture<'_, Result<ClusterStatus, StatusError>>;
-
-    /// What an absolute path leads to, with the rights of root. `path` is bytes as in POSIX, not split yet.
-    ///
-    /// # Errors
-    /// The answer of the namespace, or that no metadata server can be asked now.
-    fn lookup(&self, path: Vec<u8>) -> BoxFuture<'_, Result<PathStatus, StatusError>>;
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::word;
-use crate::types::{DataNode, NodeId, NodeLoad, NodeReport, NodeState};
+use crate::types::{ClusterMap, DataNode, NodeId, NodeLoad, NodeReport, NodeState};
 use crate::wire::message::Kept;
 use crate::wire::status::{DataNodeStatus, HeardStatus, KeptStatus};
 
@@ -48,8 +48,16 @@ pub(super) fn data_line(
         write_rate: now(load.write_rate),
         compared: heard.map(|heard| heard.compared),
         lacking: load.lacking,
+        missing: 0,
         version: version.cloned().unwrap_or_default(),
         kept: load.kept,
+    }
+}
+
+/// Fills in the replicas that readers miss on each data server.
+pub(super) fn count_missing(data: &mut [DataNodeStatus], map: &ClusterMap) {
+    for line in data.iter_mut().filter(|line| map.groups.values().any(|g| g.members.contains(&line.node))) {
+        line.missing = line.lacking + if line.answers() { 0 } else { line.block_count };
     }
 }
 

@@ -198,11 +198,15 @@ fn of_data_servers(map: &ClusterMap, data: &[DataNodeStatus], groups: GroupTotal
         add(Health::Degraded, what, "start more data servers: until then only small files can be written");
     } else if groups.whole == 0 {
         let what = "no group has all of its data servers".to_owned();
-        add(Health::Degraded, what, "new blocks get fewer replicas until the servers named above are back");
+        add(
+            Health::Degraded,
+            what,
+            "start the servers named above: until then new blocks get fewer replicas",
+        );
     }
     if groups.lost > 0 {
         let what = format!("{} groups have no server that answers", groups.lost);
-        add(Health::Down, what, "their blocks cannot be read until one of their servers is back");
+        add(Health::Down, what, "start one of their servers: until then their blocks cannot be read");
     }
     reasons.extend(of_space(map));
     reasons

@@ -5,11 +5,16 @@
 
 mod figures;
 mod health;
+mod history;
+mod lookup;
 mod path_walk;
+mod reports;
+mod survey;
+mod usage;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
@@ -17,7 +22,7 @@ use parking_lot::Mutex;
 
 use self::figures::{data_line, heard};
 use self::health::reasons;
-use self::path_walk::walk;
+use self::reports::Reports;
 use super::admission::REMOVED;
 use super::notes;
 use super::pulse::{Called, DOUBLE, Elsewhere};
@@ -25,21 +30,20 @@ use super::raft::{Members, RaftState};
 use super::service::Service;
 use crate::config::MetaConfig;
 use crate::namespace::{self, RestoringInfo, SuperblockInfo, ViewError};
+use crate::net::Server;
 use crate::runtime::{self, Instant};
-use crate::types::{ClusterMap, Cred, ExtentSource, FileKind, Layout, NodeId, NodeState, Query, QueryReply};
+use crate::types::{ClusterMap, Cred, Layout, NodeId, NodeState, Query, QueryReply};
 use crate::wire::members::warning;
+use crate::wire::message::Topic;
 use crate::wire::status::{
-    AttrStatus, ClusterStatus, DataNodeStatus, ElsewhereStatus, ExtentStatus, GraceStatus, GroupTotals,
-    Health, HealthReason, HeardStatus, KeptStatus, MemberStatus, MetaNodeStatus, MetaStatus, PathStatus,
-    ProgramStatus, ServerAddress, ServerRole, ServerStatus, StatusError, StatusSource, Totals, TroubleStatus,
-    WorkerStatus, cluster_word, kind_word, percent_encode,
+    ClusterStatus, DataNodeStatus, ElsewhereStatus, GraceStatus, GroupTotals, Health, HealthReason,
+    HeardStatus, KeptStatus, MemberStatus, MetaNodeStatus, MetaStatus, PathStatus, ProgramStatus, ServerRole,
+    ServerStatus, StatusError, StatusSource, Totals, TroubleStatus, WorkerStatus, cluster_word,
 };
 use crate::wire::{Program, RpcError};
 
 /// Longest wait for the status of another metadata server.
 const PEER_PATIENCE: Duration = Duration::from_millis(500);
-/// Longest wait of a lookup for its linearizable read.
-const LOOKUP_PATIENCE: Duration = Duration::from_secs(5);
 
 /// The source of the status of one server.
 pub struct MetaStatusSource {
@@ -51,6 +55,10 @@ pub struct MetaStatusSource {
     layout: Option<Layout>,
     started: Instant,
     rate: Mutex<Rate>,
+    listener: OnceLock<Server>,
+    /// The HTTP address that each member told last.
+    pages: Mutex<BTreeMap<NodeId, String>>,
+    reports: Reports,
 }
 
 /// Requests per second, measured between two looks that are at least a second apart.
@@ -73,7 +81,24 @@ impl MetaStatusSource {
             layout: config.founds_with(),
             started: now,
             rate: Mutex::new(Rate { at: now, count: 0, rate: 0.0 }),
+            listener: OnceLock::new(),
+            pages: Mutex::default(),
+            reports: Reports::default(),
         }
+    }
+
+    /// Sets the listener whose traffic the status shows.
+    pub fn set_listener(&self, listener: Server) {
+        self.listener.get_or_init(|| listener);
+    }
+
+    /// Gives silent members the HTTP address that they told last: their pages may still be open in a browser.
+    fn remember_pages(&self, meta: &mut [MetaNodeStatus]) {
+        let mut pages = self.pages.lock();
+        for line in meta.iter_mut().filter(|line| !line.reachable && line.http.is_empty()) {
+            line.http = pages.remove(&line.node).unwrap_or_default();
+        }
+        *pages = meta.iter().map(|line| (line.node, line.http.clone())).collect();
     }
 
     fn request_rate(&self, count: u64) -> f64 {
@@ -179,6 +204,7 @@ impl MetaStatusSource {
             http: self.http.clone(),
             resident_bytes: runtime::resident_bytes(),
             workers: vec![WorkerStatus { name: "proposer".into(), line, error_count: 0 }],
+            traffic: self.listener.get().map(Server::traffic),
             meta: Some(meta),
             data: None,
         }
@@ -231,6 +257,7 @@ impl MetaStatusSource {
         let mut meta = vec![meta_line(&map, service.node, Ok(own.clone()))];
         meta.extend(others.into_iter().map(|(id, status)| meta_line(&map, id, status)));
         meta.sort_by_key(|m| m.node);
+        self.remember_pages(&mut meta);
         let members = service.consensus.members();
         for line in &mut meta {
             place(line, &members, leads.as_ref());
@@ -239,7 +266,8 @@ impl MetaStatusSource {
         let silent = voters().filter(|line| !line.may_vote()).count();
         let warning = warning(voters().count(), silent).filter(|_| !members.voters.is_empty());
         let data = map.data.values().map(|n| data_line(n, heard.get(&n.node), programs.get(&n.node)));
-        let data: Vec<_> = data.collect();
+        let mut data: Vec<_> = data.collect();
+        figures::count_missing(&mut data, &map);
         let totals = service.state.read(|view| namespace::query(view, &Cred::root(), &Query::StatFs));
         let totals = match totals {
             Ok(Ok(QueryReply::Totals(t))) => t,
@@ -318,72 +346,6 @@ impl MetaStatusSource {
             looked: kept().count() as u64,
         })
     }
-
-    async fn lookup_now(&self, path: Vec<u8>) -> Result<PathStatus, StatusError> {
-        let unavailable = |e: RpcError| StatusError::unavailable(e.code(), e.to_string(), "see /cluster");
-        let index = self.service.linearize(runtime::now() + LOOKUP_PATIENCE).await.map_err(unavailable)?;
-        let map = self.service.map().map_err(unavailable)?;
-        let server = |id: &NodeId| {
-            map.data.get(id).map(|n| ServerAddress {
-                node: n.node,
-                name: n.name.clone(),
-                address: n.address.0.clone(),
-                state: word(&n.state),
-            })
-        };
-        let looked = self.service.state.read(|view| {
-            let found = match walk(view, &path)? {
-                Ok(found) => found,
-                Err(e) => return Ok(Err(e)),
-            };
-            let mut status = PathStatus {
-                path: percent_encode(&path),
-                kind: kind_word(found.attr.kind).to_owned(),
-                size: found.attr.size,
-                attr: AttrStatus::from(&found.attr),
-                servers: found.servers.iter().filter_map(server).collect(),
-                at: Some(index.0),
-                ..PathStatus::default()
-            };
-            let inode = found.attr.inode;
-            let root = Cred::root();
-            if found.attr.kind == FileKind::Symlink
-                && let Ok(QueryReply::Target(target)) =
-                    namespace::query(view, &root, &Query::ReadLink { inode })?
-            {
-                status.target = Some(percent_encode(&target));
-            }
-            if found.attr.kind == FileKind::File {
-                let query =
-                    Query::Extents { inode, offset: 0, len: u64::MAX, limit: PathStatus::EXTENTS_MAX };
-                if let Ok(QueryReply::Extents { extents, end, .. }) = namespace::query(view, &root, &query)? {
-                    status.more = !end;
-                    status.extents = extents
-                        .iter()
-                        .map(|extent| {
-                            let members = match &extent.source {
-                                ExtentSource::Block { block, .. } => {
-                                    map.groups.get(&block.group).map(|g| &g.members)
-                                }
-                                _ => None,
-                            };
-                            let servers = members.into_iter().flatten().filter_map(server).collect();
-                            ExtentStatus::new(extent, servers)
-                        })
-                        .collect();
-                }
-            }
-            Ok(Ok(status))
-        });
-        match looked {
-            Ok(Ok(status)) => Ok(status),
-            Ok(Err(e)) => Err(e.into()),
-            Err(e) => {
-                let e: namespace::ViewError = e;
-                Err(unavailable(RpcError::StoreFailed { reason: e.to_string() }))
-            }
-        }
-    }
 }
 
 impl StatusSource for MetaStatusSource {
@@ -396,7 +358,11 @@ impl StatusSource for MetaStatusSource {
     }
 
     fn lookup(&self, path: Vec<u8>) -> BoxFuture<'_, Result<PathStatus, StatusError>> {
-        Box::pin(self.lookup_now(path))
+        Box::pin(lookup::lookup(&self.service, path))
+    }
+
+    fn report(&self, topic: Topic) -> BoxFuture<'_, Result<String, StatusError>> {
+        Box::pin(self.report_now(topic))
     }
 }
 

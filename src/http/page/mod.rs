@@ -1,5 +1,4 @@
-//! The live status page: this file makes the frame, and `page.js` fills in the answer of `/cluster` each
-//! second.
+//! The live page: this file makes the frame, and the scripts next to it fill in the answers of the servers.
 //!
 //! Holds: the page loads nothing from other machines, so it works in a closed network.
 
@@ -8,30 +7,20 @@ use maud::{DOCTYPE, Markup, PreEscaped, html};
 use crate::wire::status::ServerStatus;
 
 /// Styles of both pages.
-pub(super) const STYLE: &str = include_str!("page.css");
-const SCRIPT: &str = include_str!("page.js");
+pub(super) const STYLE: &str = include_str!("style.css");
+/// Each script uses only those before it.
+const SCRIPT: &str = concat!(
+    include_str!("elements.js"),
+    include_str!("servers.js"),
+    include_str!("charts.js"),
+    include_str!("overview.js"),
+    include_str!("activity.js"),
+    include_str!("files.js"),
+    include_str!("main.js")
+);
 
 /// The page of one server.
 pub(super) fn render(server: &ServerStatus) -> Markup {
-    let columns = |names: &[&str], numbers_from: usize| {
-        html! { thead { tr { @for (i, name) in names.iter().enumerate() {
-            th class=[(i >= numbers_from).then_some("n")] { (name) }
-        } } } }
-    };
-    let meta = [
-        "server",
-        "role",
-        "raft",
-        "address",
-        "term",
-        "log",
-        "lag",
-        "applied",
-        "snapshot",
-        "requests/s",
-        "memory",
-    ];
-    let data = ["server", "state", "address", "domain", "space", "blocks", "in flight", "reads", "writes"];
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -49,16 +38,16 @@ pub(super) fn render(server: &ServerStatus) -> Markup {
                     span #cluster .dim .mono { (server.cluster.as_deref().unwrap_or_default()) }
                     span .grow {}
                     span .dim { (server.role) " server " b { (server.name) } " · " (server.version) }
+                } nav #tabs {
+                    a href="#overview" { "Overview" } a href="#files" { "Files" }
+                    a href="#clients" { "Clients" } a href="#work" { "Work" }
                 } }
                 main {
-                    div #stale .reason .bad {}
+                    div #stale .reason .bad role="alert" {}
+                    div #moved {}
                     noscript { div .reason { "This page needs JavaScript. " a href="/cluster" { "/cluster" } " has the same data as JSON." } }
                     div #reasons {}
-                    div #cards .cards {}
-                    h2 { "Metadata servers" }
-                    div .wrap { table { (columns(&meta, 4)) tbody #meta {} } }
-                    h2 { "Data servers" }
-                    div .wrap { table { (columns(&data, 5)) tbody #data {} } }
+                    (views())
                 }
                 footer {
                     "Answered by " span #by { (server.name) } ", updated each second. "
@@ -67,6 +56,41 @@ pub(super) fn render(server: &ServerStatus) -> Markup {
                 }
                 script { (PreEscaped(SCRIPT)) }
             }
+        }
+    }
+}
+
+/// The address after `#` chooses one of these sections.
+fn views() -> Markup {
+    html! {
+        section #view-overview {
+            div #cards .cards {}
+            div .heading {
+                h2 { "History" }
+                span #ranges {
+                    button value="hour" aria-pressed="true" { "hour" }
+                    button value="day" aria-pressed="false" { "day" }
+                }
+            }
+            div #charts .pair {}
+            h2 { "Metadata servers" } div #meta {}
+            h2 { "Data servers" } div #data {}
+        }
+        section #view-files hidden {
+            p #path {}
+            div #usage {}
+            div #listing {}
+        }
+        section #view-clients hidden {
+            h2 { "Clients" } div #client-table {}
+            p .dim {
+                "Written bytes count once for each replica. "
+                "What a client answers from its own caches is not counted."
+            }
+        }
+        section #view-work hidden {
+            h2 { "Missing replicas" } div #missing {} div #lacking {}
+            h2 { "Background work" } div #workers {}
         }
     }
 }

@@ -1,0 +1,91 @@
+//! Decides which web pages may read the answers of this server.
+//!
+//! The page of one server asks another one when its own dies, so pages of the cluster's servers may read
+//! across origins. Holds: no other page may. A foreign page cannot get around that by letting its own host
+//! name resolve to this server: files are listed only under IP addresses and names that the cluster knows.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use crate::runtime::{self, Instant};
+use crate::wire::status::{ClusterStatus, StatusSource};
+
+/// How long the addresses are used before the cluster is asked again.
+const FRESH: Duration = Duration::from_secs(5);
+
+/// The addresses of the cluster's servers, and when they were asked for.
+#[derive(Default)]
+pub(super) struct Origins(Mutex<(Option<Instant>, Known)>);
+
+#[derive(Clone, Default)]
+struct Known {
+    /// Host and port of each page.
+    pages: Vec<(String, u16)>,
+    /// Hosts in the addresses of all servers.
+    hosts: Vec<String>,
+}
+
+impl Origins {
+    /// True if `origin`, the value of an `Origin` header, is the page of a server of this cluster.
+    pub(super) async fn has_page(&self, source: &dyn StatusSource, origin: &str) -> bool {
+        let Some(page) = origin.strip_prefix("http://").map(host_and_port) else { return false };
+        self.known(source).await.pages.contains(&page)
+    }
+
+    /// True if no stranger can own the name in `host`, the value of a `Host` header.
+    pub(super) async fn has_host(&self, source: &dyn StatusSource, host: &str) -> bool {
+        let (host, _) = host_and_port(host);
+        host.parse::<IpAddr>().is_ok() || self.known(source).await.hosts.contains(&host)
+    }
+
+    async fn known(&self, source: &dyn StatusSource) -> Known {
+        let is_fresh = self.0.lock().0.is_some_and(|at| at.elapsed() < FRESH);
+        // While no metadata server answers, the last addresses hold.
+        if !is_fresh && let Ok(cluster) = source.cluster().await {
+            *self.0.lock() = (Some(runtime::now()), Known::of(&cluster));
+        }
+        self.0.lock().1.clone()
+    }
+}
+
+impl Known {
+    fn of(cluster: &ClusterStatus) -> Self {
+        let meta = cluster.meta.iter().map(|server| (&server.address, &server.http));
+        let data = cluster.data.iter().filter(|server| server.state != "removed");
+        let mut known = Self::default();
+        for (address, http) in meta.chain(data.map(|server| (&server.address, &server.http))) {
+            known.hosts.push(host_and_port(address).0);
+            if !http.is_empty() {
+                known.hosts.push(host_and_port(http).0);
+                known.pages.push(host_and_port(http));
+            }
+        }
+        known
+    }
+}
+
+/// Splits HOST or HOST:PORT. All spellings of a host give the same text.
+fn host_and_port(address: &str) -> (String, u16) {
+    let split = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
+    let (host, port) = split.unwrap_or((address, 80));
+    let host = host.trim_matches(['[', ']']).to_ascii_lowercase();
+    match host.parse::<IpAddr>() {
+        Ok(ip) => (ip.to_string(), port),
+        Err(_) if host == "localhost" => ("127.0.0.1".to_owned(), port),
+        Err(_) => (host, port),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn spellings_of_an_address_mean_the_same() {
+        for (a, b) in [("Host", "host:80"), ("[0:0::1]:80", "[::1]"), ("LOCALHOST:7", "127.0.0.1:7")] {
+            assert_eq!(host_and_port(a), host_and_port(b));
+        }
+    }
+}

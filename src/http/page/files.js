@@ -1,0 +1,134 @@
+// What /files and /usage say: directories, the blocks of a file, who uses space, which files lack replicas.
+// Paths are kept as servers write them: `%`, control characters and bytes that are no text are `%NN`.
+
+// In a filesystem with more inodes, a tree is walked only when somebody asks for it.
+const WALK_UNASKED_MAX = 50000;
+
+const inUrl = (path) => path.replace(/[^%/]+/gu, encodeURIComponent);
+const readable = (path) => path.replace(/%([0-9A-F]{2})/g, (_, hex) => (hex === "25" ? "%" : `\\x${hex}`));
+const below = (path, name) => `${path.replace(/\/+$/, "")}/${name}`;
+const fileLink = (text, path) => link(readable(text), `#files${inUrl(path)}`);
+
+// Fills `place` with the elements that `render` makes of an answer. A late answer to an earlier question goes
+// into a box that is no longer on the page.
+async function load(place, target, render) {
+  const box = el("div", "", remark("Loading…"));
+  place.replaceChildren(box);
+  try {
+    const answer = await ask(target);
+    if (box.isConnected) box.replaceChildren(...render(answer));
+  } catch (error) {
+    box.replaceChildren(failure(error), button("Try again", () => load(place, target, render)));
+  }
+}
+
+function showPath(path) {
+  const names = path.split("/").filter(Boolean);
+  const steps = names.flatMap((name, i) => [" / ", fileLink(name, `/${names.slice(0, i + 1).join("/")}`)]);
+  $("path").replaceChildren(fileLink("All files", "/"), ...steps);
+}
+
+function directoryView({ found: { path }, entries, next }) {
+  const isDir = (entry) => entry.kind === "dir";
+  const { compare } = new Intl.Collator([], { numeric: true });
+  entries.sort((a, b) => isDir(b) - isDir(a) || compare(a.name, b.name));
+  const more = () => load($("listing"), `/files?path=${inUrl(path)}&after=${next}`,
+    (page) => directoryView({ ...page, entries: entries.concat(page.entries) }));
+  return [
+    el("h2", "", "Entries"),
+    ...(next ? [button(`Show more than these ${number(entries.length)}`, more)] : []),
+    table(entries, "The directory is empty.", [
+      ["name", "text", (e) => fileLink(e.name + (isDir(e) ? "/" : ""), below(path, e.name))],
+      ["size", "n", (e) => ({ file: bytes(e.size), dir: "" })[e.kind] ?? e.kind],
+      ["owner", "n", (e) => `${e.attr.uid}:${e.attr.gid}`],
+      ["mode", "mono", (e) => e.attr.mode],
+      ["modified", "", (e) => date(e.attr.mtime)],
+    ]),
+  ];
+}
+
+const replicaPill = (name, state) => pill(state, state === "up" ? name : `${name}: ${state}`);
+
+// The blocks of a file are read once, but the states of their servers follow the status.
+function showReplicaStates() {
+  for (const replica of document.querySelectorAll(".replica")) {
+    const server = cluster.data.find(({ node }) => node === replica.node);
+    if (server) update(replica, replicaPill(server.name, server.state));
+  }
+}
+
+function fileView({ kind, size, attr, target, extents, more }) {
+  const facts = el("div", "cards",
+    card(kind, target === null ? bytes(size) : `→ ${readable(target)}`, `inode ${attr.inode}, ${counted(attr.nlink, "name")}`),
+    card("owner", `${attr.uid}:${attr.gid}`, `mode ${attr.mode}`),
+    card("modified", date(attr.mtime), ""));
+  if (kind !== "file") return [facts];
+  const replica = ({ node, name, state }) => [Object.assign(el("span", "replica", replicaPill(name, state)), { node }), " "];
+  const withoutBlock = { inline: "the metadata servers", zero: "nowhere: reserved zeros" };
+  return [
+    facts,
+    el("h2", "", "Blocks"),
+    table(extents, "The file has no stored bytes.", [
+      ["block", "mono", (e) => e.block ?? e.source],
+      ["offset", "n", (e) => number(e.offset)],
+      ["length", "n", (e) => bytes(e.len)],
+      ["group", "n", (e) => number(e.group)],
+      ["stored on", "text", (e) => withoutBlock[e.source] ?? el("span", "", ...e.servers.flatMap(replica))],
+    ]),
+    ...(more ? [notice("ok", `These are the first ${extents.length} extents.`, "`pohmelfs locate` lists all.")] : []),
+  ];
+}
+
+function ifIncomplete({ complete, total }, advice) {
+  const what = `The tree is large: these figures cover only ${number(total.inode_count)} of its files and directories.`;
+  return complete ? [] : [notice("warn", what, advice)];
+}
+
+function lackingTable({ lacking, lacking_count }) {
+  const rest = lacking_count - lacking.length;
+  return [
+    el("h2", "", "Files with replicas on silent servers"),
+    table(lacking, "None was found.", [
+      ["file", "text", (f) => fileLink(f.path, f.path)],
+      ["replicas left", "n", (f) => (f.replica_count ? number(f.replica_count) : pill("down", "none"))],
+    ]),
+    ...(rest ? [remark(`And ${number(rest)} more.`)] : []),
+  ];
+}
+
+function usageView(usage) {
+  const { total, entries, owners } = usage;
+  const shares = (title, rows, column, name) => el("div", "", el("h2", "", title), table(rows, "Nothing.", [
+    [column, "text", name],
+    ["space", "", (s) => bar(s.used, total.used, bytes(s.used))],
+    ["inodes", "n", (s) => number(s.inode_count)],
+  ]));
+  return [
+    ...ifIncomplete(usage, "Open a directory further down, or run `pohmelfs fs du`."),
+    el("div", "pair",
+      shares("Largest entries", entries, "entry", (s) => fileLink(s.name, below(total.name, s.name))),
+      shares("Largest owners", owners, "user", (s) => `uid ${s.name}`)),
+    remark(`In all: ${bytes(total.used)} in ${counted(total.inode_count, "inode")}.`),
+    ...(usage.lacking_count ? lackingTable(usage) : []),
+  ];
+}
+
+// `address`: a path as it stands in the address of the page.
+function openPath(address) {
+  showPath("/");
+  $("usage").replaceChildren();
+  load($("listing"), `/files?path=${address.replace(/[&#]/g, encodeURIComponent)}`, (files) => {
+    showPath(files.found.path);
+    if (files.found.kind !== "dir") return fileView(files.found);
+    const walk = () => load($("usage"), `/usage?path=${inUrl(files.found.path)}`, usageView);
+    if (cluster?.totals.inode_count <= WALK_UNASKED_MAX) walk();
+    else $("usage").append(button("Show who uses the space", walk));
+    return directoryView(files);
+  });
+}
+
+function offerLackingFiles() {
+  const found = el("div", "");
+  const view = (usage) => [...lackingTable(usage), ...ifIncomplete(usage, "`pohmelfs check` tests all blocks.")];
+  $("lacking").replaceChildren(button("Find the files", () => load(found, "/usage?path=/", view)), found);
+}

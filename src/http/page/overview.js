@@ -1,0 +1,84 @@
+// What /cluster says: alerts with advice, totals, servers, missing replicas.
+
+const answers = (server) => server.state === "up" || server.state === "draining";
+const sumOf = (servers, key) => servers.reduce((sum, server) => sum + (server[key] ?? 0), 0);
+const pageOf = (server) => (server.http ? link(server.http, `http://${server.http}/`) : UNKNOWN);
+
+function showHealth(health) {
+  $("health").textContent = health;
+  $("health").className = pill(health).className;
+  document.title = `POHMELFS ${health}`;
+}
+
+function showAlerts({ reasons, notes, level_note }) {
+  update($("reasons"),
+    ...reasons.map((reason) => notice(COLOR_OF[reason.health], reason.what, `What to do: ${reason.hint}`)),
+    ...[level_note, ...notes].filter(Boolean).map((note) => notice("ok", note)));
+}
+
+function showCards({ meta, data, leader, term, level, groups, totals, grace }) {
+  const up = data.filter(answers);
+  update($("cards"),
+    card("Leader", meta.find((m) => m.node === leader)?.name ?? "none", `term ${number(term)}, format level ${level}`),
+    card("Metadata servers", `${meta.filter((m) => m.reachable).length} of ${meta.length}`, "answer"),
+    card("Data servers", `${up.length} of ${data.filter((d) => d.state !== "removed").length}`, "answer"),
+    card("Missing replicas", link(number(sumOf(data, "missing")), "#work"), `${groups.whole} of ${counted(groups.count, "group")} whole`),
+    card("Files and directories", number(totals.inode_count), counted(totals.session_count, "session")),
+    card("Stored", bytes(totals.used), `${bytes(totals.free)} free`),
+    card("Reads", speed(sumOf(up, "read_rate")), "all data servers"),
+    card("Writes", speed(sumOf(up, "write_rate")), "all data servers"),
+    ...(grace ? [card("Kept after the restore", bytes(grace.kept.bytes), `until ${date(grace.until)}`)] : []));
+}
+
+function showServers({ meta, data }) {
+  update($("meta"), table(meta, "No metadata server is known.", [
+    ["server", "", (m) => m.name],
+    ["role", "", (m) => m.role || UNKNOWN],
+    ["state", "", (m) => pill(m.reachable ? m.raft_state : "unreachable")],
+    ["address", "mono", (m) => m.address],
+    ["HTTP", "mono", pageOf],
+    ["term", "n", (m) => number(m.term)],
+    ["log", "n", (m) => number(m.last_log)],
+    ["lag", "n", (m) => number(m.lag)],
+    ["applied", "n", (m) => number(m.applied)],
+    ["snapshot", "n", (m) => number(m.snapshot)],
+    ["requests/s", "n", (m) => number(m.request_rate)],
+    ["memory", "n", (m) => bytes(m.resident_bytes)],
+  ]));
+  const now = (format, key) => (d) => (answers(d) ? format(d[key]) : UNKNOWN);
+  update($("data"), table(data, "No data server has registered.", [
+    ["server", "", (d) => d.name],
+    ["state", "", (d) => pill(d.state)],
+    ["address", "mono", (d) => d.address],
+    ["HTTP", "mono", pageOf],
+    ["domain", "", (d) => d.domain],
+    ["space", "", (d) => bar(d.total - d.free, d.total, `${bytes(d.free)} free`)],
+    ["blocks", "n", (d) => number(d.block_count)],
+    ["in flight", "n", now(number, "in_flight")],
+    ["reads", "n", now(speed, "read_rate")],
+    ["writes", "n", now(speed, "write_rate")],
+  ]));
+}
+
+function showMissing({ data, groups, leader }) {
+  const isShort = (d) => d.missing > 0 || (answers(d) ? d.compared === false : d.state !== "removed" && groups.whole < groups.count);
+  const why = (d) => {
+    if (!answers(d)) return `It has been ${d.state} since ${date(d.since / 1e9)}. It also lacks the blocks that were written meanwhile.`;
+    return d.compared ? "It fetches them from other servers." : "It still compares its blocks, and may find more.";
+  };
+  const ifNone = leader === null ? "Without a leader, nobody hears the data servers." : "No replica is known to be missing.";
+  update($("missing"), table(data.filter(isShort), ifNone, [
+    ["server", "", (d) => d.name],
+    ["state", "", (d) => pill(d.state)],
+    ["replicas", "n", (d) => number(d.missing)],
+    ["why", "text", why],
+  ]));
+  $("lacking").hidden = groups.whole === groups.count;
+}
+
+function showCluster() {
+  showHealth(cluster.health);
+  update($("cluster"), new Text([cluster.label, cluster.cluster].filter(Boolean).join(" · ")));
+  $("by").textContent = cluster.answered_by;
+  for (const show of [showAlerts, showCards, showServers, showMissing]) show(cluster);
+}

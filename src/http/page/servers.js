@@ -1,0 +1,56 @@
+// Asks the server that sent the page, and other servers of the same cluster while that one does not answer.
+
+// A dead server refuses at once. One that hangs, or whose machine is gone, gets this many milliseconds.
+const STATUS_PATIENCE = 4000;
+// Longer than a server works on any request.
+const REPORT_PATIENCE = 12000;
+// Most other servers that are asked at a time: enough for all metadata servers and some data servers.
+const OTHERS_MAX = 10;
+
+const home = { name: document.body.dataset.server, base: "" };
+let current = home;
+// The last status of the cluster.
+let cluster = null;
+
+async function ask(target, server = current, patience = REPORT_PATIENCE) {
+  let answer, body;
+  try {
+    answer = await fetch(server.base + target, { signal: AbortSignal.timeout(patience) });
+    body = await answer.json();
+  } catch (cause) {
+    const hint = "The server does not run, hangs, or cannot be reached.";
+    throw Object.assign(new Error(`No answer from ${server.name}`, { cause }), { hint });
+  }
+  if (!answer.ok) throw Object.assign(new Error(`${server.name} reports: ${body.error}`), { hint: body.hint });
+  return body;
+}
+
+function otherServers() {
+  const all = cluster ? [...cluster.meta, ...cluster.data] : [];
+  return all
+    .filter((server) => server.http && server.http !== location.host && server.state !== "removed")
+    .slice(0, OTHERS_MAX)
+    .map((server) => ({ name: server.name, base: `http://${server.http}` }));
+}
+
+async function statusFrom(server) {
+  const status = await ask("/cluster", server, STATUS_PATIENCE);
+  if (server !== home && status.cluster !== cluster.cluster) throw new Error(`${server.name} serves another cluster`);
+  return [server, status];
+}
+
+// Sets `cluster`, and `current` to the server that told it.
+async function refreshStatus() {
+  try {
+    [, cluster] = await statusFrom(current);
+  } catch (error) {
+    const others = [home, ...otherServers()].filter((server) => server.base !== current.base);
+    [current, cluster] = await Promise.any(others.map(statusFrom)).catch(() => Promise.reject(error));
+  }
+}
+
+async function returnHome() {
+  if (current === home) return;
+  const isBack = await statusFrom(home).then(([, status]) => status.leader !== null, () => false);
+  if (isBack) current = home;
+}

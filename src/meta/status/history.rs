@@ -1,0 +1,128 @@
+//! Load and space of the cluster during the last hour and the last day, in memory.
+//!
+//! Holds: each of the two series has at most [`POINTS_MAX`] points, in order of time; a server that restarts
+//! or was silent makes no spike. Not here: the clock, and asking the servers (`reports`).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::types::NodeId;
+use crate::wire::status::{History, HistoryPoint, ServerStatus, Totals};
+use crate::wire::traffic::Tallies;
+
+/// Time between two points of the hour.
+pub(super) const STEP: Duration = Duration::from_secs(10);
+/// Time between two points of the day.
+const DAY_STEP: Duration = Duration::from_secs(240);
+/// Points of a series: about one for each pixel of a chart.
+const POINTS_MAX: usize = 360;
+
+/// Turns the counters of the servers into points.
+#[derive(Default)]
+pub(super) struct Recorder {
+    history: History,
+    /// The counters of the servers that answered the last time.
+    before: BTreeMap<NodeId, Tallies>,
+    /// Requests and length of the newest step of the day, whose point is replaced until the step is over.
+    open: Option<(Tallies, Duration)>,
+}
+
+impl Recorder {
+    /// Goes on from the history of another server.
+    pub(super) fn inherit(&mut self, history: History) {
+        (self.history, self.open) = (history, None);
+    }
+
+    /// The requests that `servers` have counted since the last call, which was a `span` ago.
+    pub(super) fn requests<'a>(
+        &mut self,
+        servers: impl Iterator<Item = &'a ServerStatus>,
+        span: Duration,
+    ) -> Tallies {
+        let (before, mut requests) = (std::mem::take(&mut self.before), Tallies::default());
+        for server in servers {
+            let Some(traffic) = &server.traffic else { continue };
+            let uptime = Duration::from_millis(server.uptime_ms);
+            match before.get(&server.node) {
+                Some(before) if uptime >= span => requests.add(&traffic.total.since(before)),
+                // The server has restarted, or was still starting the last time.
+                _ if uptime < 2 * span => requests.add(&traffic.total),
+                // Nobody knows when its requests came.
+                _ => {}
+            }
+            self.before.insert(server.node, traffic.total.clone());
+        }
+        requests
+    }
+
+    /// Adds the step of length `span` that ends `at` this second.
+    pub(super) fn record(&mut self, at: i64, mut span: Duration, mut requests: Tallies, space: Totals) {
+        let point = |requests: &Tallies, span| HistoryPoint {
+            at,
+            rates: requests.rates(span),
+            latency: requests.latency(),
+            used: space.used,
+            free: space.free,
+        };
+        push(&mut self.history.hour, point(&requests, span));
+        if let Some((earlier, length)) = self.open.take() {
+            self.history.day.pop();
+            requests.add(&earlier);
+            span += length;
+        }
+        push(&mut self.history.day, point(&requests, span));
+        self.open = (span < DAY_STEP).then_some((requests, span));
+    }
+
+    /// The history `at` this second.
+    pub(super) fn history(&self, at: i64) -> History {
+        History { at, ..self.history.clone() }
+    }
+}
+
+fn push(series: &mut Vec<HistoryPoint>, point: HistoryPoint) {
+    // The clock may have been set back.
+    series.retain(|earlier| earlier.at < point.at);
+    series.push(point);
+    series.drain(..series.len().saturating_sub(POINTS_MAX));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::traffic::{RequestTally, Traffic};
+
+    fn queries(count: u64) -> Tallies {
+        Tallies([("query".to_owned(), RequestTally { buckets: vec![count], ..Default::default() })].into())
+    }
+
+    #[test]
+    fn after_two_days_one_hour_and_one_day_are_kept() {
+        let mut recorder = Recorder::default();
+        let end = 2 * 86_400;
+        for at in (10..=end).step_by(10) {
+            recorder.record(at, STEP, queries(if at % 20 == 0 { 100 } else { 0 }), Totals::default());
+        }
+        let History { hour, day, .. } = recorder.history(end);
+        assert_eq!((hour.len(), hour[0].at, hour[1].rates.queries), (POINTS_MAX, end - 3590, 10.0));
+        assert_eq!((day.len(), day[0].at, day[1].rates.queries), (POINTS_MAX, 86_400 + 240, 5.0));
+        recorder.record(end - 600, STEP, queries(0), Totals::default());
+        assert!(recorder.history(end).hour.is_sorted_by_key(|point| point.at), "the clock was set back");
+    }
+
+    #[test]
+    fn a_server_that_restarts_or_was_silent_makes_no_spike() {
+        let mut recorder = Recorder::default();
+        let mut rate = |said: Option<(u64, u64)>| {
+            let server = said.map(|(uptime_ms, count)| {
+                let traffic = Some(Traffic { total: queries(count), ..Default::default() });
+                ServerStatus { uptime_ms, traffic, ..Default::default() }
+            });
+            recorder.requests(server.iter(), STEP).rates(STEP).queries
+        };
+        assert_eq!(rate(Some((90_000, 5000))), 0.0, "nobody knows when these came");
+        assert_eq!(rate(Some((100_000, 5100))), 10.0);
+        assert_eq!(rate(Some((3000, 20))), 2.0, "restarted");
+        assert_eq!((rate(None), rate(Some((23_000, 9000)))), (0.0, 0.0));
+    }
+}

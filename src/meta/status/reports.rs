@@ -1,0 +1,131 @@
+//! Makes the reports for the page and for `pohmelfs top`, and keeps the history up to date.
+//!
+//! Holds: reports only read; at most one tree is walked at a time.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use parking_lot::Mutex;
+use serde::Serialize;
+
+use super::history::{Recorder, STEP};
+use super::lookup::{lookup, unavailable, unreadable};
+use super::survey::{Answer, Surveyor, activity};
+use super::{MetaStatusSource, usage};
+use crate::types::{Cookie, Cred, FileKind, FsError, InodeId, Listed, Query, QueryReply};
+use crate::wire::RpcError;
+use crate::wire::message::Topic;
+use crate::wire::status::{EntryStatus, Files, History, StatusError, Usage, kind_word, percent_encode};
+use crate::{namespace, runtime};
+
+/// Entries in one page of a directory.
+const ENTRIES_MAX: u32 = 500;
+/// Longest walk of a tree: a person waits for it, and it keeps one processor busy.
+const WALK_MAX: Duration = Duration::from_secs(3);
+/// Longest wait for the history of another metadata server.
+const INHERIT_PATIENCE: Duration = Duration::from_secs(2);
+
+/// What a server keeps between reports.
+#[derive(Default)]
+pub(super) struct Reports {
+    surveyor: Surveyor,
+    recorder: Mutex<Recorder>,
+    walking: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl MetaStatusSource {
+    pub(super) async fn report_now(&self, topic: Topic) -> Result<String, StatusError> {
+        let at = runtime::wall_clock().secs();
+        match topic {
+            Topic::Activity => {
+                let sessions = self.service.state.read(namespace::sessions).map_err(unreadable)?;
+                json(&activity(&self.survey().await, &sessions, at))
+            }
+            Topic::History => json(&self.reports.recorder.lock().history(at)),
+            Topic::Files { path, after } => json(&self.files(path, after).await?),
+            Topic::Usage { path } => json(&self.usage(path).await?),
+        }
+    }
+
+    /// Adds a point to the history at every step; never returns. It begins with the longest history that
+    /// another metadata server has, so that a restart of one server after the other loses nothing.
+    pub async fn keep_history(&self) {
+        let peers = &self.service.peers;
+        let asked = peers.ids().into_iter().map(|node| peers.report(node, Topic::History, INHERIT_PATIENCE));
+        // Servers that are away, or that run an older program, have no history to give.
+        let told = join_all(asked).await.into_iter().flatten();
+        let histories = told.filter_map(|json| serde_json::from_str::<History>(&json).ok());
+        let longest = histories.max_by_key(|history| (history.day.len(), history.hour.len()));
+        self.reports.recorder.lock().inherit(longest.unwrap_or_default());
+        let mut last = None;
+        loop {
+            let span = last.replace(runtime::now()).map(|last| last.elapsed());
+            self.sample(span).await;
+            runtime::sleep(STEP).await;
+        }
+    }
+
+    /// `span`: the time since the last sample; none for the first, which only notes the counters.
+    async fn sample(&self, span: Option<Duration>) {
+        let answers = self.survey().await;
+        let space = self.cluster_now().await.totals;
+        let servers = answers.iter().filter_map(|answer| answer.status.as_ref().ok());
+        let mut recorder = self.reports.recorder.lock();
+        let requests = recorder.requests(servers, span.unwrap_or_default());
+        if let Some(span) = span {
+            recorder.record(runtime::wall_clock().secs(), span, requests, space);
+        }
+    }
+
+    async fn survey(&self) -> Arc<[Answer]> {
+        // Before the founding and during a restore there is no map, and no data server to ask.
+        let map = self.service.map().unwrap_or_default();
+        self.reports.surveyor.ask(self.server_now(), &self.service.peers, &map).await
+    }
+
+    async fn files(&self, path: Vec<u8>, after: Cookie) -> Result<Files, StatusError> {
+        let mut files = Files { found: lookup(&self.service, path).await?, ..Files::default() };
+        if files.found.kind != kind_word(FileKind::Dir) {
+            return Ok(files);
+        }
+        let query = Query::List { inode: InodeId(files.found.attr.inode), after, limit: ENTRIES_MAX };
+        let answer = self.service.state.read(|view| namespace::query(view, &Cred::root(), &query));
+        if let QueryReply::Listed { entries, end } = answer.map_err(unreadable)?? {
+            files.next = entries.last().filter(|_| !end).map(|last| last.cookie.0.to_string());
+            files.entries = entries.iter().map(entry).collect();
+        }
+        Ok(files)
+    }
+
+    async fn usage(&self, path: Vec<u8>) -> Result<Usage, StatusError> {
+        let found = lookup(&self.service, path).await?;
+        if found.kind != kind_word(FileKind::Dir) {
+            return Err(FsError::NotDir.into());
+        }
+        let turn = self.reports.walking.clone().lock_owned().await;
+        let (state, map) = (self.service.state.clone(), self.service.map().map_err(unavailable)?);
+        let walked = runtime::blocking("usage", move || {
+            // The thread holds the turn, because it goes on when the caller gives up.
+            let (_turn, began, root) = (turn, runtime::now(), Cred::root());
+            let mut ask = |query: &Query| {
+                (began.elapsed() < WALK_MAX).then(|| state.read(|view| namespace::query(view, &root, query)))
+            };
+            usage::walk(&mut ask, &map, InodeId(found.attr.inode), &found.path)
+        });
+        walked.await.map_err(unreadable)
+    }
+}
+
+fn entry(Listed { name, seen, .. }: &Listed) -> EntryStatus {
+    EntryStatus {
+        name: percent_encode(name.as_bytes()),
+        kind: kind_word(seen.attr.kind).to_owned(),
+        size: seen.attr.size,
+        attr: (&seen.attr).into(),
+    }
+}
+
+fn json(report: &impl Serialize) -> Result<String, StatusError> {
+    serde_json::to_string(report).map_err(|e| unavailable(RpcError::Internal { reason: e.to_string() }))
+}

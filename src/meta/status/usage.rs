@@ -1,0 +1,171 @@
+//! Walks a tree: who uses its space, and which of its files lack replicas.
+//!
+//! Holds: the state is locked for one page at a time, so updates go on, and the figures are not those of one
+//! moment; time and memory of a walk are bounded, and a walk that ends early says so.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use crate::namespace::ViewError;
+use crate::types::{
+    Attr, ClusterMap, Cookie, ExtentSource, FileKind, FsResult, GroupId, InodeId, Listed, NodeState, Query,
+    QueryReply,
+};
+use crate::wire::status::{LackingFile, Share, Usage, percent_encode};
+
+/// Entries or extents that are read under one lock.
+const PAGE_LEN: u32 = 128;
+/// Most bytes, roughly, that a walk keeps of paths, names and ids.
+const MEMORY_MAX: usize = 64 << 20;
+/// Bytes that one item in a table takes, without its text.
+const ITEM_LEN: usize = 96;
+/// Lines of each list in the answer.
+const LISTED_MAX: usize = 10;
+
+/// Answers a query with the rights of root; none when the time of the walk is over.
+pub(super) type Ask<'a> = &'a mut dyn FnMut(&Query) -> Option<Result<FsResult<QueryReply>, ViewError>>;
+
+/// The rest of a directory that is still to be read.
+struct Pending {
+    inode: InodeId,
+    after: Cookie,
+    path: String,
+    /// Index of the entry of the top directory that contains it; none for the top directory itself.
+    entry: Option<usize>,
+}
+
+struct Walk<'a> {
+    ask: Ask<'a>,
+    /// Groups with silent members, and how many of their members answer.
+    short_groups: BTreeMap<GroupId, u64>,
+    /// Directories take turns page by page, so that a walk that ends early has seen a part of each.
+    pending: VecDeque<Pending>,
+    /// Files with several names that were counted.
+    linked: BTreeSet<InodeId>,
+    owners: BTreeMap<u32, Share>,
+    memory: usize,
+    usage: Usage,
+}
+
+/// The usage below the directory `inode`, whose percent-encoded path is `path`.
+pub(super) fn walk(ask: Ask<'_>, map: &ClusterMap, inode: InodeId, path: &str) -> Result<Usage, ViewError> {
+    let top = Pending { inode, after: Cookie(0), path: path.trim_end_matches('/').to_owned(), entry: None };
+    let mut walk = Walk {
+        ask,
+        short_groups: short_groups(map),
+        pending: [top].into(),
+        linked: BTreeSet::new(),
+        owners: BTreeMap::new(),
+        memory: 0,
+        usage: Usage { total: share(path.to_owned()), complete: true, ..Usage::default() },
+    };
+    while walk.usage.complete
+        && let Some(directory) = walk.pending.pop_front()
+    {
+        walk.page(directory)?;
+    }
+    let mut usage = Usage { owners: walk.owners.into_values().collect(), ..walk.usage };
+    for shares in [&mut usage.entries, &mut usage.owners] {
+        shares.sort_by_key(|share| Reverse((share.used, share.inode_count)));
+        shares.truncate(LISTED_MAX);
+    }
+    Ok(usage)
+}
+
+fn share(name: String) -> Share {
+    Share { name, ..Share::default() }
+}
+
+fn short_groups(map: &ClusterMap) -> BTreeMap<GroupId, u64> {
+    let short = map.groups.values().filter_map(|group| {
+        let states = map.members(group.group).map(|server| server.state);
+        let count = states.filter(|state| matches!(state, NodeState::Up | NodeState::Draining)).count();
+        (count < group.members.len()).then_some((group.group, count as u64))
+    });
+    short.collect()
+}
+
+impl Walk<'_> {
+    /// None if the walk is over, or if the inode was removed meanwhile.
+    fn query(&mut self, query: &Query) -> Result<Option<QueryReply>, ViewError> {
+        let answer = if self.memory < MEMORY_MAX { (self.ask)(query) } else { None };
+        self.usage.complete &= answer.is_some();
+        Ok(answer.transpose()?.and_then(Result::ok))
+    }
+
+    fn page(&mut self, directory: Pending) -> Result<(), ViewError> {
+        let query = Query::List { inode: directory.inode, after: directory.after, limit: PAGE_LEN };
+        let Some(QueryReply::Listed { entries, end }) = self.query(&query)? else { return Ok(()) };
+        entries.iter().try_for_each(|listed| self.visit(&directory, listed))?;
+        if let Some(last) = entries.last().filter(|_| !end) {
+            self.pending.push_back(Pending { after: last.cookie, ..directory });
+        }
+        Ok(())
+    }
+
+    fn visit(&mut self, directory: &Pending, listed: &Listed) -> Result<(), ViewError> {
+        let attr = &listed.seen.attr;
+        if attr.kind != FileKind::Dir && attr.nlink > 1 {
+            if !self.linked.insert(attr.inode) {
+                return Ok(());
+            }
+            self.memory += ITEM_LEN;
+        }
+        let name = || percent_encode(listed.name.as_bytes());
+        let path = || format!("{}/{}", directory.path, name());
+        let entry = directory.entry.unwrap_or_else(|| {
+            self.memory += ITEM_LEN + listed.name.as_bytes().len();
+            self.usage.entries.push(share(name()));
+            self.usage.entries.len() - 1
+        });
+        let owner = self.owners.entry(attr.uid).or_insert_with(|| {
+            self.memory += ITEM_LEN;
+            share(attr.uid.to_string())
+        });
+        for share in [&mut self.usage.total, &mut self.usage.entries[entry], owner] {
+            share.used = share.used.saturating_add(attr.used);
+            share.inode_count += 1;
+        }
+        if attr.kind == FileKind::Dir {
+            let below = Pending { inode: attr.inode, after: Cookie(0), path: path(), entry: Some(entry) };
+            self.memory += ITEM_LEN + below.path.len();
+            self.pending.push_back(below);
+        } else if let Some(replica_count) = self.fewest_replicas(attr)? {
+            self.usage.lacking_count += 1;
+            self.usage.lacking.push(LackingFile { replica_count, path: path() });
+            self.usage.lacking.sort();
+            self.usage.lacking.truncate(LISTED_MAX);
+        }
+        Ok(())
+    }
+
+    /// None if no block of the file is in a group with silent members.
+    fn fewest_replicas(&mut self, attr: &Attr) -> Result<Option<u64>, ViewError> {
+        let may_lack = attr.kind == FileKind::File && attr.used > 0 && !self.short_groups.is_empty();
+        let (mut next, mut fewest) = (may_lack.then_some(0), None);
+        while let Some(offset) = next {
+            let query = Query::Extents { inode: attr.inode, offset, len: u64::MAX, limit: PAGE_LEN };
+            let Some(QueryReply::Extents { extents, end, .. }) = self.query(&query)? else { break };
+            let counts = extents.iter().filter_map(|extent| match &extent.source {
+                ExtentSource::Block { block, .. } => self.short_groups.get(&block.group).copied(),
+                ExtentSource::Inline(_) | ExtentSource::Zero => None,
+            });
+            fewest = counts.chain(fewest).min();
+            next = extents.last().filter(|_| !end).map(|last| last.offset + last.len);
+        }
+        Ok(fewest)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::{FsError, ROOT_INODE};
+
+    #[test]
+    fn a_walk_is_incomplete_when_its_time_is_over_but_not_when_a_directory_is_gone() {
+        let map = ClusterMap::default();
+        assert!(!walk(&mut |_| None, &map, ROOT_INODE, "/").unwrap().complete);
+        assert!(walk(&mut |_| Some(Ok(Err(FsError::Stale))), &map, ROOT_INODE, "/").unwrap().complete);
+    }
+}

@@ -1,0 +1,138 @@
+//! Reports that a metadata server makes on demand, as JSON: activity, history, files, use of space.
+//!
+//! The page and `pohmelfs top` ask for them by their `Topic`. In names and paths, everything but plain
+//! UTF-8 text is percent-encoded.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::{AttrStatus, PathStatus, ServerRole, WorkerStatus};
+use crate::wire::traffic::{ClientStatus, Latency, Rates};
+
+/// Who does what now: `GET /activity`, `pohmelfs top`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct Activity {
+    /// When the servers were asked, in seconds since 1970.
+    pub at: i64,
+    /// Of all clients together.
+    pub rates: Rates,
+    /// Over the last few seconds.
+    pub latency: Latency,
+    /// The clients, the busiest first.
+    pub clients: Vec<ClientStatus>,
+    /// True if some server has more clients than it lists.
+    pub more: bool,
+    /// Metadata servers, then data servers.
+    pub servers: Vec<ServerActivity>,
+}
+
+/// What one server does now.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct ServerActivity {
+    /// Its name for people.
+    pub name: String,
+    /// Its role.
+    pub role: ServerRole,
+    /// What clients ask of it; absent if it does not say.
+    pub rates: Option<Rates>,
+    /// Why there are no rates; else empty.
+    pub reason: String,
+    /// Its background tasks.
+    pub workers: Vec<WorkerStatus>,
+}
+
+/// Load and space of the cluster over time: `GET /history`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct History {
+    /// The clock of the server, in seconds since 1970.
+    pub at: i64,
+    /// The last hour, the oldest point first.
+    pub hour: Vec<HistoryPoint>,
+    /// The last day, in longer steps.
+    pub day: Vec<HistoryPoint>,
+}
+
+/// One step of the history.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct HistoryPoint {
+    /// The end of the step, in seconds since 1970.
+    pub at: i64,
+    /// Averages over the step.
+    pub rates: Rates,
+    /// Over all requests of the step.
+    pub latency: Latency,
+    /// Bytes that extents cover.
+    pub used: u64,
+    /// Bytes that are still free. Replicas count once.
+    pub free: u64,
+}
+
+/// A file with its blocks, or a page of a directory: `GET /files?path=`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct Files {
+    /// What the path leads to.
+    pub found: PathStatus,
+    /// Entries of a directory, in cookie order.
+    pub entries: Vec<EntryStatus>,
+    /// The value of `after` for the next page; absent on the last page.
+    pub next: Option<String>,
+}
+
+/// One entry of a directory.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct EntryStatus {
+    /// Its name, percent-encoded where it is not plain text.
+    pub name: String,
+    /// `file`, `dir`, `symlink`, `fifo`, `socket`, `chardev`, `blockdev`.
+    pub kind: String,
+    /// Size in bytes.
+    pub size: u64,
+    /// What `stat` shows.
+    pub attr: AttrStatus,
+}
+
+/// Who uses the space below a directory, and which files there lack replicas: `GET /usage?path=`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct Usage {
+    /// Everything below the directory. A file with several names counts once.
+    pub total: Share,
+    /// The largest entries of the directory, each with all that is below it.
+    pub entries: Vec<Share>,
+    /// The owners with the most bytes, by user id.
+    pub owners: Vec<Share>,
+    /// Number of files with replicas on data servers that do not answer.
+    pub lacking_count: u64,
+    /// Some of these files, those with the fewest replicas first.
+    pub lacking: Vec<LackingFile>,
+    /// False: the tree is too large for one request, and all figures are lower bounds.
+    pub complete: bool,
+}
+
+/// A part of the used space.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct Share {
+    /// The name of an entry, or a user id.
+    pub name: String,
+    /// Bytes that extents cover.
+    pub used: u64,
+    /// Inodes.
+    pub inode_count: u64,
+}
+
+/// A file with replicas on data servers that do not answer.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct LackingFile {
+    /// Data servers that answer, for the block that has the fewest. 0: a part cannot be read now.
+    pub replica_count: u64,
+    /// Its path, percent-encoded where it is not plain text.
+    pub path: String,
+}

@@ -1,0 +1,122 @@
+//! Where a status or a report comes from, and why there may be none.
+
+use futures::future::BoxFuture;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::{ClusterStatus, PathStatus, ServerStatus};
+use crate::types::RetryClass;
+use crate::wire::RpcError;
+use crate::wire::message::{MetaReply, Topic};
+
+/// Why a status cannot be given. As JSON: `{"code":..,"error":..,"hint":..}`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema, thiserror::Error)]
+#[error("{error} ({hint})")]
+pub struct StatusError {
+    /// Error code: 1xxx namespace, 2xxx exchange, 3xxx metadata server, 4xxx data server.
+    pub code: u16,
+    /// What happened.
+    pub error: String,
+    /// What the caller can do.
+    pub hint: String,
+    /// The matching HTTP status.
+    #[serde(skip, default = "StatusError::default_http")]
+    pub http: u16,
+}
+
+impl StatusError {
+    const fn default_http() -> u16 {
+        503
+    }
+
+    /// The answer is not available now; another server or a later attempt may have it (HTTP 503).
+    #[must_use]
+    pub fn unavailable(code: u16, error: impl Into<String>, hint: impl Into<String>) -> Self {
+        Self { code, error: error.into(), hint: hint.into(), http: 503 }
+    }
+
+    /// A metadata server was asked for a report, and the exchange failed.
+    #[must_use]
+    pub fn no_report(error: &RpcError) -> Self {
+        let hint = match error {
+            RpcError::Refused { .. } => {
+                "a metadata server with an older program makes no reports: upgrade it"
+            }
+            _ => "see `pohmelfs status`",
+        };
+        Self::unavailable(error.code(), error.to_string(), hint)
+    }
+
+    /// The request itself is wrong (HTTP 400).
+    #[must_use]
+    pub fn bad_request(code: u16, error: impl Into<String>, hint: impl Into<String>) -> Self {
+        Self { code, error: error.into(), hint: hint.into(), http: 400 }
+    }
+}
+
+impl From<crate::types::FsError> for StatusError {
+    fn from(e: crate::types::FsError) -> Self {
+        use crate::types::FsError;
+        let http = match e {
+            FsError::NotFound | FsError::Stale | FsError::NotDir => 404,
+            FsError::Denied | FsError::NotOwner => 403,
+            _ => 400,
+        };
+        let hint = match e.retry() {
+            RetryClass::Never => "check the path and its parents",
+            RetryClass::SameNode => "try again later",
+            RetryClass::OtherNode => "try another server",
+            RetryClass::RefreshMap => "see /cluster",
+        };
+        Self { code: e.code(), error: e.to_string(), hint: hint.to_owned(), http }
+    }
+}
+
+/// What a server of either role shows about itself. `http` knows the roles only through this trait.
+pub trait StatusSource: Send + Sync + 'static {
+    /// The status of this server. Cheap enough to ask every second; never waits for another server.
+    fn server(&self) -> BoxFuture<'_, ServerStatus>;
+
+    /// The status of the cluster, as far as this server can find out within a limited time.
+    ///
+    /// # Errors
+    /// Not even a part of the status is available.
+    fn cluster(&self) -> BoxFuture<'_, Result<ClusterStatus, StatusError>>;
+
+    /// What an absolute path leads to, with the rights of root. `path` is bytes as in POSIX, not split yet.
+    ///
+    /// # Errors
+    /// The answer of the namespace, or that no metadata server can be asked now.
+    fn lookup(&self, path: Vec<u8>) -> BoxFuture<'_, Result<PathStatus, StatusError>>;
+
+    /// The report on a topic, as JSON.
+    ///
+    /// # Errors
+    /// As [`StatusSource::lookup`].
+    fn report(&self, topic: Topic) -> BoxFuture<'_, Result<String, StatusError>>;
+}
+
+/// The reply that carries a report, or its error.
+#[must_use]
+pub fn report_reply(report: Result<String, StatusError>) -> MetaReply {
+    match report {
+        Ok(json) => MetaReply::Shown { http: 200, json },
+        Err(error) => MetaReply::Shown { http: error.http, json: serde_json::json!(error).to_string() },
+    }
+}
+
+/// The report in a reply.
+///
+/// # Errors
+/// The error that the reply carries, or that it is no reply to a report.
+pub fn report_in(reply: MetaReply) -> Result<String, StatusError> {
+    let reason = match reply {
+        MetaReply::Shown { http: 200, json } => return Ok(json),
+        MetaReply::Shown { http, json } => match serde_json::from_str(&json) {
+            Ok(error) => return Err(StatusError { http, ..error }),
+            Err(e) => e.to_string(),
+        },
+        other => format!("unexpected answer {other:?}"),
+    };
+    Err(StatusError::no_report(&RpcError::Internal { reason }))
+}

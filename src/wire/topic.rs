@@ -1,0 +1,26 @@
+//! The topics of the reports that the page and `pohmelfs top` ask a metadata server for.
+
+use serde::{Deserialize, Serialize};
+
+use crate::types::Cookie;
+
+/// What a report is about. New variants go to the end.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Topic {
+    /// Answered by `status::Activity`.
+    Activity,
+    /// Answered by `status::History`.
+    History,
+    /// Answered by `status::Files`.
+    Files {
+        /// An absolute path.
+        path: Vec<u8>,
+        /// Only entries after this one; 0: from the start.
+        after: Cookie,
+    },
+    /// Answered by `status::Usage`.
+    Usage {
+        /// The absolute path of a directory.
+        path: Vec<u8>,
+    },
+}
