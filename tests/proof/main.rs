@@ -20,4 +20,5 @@ mod moved;
 mod orphans;
 mod power;
 mod unmounted;
+mod watching;
 mod wipe;

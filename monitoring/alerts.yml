@@ -1,0 +1,125 @@
+# Alert rules for Prometheus (docs/monitoring.md). Each cluster is one job, whose name begins with "pohmelfs".
+# Every metadata server reports the cluster as it sees it. The rules take the best view, or that of the leader, so that
+# one server that is cut off raises no alarm about all others.
+groups:
+  - name: pohmelfs
+    rules:
+      - alert: PohmelfsClusterDown
+        expr: min by (job) (pohmelfs_cluster_health) == 2
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Something that users need does not work."
+          description: "`pohmelfs status` names the reasons, each with advice."
+      - alert: PohmelfsClusterDegraded
+        expr: min by (job) (pohmelfs_cluster_health) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster works, but another failure may do harm."
+          description: "`pohmelfs status` names the reasons, each with advice."
+      - alert: PohmelfsNoMajority
+        expr: max by (job) (pohmelfs_cluster_spare_voters) < 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No majority of the metadata servers answers."
+          description: "Start the metadata servers again, or repair the network between them. Do not wipe any of them."
+      - alert: PohmelfsNoSpareVoter
+        expr: max by (job) (pohmelfs_cluster_spare_voters) == 0 and max by (job) (pohmelfs_cluster_voters) > 2
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The loss of one more metadata server stops the cluster."
+          description: "Stop no other server. Start the missing one, or use `pohmelfs cluster replace`."
+      - alert: PohmelfsServerSilent
+        expr: max by (job, server) (pohmelfs_cluster_server_up and on (job, instance) pohmelfs_meta_is_leader == 1) == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.server }} does not answer the cluster."
+          description: "Look at its log, and start it again."
+      - alert: PohmelfsNotScraped
+        expr: up{job=~"pohmelfs.*"} == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Prometheus gets no metrics from {{ $labels.instance }}."
+          description: "Start the server, or check its `http_listen`."
+      - alert: PohmelfsAllMetadataServersSilent
+        expr: count by (job) (up{job=~"pohmelfs.*"}) unless count by (job) (pohmelfs_cluster_health)
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No metadata server reports to Prometheus."
+          description: "Start the metadata servers, and check that they are among the targets of the job."
+      - alert: PohmelfsNotReady
+        expr: pohmelfs_ready == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} runs, but cannot do its work."
+          description: "Its `/readyz` says what it waits for."
+      - alert: PohmelfsFollowerLags
+        expr: max by (job, server) (pohmelfs_cluster_lag_entries) > 500
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.server }} is far behind the leader."
+          description: "Look at its disk and its network. Leave the other metadata servers running."
+      - alert: PohmelfsBlocksUnreadable
+        expr: max by (job) (pohmelfs_cluster_groups{state="lost"} and on (job, instance) pohmelfs_meta_is_leader == 1) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Some blocks have no data server that answers."
+          description: "Start one of the silent data servers. The page finds the files, under Work."
+      - alert: PohmelfsReplicasMissing
+        expr: max by (job) (pohmelfs_cluster_missing_replicas and on (job, instance) pohmelfs_meta_is_leader == 1) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Blocks have fewer replicas than they should."
+          description: "Start silent data servers, and give full ones space. The page shows the progress, under Work."
+      - alert: PohmelfsSpaceLow
+        expr: min by (job) (pohmelfs_cluster_free_bytes / pohmelfs_cluster_size_bytes and on (job, instance) pohmelfs_meta_is_leader == 1) < 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Less than a tenth of the space is free."
+          description: "Add data servers, or remove files. The page shows who uses the space, under Files."
+      - alert: PohmelfsMetadataDiskLow
+        expr: pohmelfs_meta_disk_free_bytes < 2 * pohmelfs_meta_disk_reserve_bytes
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is close to its reserve."
+          description: "Make space there. When most of these disks are below their reserve, no files can be made."
+      - alert: PohmelfsDirectoryUnusable
+        expr: pohmelfs_data_directory_ok == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.directory }} of {{ $labels.instance }} takes no blocks."
+          description: "The `/status` of the server says whether the disk is full, has failed or hangs."
+      - alert: PohmelfsBlocksDamaged
+        expr: increase(pohmelfs_data_corrupt_total[1h]) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has found damaged blocks."
+          description: "The server fetches them again. Look at its disks, and run `pohmelfs check --deep`."
+      - alert: PohmelfsRequestsSlow
+        expr: histogram_quantile(0.99, rate(pohmelfs_request_seconds_bucket[5m])) > 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} takes more than a second for some requests ({{ $labels.kind }})."
+          description: "Look at its disk; `pohmelfs top` shows which clients make the load."
+      - alert: PohmelfsRequestsFail
+        expr: rate(pohmelfs_request_errors_total[5m]) / rate(pohmelfs_request_seconds_count[5m]) > 0.05
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} refuses or fails more than 5 % of its requests ({{ $labels.kind }})."
+          description: "Look at its log; `pohmelfs top` shows whether a client floods it."

@@ -1,0 +1,99 @@
+//! The metrics follow the cluster, and the files in `monitoring/` fit them. Prometheus' `promtool` judges.
+
+use std::fs;
+use std::process::{Command, Stdio};
+
+use pohmelfs::wire::metric;
+use serde_json::{Value, json};
+
+use super::{installed, writer};
+use crate::common::{Cluster, http, until};
+
+const ALERTS: &str = include_str!("../../../monitoring/alerts.yml");
+const BOARD: &str = include_str!("../../../monitoring/grafana.json");
+
+fn promtool(arguments: &[&str], input: impl Into<Stdio>) {
+    let unpacked = concat!(env!("CARGO_MANIFEST_DIR"), "/target/tools/promtool");
+    let Some(program) = installed(&["promtool", unpacked]) else { return };
+    let status = Command::new(program).args(arguments).stdin(input).status().unwrap();
+    assert!(status.success(), "promtool {arguments:?}");
+}
+
+/// The metrics of a server, once they have all these lines.
+async fn scrape(address: &str, lines: &[&str]) -> String {
+    until("metrics", async || {
+        let (_, text) = http::get(address, "/metrics").await?;
+        match lines.iter().find(|line| !text.contains(&format!("\npohmelfs_{line}\n"))) {
+            Some(line) => Err(format!("{line} is not in\n{text}")),
+            None => Ok(text),
+        }
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn metrics_follow_the_cluster_and_have_all_that_rules_and_board_use() {
+    let mut cluster = Cluster::start(3, 1).await;
+    let _writer = writer(&cluster, "writer").await;
+    let leader = cluster.leader().await;
+    let address = cluster.nodes[leader].http.clone();
+    let healthy = ["cluster_health 0", "cluster_spare_voters 1", "cluster_missing_replicas 0", "clients 1"];
+    let written = [r#"request_seconds_bucket{kind="write",le="+Inf"} 1"#];
+    let texts = [scrape(&address, &healthy).await, scrape(&cluster.data()[0].http, &written).await];
+    for text in &texts {
+        let file = cluster.root().join("metrics");
+        fs::write(&file, text).unwrap();
+        promtool(&["check", "metrics"], fs::File::open(file).unwrap());
+    }
+    let words =
+        |text: &str| text.split(|c: char| c != '_' && !c.is_alphanumeric()).map(str::to_owned).collect();
+    let (served, used): (Vec<String>, Vec<String>) =
+        (words(&texts.concat()), words(&[ALERTS, BOARD].concat()));
+    for name in used.iter().filter(|word| word.starts_with("pohmelfs_")) {
+        assert!(served.contains(name), "no server has {name}");
+    }
+
+    until("the block to be reported", async || {
+        let count = cluster.cluster_status().await?.data[0].block_count;
+        if count == 1 { Ok(()) } else { Err(count.to_string()) }
+    })
+    .await;
+    cluster.nodes[3].kill();
+    scrape(&address, &["cluster_health 2", "cluster_missing_replicas 1"]).await;
+    cluster.meta_indexes().filter(|i| *i != leader).for_each(|i| cluster.nodes[i].kill());
+    scrape(&address, &["cluster_spare_voters -1"]).await;
+}
+
+#[test]
+fn every_alert_fires_when_it_should_and_the_queries_of_the_board_are_valid() {
+    promtool(&["check", "config", "monitoring/prometheus.yml"], Stdio::null());
+    promtool(&["test", "rules", "monitoring/alerts.test.yml"], Stdio::null());
+    let tests = fs::read_to_string("monitoring/alerts.test.yml").unwrap();
+    for (_, alert) in ALERTS.lines().filter_map(|line| line.split_once("- alert: ")) {
+        assert!(tests.contains(alert), "{alert} has no test");
+    }
+
+    let board: Value = serde_json::from_str(&BOARD.replace("$__rate_interval", "1m")).unwrap();
+    let targets = board["panels"].as_array().unwrap().iter().flat_map(|p| p["targets"].as_array().unwrap());
+    let rules = targets.enumerate().map(|(i, t)| json!({"record": format!("query{i}"), "expr": t["expr"]}));
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, json!({"groups": [{"name": "board", "rules": Value::from_iter(rules)}]}).to_string())
+        .unwrap();
+    promtool(&["check", "rules", file.path().to_str().unwrap()], Stdio::null());
+}
+
+/// `POHMELFS_DOCS=write` updates the page.
+#[test]
+fn the_page_about_monitoring_lists_every_metric() {
+    const PAGE: &str = "docs/monitoring.md";
+    const HEADER: &str = "| metric | kind | meaning |\n|---|---|---|\n";
+    let text = fs::read_to_string(PAGE).unwrap();
+    let (before, rows) = text.split_once(HEADER).unwrap();
+    let row = |m: &metric::Metric| format!("| `{}` | {:?} | {} |\n", m.name, m.kind, m.help);
+    let wanted: String = metric::ALL.iter().map(row).collect();
+    if std::env::var_os("POHMELFS_DOCS").is_some_and(|how| how == "write") {
+        fs::write(PAGE, [before, HEADER, &wanted].concat()).unwrap();
+    } else {
+        assert!(rows == wanted, "{PAGE} is out of date: run this test with POHMELFS_DOCS=write");
+    }
+}

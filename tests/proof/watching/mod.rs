@@ -1,0 +1,31 @@
+//! What people see of a cluster is true, also while its servers die: the page, `pohmelfs top`, the metrics.
+
+mod browser;
+mod metrics;
+mod page;
+mod top;
+
+use std::process::Command;
+
+use pohmelfs::client::{Client, ClientOptions, PutOptions};
+
+use crate::common::Cluster;
+
+/// The first of these programs that runs. Without one, the test says so and passes.
+fn installed<'a>(programs: &[&'a str]) -> Option<&'a str> {
+    let runs =
+        |program: &&str| Command::new(program).arg("--version").output().is_ok_and(|o| o.status.success());
+    let found = programs.iter().copied().find(runs);
+    if found.is_none() {
+        println!("skipped: no {}; `scripts/setup --test` installs it", programs[0]);
+    }
+    found
+}
+
+/// A client with this name that has written `/data/one`: one block of 1 MiB.
+async fn writer(cluster: &Cluster, name: &str) -> Client {
+    let client = cluster.client_with(ClientOptions { label: name.into(), ..ClientOptions::default() }).await;
+    client.mkdir("/data", 0o777).await.unwrap();
+    client.put(&vec![7; 1 << 20][..], "/data/one", PutOptions::default()).await.unwrap();
+    client
+}
