@@ -8,8 +8,7 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 
 use futures::{StreamExt, TryStreamExt, stream};
-use pohmelfs::client::{Client, ClientError, ClientOptions, PutOptions};
-use pohmelfs::types::NodeAddress;
+use pohmelfs::client::{Client, ClientError, PutOptions};
 
 /// Files uploaded at the same time.
 const FILES_IN_FLIGHT: usize = 16;
@@ -20,9 +19,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let (Some(from), Some(to)) = (args.next(), args.next()) else {
         return Err("usage: copy_tree LOCAL_DIRECTORY CLUSTER_PATH".into());
     };
-    let servers: Vec<NodeAddress> =
-        std::env::var("POHMELFS_CLUSTER")?.split(',').map(|a| NodeAddress(a.trim().to_owned())).collect();
-    let client = Client::connect(&servers, ClientOptions::default()).await?;
+    let client = Client::from_env().await?;
 
     let mut dirs = vec![from.clone()];
     let mut files = Vec::new();

@@ -6,15 +6,12 @@
 
 use std::error::Error;
 
-use pohmelfs::client::{Client, ClientOptions, OpenOptions};
-use pohmelfs::types::NodeAddress;
+use pohmelfs::client::{Client, OpenOptions};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let path = std::env::args_os().nth(1).ok_or("usage: open_file CLUSTER_PATH")?;
-    let servers: Vec<NodeAddress> =
-        std::env::var("POHMELFS_CLUSTER")?.split(',').map(|a| NodeAddress(a.trim().to_owned())).collect();
-    let client = Client::connect(&servers, ClientOptions::default()).await?;
+    let client = Client::from_env().await?;
 
     let file = client.open(&path, OpenOptions::writing()).await?;
     file.write_at(0, "hello, brave new world\n".into()).await?;

@@ -1,5 +1,29 @@
 //! POHMELFS: a distributed, parallel, highly available filesystem.
 //!
+//! This program copies a local file into a cluster, and reads it back:
+//!
+//! ```no_run
+#![doc = include_str!("../examples/copy_file.rs")]
+//! ```
+//!
+//! It finds the metadata servers in the variable `POHMELFS_CLUSTER`, and needs these dependencies:
+//!
+//! ```toml
+//! pohmelfs = { git = "URL of the repository", default-features = false }
+//! tokio = { version = "1", features = ["fs", "io-util", "macros", "rt-multi-thread"] }
+//! ```
+//!
+//! | task | calls |
+//! |---|---|
+//! | connect | [`Client::from_env`], [`Client::connect_to`]; with options [`Client::connect`] |
+//! | whole files | [`Client::read`], [`Client::write`], [`Client::copy`], [`Client::put`], [`Client::get`] |
+//! | tokio's I/O traits | [`Client::create`] and [`Client::open_read`] give a [`FileCursor`] |
+//! | offsets, appends | [`Client::open`] gives a [`File`] |
+//! | directories | [`Client::read_dir`], [`Client::mkdir_all`], [`Client::rename`], [`Client::remove_tree`] |
+//!
+//! # The sources
+//!
+//! The default feature `server` adds the servers, the mount and the command line.
 //! Folders in reading order, which is the order of dependency; each uses only those above it:
 //!
 //! ```text
@@ -9,6 +33,9 @@
 //!
 //! `ARCHITECTURE.md` follows one create, one lookup, one write and one read through these folders;
 //! `tests/tidy.rs` checks the order.
+
+pub use client::{Client, ClientError, ClientOptions, File, FileCursor, OpenOptions};
+pub use types::NodeAddress;
 
 pub mod types;
 

@@ -128,6 +128,19 @@ fn all_dependencies_are_allowed() {
     assert!(found.is_empty(), "\n{}\n", found.join("\n"));
 }
 
+/// Every program that uses the library builds these. Anything else belongs into the feature `server`.
+#[test]
+fn the_client_alone_has_few_dependencies() {
+    let manifest: toml::Table = include_str!("../Cargo.toml").parse().unwrap();
+    let all = manifest["dependencies"].as_table().unwrap();
+    let needed = all.iter().filter(|(_, how)| how.get("optional").is_none()).map(|(name, _)| name.as_str());
+    assert_eq!(
+        needed.collect::<Vec<_>>().join(" "),
+        "bincode bytes crc32c futures memmap2 parking_lot quick_cache rand rustix serde socket2 thiserror tokio \
+         tokio-util tracing xxhash-rust"
+    );
+}
+
 #[test]
 fn each_rule_finds_a_package_that_breaks_it() {
     let rules = rules();

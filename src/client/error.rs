@@ -156,9 +156,22 @@ impl ClientError {
             Self::Rpc { last, .. } if matches!(**last, RpcError::LevelTooLow { .. }) => EOPNOTSUPP,
             Self::Rpc { .. } | Self::Unsettled { .. } | Self::GivenUp { .. } => ETIMEDOUT,
             Self::Closed | Self::NoServers => ENOTCONN,
+            Self::Io(e) if e.kind() == io::ErrorKind::InvalidInput => FsError::Invalid.errno(),
             Self::Io(e) => e.raw_os_error().unwrap_or(EIO),
             Self::At { source, .. } | Self::Partial { source, .. } => source.errno(),
             other => other.fs().map_or(EIO, FsError::errno),
+        }
+    }
+
+    /// The kind that `std::fs` would report.
+    #[must_use]
+    pub fn kind(&self) -> io::ErrorKind {
+        match self {
+            Self::Io(e) => e.kind(),
+            Self::At { source, .. } | Self::Partial { source, .. } => source.kind(),
+            // Their errno is EAGAIN, which asynchronous code takes for a socket that is not ready.
+            Self::Fs(FsError::Restoring | FsError::TooManyInFlight) => io::ErrorKind::ResourceBusy,
+            other => io::Error::from_raw_os_error(other.errno()).kind(),
         }
     }
 
@@ -185,6 +198,13 @@ impl ClientError {
     #[must_use]
     pub fn is_exists(&self) -> bool {
         self.fs() == Some(FsError::Exists)
+    }
+}
+
+/// Keeps kind and message. [`io::Error::downcast`] gives the [`ClientError`] back.
+impl From<ClientError> for io::Error {
+    fn from(error: ClientError) -> Self {
+        Self::new(error.kind(), error)
     }
 }
 

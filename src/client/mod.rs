@@ -1,19 +1,6 @@
 //! The client library, under the command line, the mount and every gateway.
 //!
-//! ```no_run
-//! # async fn example() -> Result<(), pohmelfs::client::ClientError> {
-//! use pohmelfs::client::{Client, ClientOptions};
-//! use pohmelfs::types::NodeAddress;
-//!
-//! let servers = ["meta-1:7000", "meta-2:7000", "meta-3:7000"].map(|a| NodeAddress(a.into()));
-//! let client = Client::connect(&servers, ClientOptions::default()).await?;
-//! client.mkdir_all("/photos/2026", 0o755).await?;
-//! let attr = client.put(&b"not a photo"[..], "/photos/2026/one.jpg", Default::default()).await?;
-//! assert_eq!(attr.size, 11);
-//! client.close().await;
-//! # Ok(())
-//! # }
-//! ```
+//! The [first page](crate) has a whole program.
 //!
 //! Holds: an update takes effect once, however often it was sent; blocks are durable before they are
 //! published; memory for blocks in flight is bounded; every call ends by its deadline, with two exceptions:
@@ -23,7 +10,7 @@
 //!
 //! Reading order: `options`, `error`; `metadata` (requests to metadata servers), `blocks` (requests to data
 //! servers), `connection` (all calls pass through it), `names` (directories, attributes, locks), `file` (open
-//! files, whole files), `workers`.
+//! files, whole files), `shortcuts` (calls as in `std::fs`), `workers`.
 
 mod blocks;
 mod connection;
@@ -33,6 +20,7 @@ mod metadata;
 mod names;
 mod options;
 mod records;
+mod shortcuts;
 mod workers;
 
 #[cfg(test)]
@@ -59,6 +47,7 @@ pub use self::blocks::extents::{Located, Place, Replica};
 pub use self::blocks::stream::{BlockReader, BlockWriter};
 pub use self::error::ClientError;
 pub use self::file::by_inode::{Held, Opened, SeekFor};
+pub use self::file::cursor::FileCursor;
 pub use self::file::overlay::Overlay;
 pub use self::file::put_and_get::PutOptions;
 pub use self::file::reader::Reader;

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use rustix::process;
+
 use crate::types::Cred;
 
 /// How calls are distributed over the metadata servers.
@@ -67,6 +69,27 @@ impl Default for ClientOptions {
             cache_max: 0,
             blocks_in_flight: 8,
         }
+    }
+}
+
+impl ClientOptions {
+    /// The default options with the rights of this process instead of root's, and a label that names its
+    /// program, id and host.
+    #[must_use]
+    pub fn of_process() -> Self {
+        let program = std::path::PathBuf::from(std::env::args_os().next().unwrap_or_default());
+        let program = program.file_name().unwrap_or_default().to_string_lossy();
+        let system = rustix::system::uname();
+        let mut label =
+            format!("{program} {} on {}", std::process::id(), system.nodename().to_string_lossy());
+        label.truncate(label.floor_char_boundary(crate::wire::HELLO_NAME_LEN_MAX));
+        let groups = process::getgroups().unwrap_or_default();
+        let cred = Cred {
+            uid: process::geteuid().as_raw(),
+            gid: process::getegid().as_raw(),
+            groups: groups.into_iter().map(process::Gid::as_raw).take(Cred::GROUPS_MAX).collect(),
+        };
+        Self { label, cred, ..Self::default() }
     }
 }
 

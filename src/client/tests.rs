@@ -15,6 +15,7 @@ use crate::wire::Applied;
 use rand::{RngExt, SeedableRng};
 
 mod sessions;
+mod std_like;
 
 fn name(text: &str) -> Name {
     Name::new(text).unwrap()

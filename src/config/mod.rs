@@ -33,27 +33,20 @@ pub use write::Detail;
 
 use std::fmt::Display;
 
-use crate::types::NodeAddress;
+use crate::types::{AddressError, NodeAddress};
 
 /// Checks that `value` is HOST:PORT. The host may be any name; it is resolved only when something connects to
 /// it. `port_0`: port 0 is allowed.
 pub(crate) fn check_address(key: &str, value: &str, port_0: bool) -> Result<(), ConfigError> {
     let wanted = "HOST:PORT, for instance 127.0.0.1:7001 or meta-1:7001";
-    let Some((host, port)) = value.rsplit_once(':') else {
-        return Err(ConfigError::value(key, value, wanted));
-    };
-    let bracketed = host.starts_with('[') && host.ends_with(']');
-    if host.is_empty() || host.contains(char::is_whitespace) || (host.contains(':') && !bracketed) {
-        return Err(ConfigError::value(key, value, wanted));
-    }
-    match port.parse::<u16>() {
-        Ok(0) if !port_0 => Err(ConfigError::value(
+    match value.parse::<NodeAddress>() {
+        Err(AddressError::PortZero(_)) if !port_0 => Err(ConfigError::value(
             key,
             value,
             "a port from 1 to 65535: others must be able to connect to it (port 0 means any free port, and is \
              only for addresses that no other machine has to know in advance)",
         )),
-        Ok(_) => Ok(()),
+        Ok(_) | Err(AddressError::PortZero(_)) => Ok(()),
         Err(_) => Err(ConfigError::value(key, value, wanted)),
     }
 }

@@ -4,6 +4,7 @@
 //! Holds: ids, indexes, counts and lengths that could be confused have types of their own.
 //! Not here: behaviour. A type checks its own shape (a [`Name`] cannot hold `/`) and nothing more.
 
+mod address;
 mod attr;
 mod block;
 mod cluster;
@@ -23,6 +24,7 @@ mod tally;
 mod time;
 mod update;
 
+pub use address::AddressError;
 pub use attr::{Attr, FileKind, MODE_BITS, SetAttr, SetTime};
 pub use block::{BLOCK_LEN_MAX, BlockId, BlockRef, Checksum, SECTOR_LEN};
 pub use cluster::{

@@ -19,6 +19,7 @@ mod blocks;
 pub(super) mod by_inode;
 mod changes;
 mod clone_range;
+pub(super) mod cursor;
 mod discard_blocks;
 mod lost_writes;
 pub(super) mod overlay;

@@ -10,7 +10,7 @@ use std::path::Path;
 use futures::StreamExt;
 use futures::stream::{self, FuturesUnordered};
 
-use crate::types::{Cookie, DirEntry, FileKind, FsError, InodeId, Name};
+use crate::types::{Attr, Cookie, DirEntry, FileKind, FsError, InodeId, Name};
 
 use super::super::error::At;
 use super::super::{Client, ClientError};
@@ -47,6 +47,24 @@ impl DirStream {
             self.page = entries.into();
         }
         Ok(self.page.pop_front())
+    }
+
+    /// The next name with its attributes. Leaves out an entry that is removed before they are known.
+    ///
+    /// # Errors
+    /// Those of [`DirStream::next`] and [`Client::getattr`].
+    pub async fn next_with_attr(&mut self) -> Result<Option<(Name, Attr)>, ClientError> {
+        while let Some(entry) = self.next().await? {
+            let attr = match entry.found {
+                Some(found) => Ok(found.attr),
+                None => self.client.getattr(entry.inode).await,
+            };
+            match attr {
+                Err(e) if matches!(e.fs(), Some(FsError::NotFound | FsError::Stale)) => {}
+                attr => return Ok(Some((entry.name, attr?))),
+            }
+        }
+        Ok(None)
     }
 
     /// All remaining entries. For directories that are known to be small.
@@ -113,6 +131,18 @@ impl Client {
     /// # Errors
     /// The first error.
     pub async fn remove_tree(&self, path: impl AsRef<Path>) -> Result<RemovedTree, ClientError> {
+        self.remove_tree_with(path, || {}).await
+    }
+
+    /// Like [`Client::remove_tree`]; calls `on_removed` for each name of a tree that it has removed.
+    ///
+    /// # Errors
+    /// The first error.
+    pub async fn remove_tree_with(
+        &self,
+        path: impl AsRef<Path>,
+        on_removed: impl Fn(),
+    ) -> Result<RemovedTree, ClientError> {
         let path = path.as_ref();
         let spot = self.spot(path).await?;
         let found = self.lookup(spot.parent, &spot.name).await.at(path)?;
@@ -136,7 +166,7 @@ impl Client {
             while running.len() < DIRS_IN_FLIGHT
                 && let Some(dir) = queue.pop_front()
             {
-                running.push(self.empty_of_files(dir));
+                running.push(self.empty_of_files(dir, &on_removed));
             }
             let Some((dir, subdirs, file_count, error)) = running.next().await else { break };
             removed.file_count += file_count;
@@ -156,7 +186,7 @@ impl Client {
                 })
                 .buffer_unordered(DIRS_IN_FLIGHT * REMOVALS_IN_FLIGHT);
             while let Some((name, result)) = removals.next().await {
-                match result {
+                match result.inspect(|_| on_removed()) {
                     Ok(()) => removed.dir_count += 1,
                     Err(e) => first_error = first_error.or(Some(e.at(path.join(name.to_string())))),
                 }
@@ -169,7 +199,11 @@ impl Client {
     }
 
     /// Removes everything in a directory except directories. Returns the directory and its subdirectories.
-    async fn empty_of_files(&self, dir: Doomed) -> (Doomed, Vec<Doomed>, u64, Option<ClientError>) {
+    async fn empty_of_files(
+        &self,
+        dir: Doomed,
+        on_removed: &impl Fn(),
+    ) -> (Doomed, Vec<Doomed>, u64, Option<ClientError>) {
         let (mut subdirs, mut file_count, mut error) = (Vec::new(), 0, None);
         let mut after = Cookie(0);
         loop {
@@ -190,7 +224,7 @@ impl Client {
                 .map(|e| async move { (e.name.to_string(), self.unlink_at(dir.inode, e.name).await) })
                 .buffer_unordered(REMOVALS_IN_FLIGHT);
             while let Some((name, result)) = removals.next().await {
-                match result {
+                match result.inspect(|_| on_removed()) {
                     Ok(_) => file_count += 1,
                     // Another client removed it first.
                     Err(e) if e.is_not_found() => {}

@@ -1,0 +1,288 @@
+//! [`FileCursor`]: an open file with a position, for tokio's I/O traits.
+//!
+//! Holds: a cursor runs one call on its file at a time, in order; a flush succeeds only if every accepted
+//! write is durable; a caller that stops waiting loses no bytes.
+//! Not here: gathering writes into blocks (`File`), and reading ahead (`Reader`).
+
+use std::collections::VecDeque;
+use std::io::{self, SeekFrom};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::{Buf, Bytes};
+use futures::future::poll_fn;
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt, StreamExt};
+use tokio::io::{AsyncBufRead, AsyncRead, AsyncSeek, AsyncWrite, AsyncWriteExt, ReadBuf};
+
+use crate::runtime::{self, Task};
+use crate::types::{FsError, SECTOR_LEN};
+
+use super::super::ClientError;
+use super::reader::Reader;
+use super::{File, SIZE_MAX};
+
+/// The first read after a seek fetches a sector: a data server reads that much anyway.
+const READ_MIN: usize = SECTOR_LEN as usize;
+/// Most bytes of one read or write. The cursor holds them in addition to the client's bounded memory.
+const PART_MAX: usize = 1 << 20;
+
+/// An open file with a position: `AsyncRead`, `AsyncBufRead`, `AsyncWrite` and `AsyncSeek` of tokio.
+///
+/// **Flush or close it after writing.** Only then are the bytes durable and visible to other clients. As with
+/// tokio's `BufWriter`, a drop loses what was not flushed. After an error, a flush may be repeated.
+///
+/// Reads are buffered, by up to 1 MiB. A seek empties the buffer, so the next read sees everything that other
+/// clients have published.
+pub struct FileCursor {
+    file: File,
+    reader: Arc<Reader>,
+    position: u64,
+    /// Bytes of the file from `position` on.
+    buffered: VecDeque<Bytes>,
+    /// Length of the next read; doubles while the caller reads on.
+    read_len: usize,
+    reading: Call<Vec<Bytes>>,
+    /// A write that was accepted, with its offset, until the file has taken it.
+    accepted: Option<(u64, Bytes)>,
+    writing: Call<()>,
+    flushing: Call<()>,
+    /// A seek that was started and is not complete.
+    seek: Option<SeekFrom>,
+    sizing: Call<u64>,
+}
+
+/// A call on the file that may be in progress.
+struct Call<T>(Option<Task<Result<T, ClientError>>>);
+
+impl<T: Send + 'static> Call<T> {
+    /// Polls the call in progress, or begins one. A call that has to wait becomes a task: it may hold the
+    /// file's lock and the client's memory, so it must go on even if nobody polls the cursor.
+    fn poll<F>(
+        &mut self,
+        cx: &mut Context<'_>,
+        file: &File,
+        begin: impl FnOnce(File) -> F,
+    ) -> Poll<io::Result<T>>
+    where
+        F: Future<Output = Result<T, ClientError>> + Send + 'static,
+    {
+        let task = match &mut self.0 {
+            Some(task) => task,
+            None => {
+                let mut call = Box::pin(begin(file.clone()));
+                if let Some(result) = call.as_mut().now_or_never() {
+                    return Poll::Ready(Ok(result?));
+                }
+                self.0.insert(runtime::spawn("client-cursor", call))
+            }
+        };
+        let result = ready!(task.poll_unpin(cx));
+        self.0 = None;
+        Poll::Ready(Ok(result.unwrap_or(Err(ClientError::Closed))?))
+    }
+}
+
+impl File {
+    /// A cursor at the start of this file.
+    #[must_use]
+    pub fn into_cursor(self) -> FileCursor {
+        FileCursor {
+            reader: Arc::new(Reader::new(self.clone())),
+            file: self,
+            position: 0,
+            buffered: VecDeque::new(),
+            read_len: READ_MIN,
+            reading: Call(None),
+            accepted: None,
+            writing: Call(None),
+            flushing: Call(None),
+            seek: None,
+            sizing: Call(None),
+        }
+    }
+}
+
+impl FileCursor {
+    /// The file, for its attributes and other calls. Flush the cursor first if they should see its writes.
+    #[must_use]
+    pub fn file(&self) -> &File {
+        &self.file
+    }
+
+    /// Flushes and closes the file.
+    ///
+    /// # Errors
+    /// Those of [`File::flush`].
+    pub async fn close(mut self) -> io::Result<()> {
+        self.flush().await
+    }
+
+    /// The rest of the file as a `Stream` of pieces, without a copy. It ends after an error.
+    #[must_use]
+    pub fn into_stream(self) -> BoxStream<'static, io::Result<Bytes>> {
+        let pieces = stream::try_unfold(self, |mut cursor| async move {
+            poll_fn(|cx| cursor.poll_buffered(cx, PART_MAX)).await?;
+            let Some(piece) = cursor.buffered.pop_front() else { return Ok(None) };
+            cursor.position += piece.len() as u64;
+            Ok(Some((piece, cursor)))
+        });
+        pieces.boxed()
+    }
+
+    /// Finishes what earlier calls have begun: a flush, a write, a seek.
+    fn poll_earlier(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.flushing.0.is_some() {
+            ready!(self.poll_flushed(cx))?;
+        }
+        ready!(self.poll_accepted(cx))?;
+        let Some(seek) = self.seek else { return Poll::Ready(Ok(())) };
+        let (base, step) = match seek {
+            SeekFrom::Start(offset) => (Ok(offset), 0),
+            SeekFrom::Current(step) => (Ok(self.position), step),
+            SeekFrom::End(step) => {
+                let size = |file: File| async move { Ok(file.attr().await?.size) };
+                (ready!(self.sizing.poll(cx, &self.file, size)), step)
+            }
+        };
+        self.seek = None;
+        let position = base?.checked_add_signed(step).filter(|position| *position <= SIZE_MAX);
+        self.move_to(position.ok_or_else(|| invalid("cannot seek before byte 0 or beyond byte 2^63 - 1"))?);
+        Poll::Ready(Ok(()))
+    }
+
+    /// Hands the accepted write to the file. After an error the bytes stay, and the next call tries again.
+    fn poll_accepted(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if let Some((offset, data)) = self.accepted.clone() {
+            ready!(self.writing.poll(
+                cx,
+                &self.file,
+                |file| async move { file.write_at(offset, data).await }
+            ))?;
+            self.accepted = None;
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_flushed(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.flushing.poll(cx, &self.file, |file| async move { file.flush().await })
+    }
+
+    /// Fills the buffer if it is empty. It stays empty at the end of the file.
+    fn poll_buffered(&mut self, cx: &mut Context<'_>, wanted: usize) -> Poll<io::Result<()>> {
+        if !self.file.options().read {
+            return Poll::Ready(Err(invalid("the file is not open for reading")));
+        }
+        ready!(self.poll_earlier(cx))?;
+        if self.buffered.is_empty() {
+            let (reader, offset) = (self.reader.clone(), self.position);
+            let len = wanted.max(self.read_len).min(PART_MAX);
+            let read = |_| async move { reader.read(offset, len as u64).await };
+            let pieces = ready!(self.reading.poll(cx, &self.file, read))?;
+            self.buffered.extend(pieces.into_iter().filter(|piece| !piece.is_empty()));
+            self.read_len = len * 2;
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Sets the position, and forgets what was read for the old one.
+    fn move_to(&mut self, position: u64) {
+        self.position = position;
+        self.buffered.clear();
+        self.reading = Call(None);
+        self.read_len = READ_MIN;
+    }
+}
+
+fn invalid(reason: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidInput, reason)
+}
+
+impl std::fmt::Debug for FileCursor {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("FileCursor").field("file", &self.file).field("position", &self.position).finish()
+    }
+}
+
+impl AsyncRead for FileCursor {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        out: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        ready!(self.poll_buffered(cx, out.remaining()))?;
+        while let Some(piece) = self.buffered.front().filter(|_| out.remaining() > 0) {
+            let len = piece.len().min(out.remaining());
+            out.put_slice(&piece[..len]);
+            self.as_mut().consume(len);
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncBufRead for FileCursor {
+    fn poll_fill_buf(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<&[u8]>> {
+        let this = self.get_mut();
+        ready!(this.poll_buffered(cx, 0))?;
+        Poll::Ready(Ok(this.buffered.front().map_or(&[], |piece| piece)))
+    }
+
+    fn consume(mut self: Pin<&mut Self>, len: usize) {
+        let Some(piece) = self.buffered.front_mut() else { return };
+        let len = len.min(piece.len());
+        piece.advance(len);
+        if piece.is_empty() {
+            self.buffered.pop_front();
+        }
+        self.position += len as u64;
+    }
+}
+
+impl AsyncWrite for FileCursor {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
+        if !self.file.options().write {
+            return Poll::Ready(Err(invalid("the file is not open for writing")));
+        }
+        ready!(self.poll_earlier(cx))?;
+        let len = data.len().min(PART_MAX);
+        let end = self.position + len as u64;
+        if end > SIZE_MAX {
+            return Poll::Ready(Err(ClientError::from(FsError::TooBig).into()));
+        }
+        self.accepted = Some((self.position, Bytes::copy_from_slice(&data[..len])));
+        // The file may take a part of the bytes and then fail, but an error here must mean that nothing was
+        // written. So the next call tries again, and reports the error.
+        drop(self.poll_accepted(cx));
+        self.move_to(end);
+        Poll::Ready(Ok(len))
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        // A flush in progress covers all writes, because a write waits for it.
+        ready!(self.poll_accepted(cx))?;
+        self.poll_flushed(cx)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.poll_flush(cx)
+    }
+}
+
+impl AsyncSeek for FileCursor {
+    fn start_seek(mut self: Pin<&mut Self>, seek: SeekFrom) -> io::Result<()> {
+        if self.seek.is_some() {
+            return Err(io::Error::other("another seek is in progress: call poll_complete first"));
+        }
+        // `stream_position` only asks, and keeps the buffer.
+        self.seek = Some(seek).filter(|seek| *seek != SeekFrom::Current(0));
+        Ok(())
+    }
+
+    fn poll_complete(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<u64>> {
+        let done = ready!(self.poll_earlier(cx));
+        // A seek that has failed must not take effect later.
+        self.seek = None;
+        Poll::Ready(done.map(|()| self.position))
+    }
+}
