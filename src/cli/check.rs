@@ -132,7 +132,8 @@ fn show(report: &Report, args: &CheckArgs) -> Result<(), Failure> {
 
 async fn check(client: &Client, deep: bool) -> Result<Report, ClientError> {
     let mut report = Report::default();
-    let total = match client.request(&MetaRequest::Check, CHECK_TIMEOUT).await? {
+    let checking = client.request(&MetaRequest::Check, CHECK_TIMEOUT);
+    let total = match super::progress::waiting("checking the namespace", checking).await? {
         MetaReply::Checked { violations, inode_count, block_count, .. } => {
             report.inode_count = inode_count;
             violations.into_iter().for_each(|v| report.problem(format!("namespace: {v}")));
@@ -140,7 +141,7 @@ async fn check(client: &Client, deep: bool) -> Result<Report, ClientError> {
         }
         other => return Err(ClientError::Protocol(format!("{other:?} in answer to Check"))),
     };
-    let bar = text::progress(total, false);
+    let bar = super::progress::things(Some(total), "blocks");
     let mut after = None;
     loop {
         let request = MetaRequest::Blocks { node: None, after, limit: PAGE };
@@ -187,7 +188,12 @@ async fn check_page(
     let mut good: BTreeMap<BlockId, u32> = BTreeMap::new();
     let mut readable: BTreeSet<BlockId> = BTreeSet::new();
     let mut bad: Vec<(NodeId, BlockRef, ReplicaState)> = Vec::new();
+    // Reading a page takes long: each answer moves the bar by its share of the page.
+    let (start, page_len, mut answered) = (bar.position(), blocks.len(), 0);
+    let asked: usize = by_node.values().map(Vec::len).sum();
     while let Some((node, blocks, answer)) = answers.next().await {
+        answered += blocks.len();
+        bar.set_position(start + (page_len * answered / asked) as u64);
         match answer {
             Ok(replicas) => {
                 for (block, (state, is_readable)) in blocks.iter().zip(replicas) {
@@ -252,7 +258,6 @@ async fn check_page(
         report.problem(format!("block {id}: replica on node {node} is {what}; {left}"));
     }
     report.blocks_lost += lost.len() as u64;
-    bar.inc(blocks.len() as u64);
     Ok(())
 }
 

@@ -21,6 +21,7 @@ mod connect;
 pub(crate) mod dump;
 mod fs;
 mod health;
+mod help;
 mod interrupt;
 mod keep;
 mod locate;
@@ -28,6 +29,7 @@ mod logging;
 mod machine;
 mod manual;
 mod mount;
+mod progress;
 mod restore;
 mod roles;
 mod serve;
@@ -132,7 +134,7 @@ Examples:
     Umount(mount::UmountArgs),
     /// Show what a mount does: operations, latencies, caches, transport
     Stats(mount::StatsArgs),
-    /// Work with files: ls, stat, cat, put, get, mkdir, rm, mv, ln, tree, du
+    /// Work with files without a mount: ls, put, get, rm, du, df and more
     Fs(fs::FsArgs),
     /// Show where each byte of a file is stored: extents, blocks and the addresses of all replicas
     Locate(locate::LocateArgs),
@@ -256,7 +258,7 @@ pub fn main() -> ExitCode {
     // mount(8) starts the helper of a filesystem type under another name, with arguments in its own order.
     let cli = match mount::args_of_helper() {
         Some(args) => Cli::parse_from(std::iter::once("pohmelfs".into()).chain(args)),
-        None => Cli::parse(),
+        None => help::parse(&Vec::from_iter(std::env::args_os())).unwrap_or_else(|error| error.exit()),
     };
     match run(cli) {
         Ok(code) => code,
@@ -308,7 +310,7 @@ fn tool(
 ) -> Result<ExitCode, Failure> {
     logging::start(global, "warn").map_err(Failure::usage)?;
     logging::raise_file_limit();
-    run_to_end(runtime(global)?, command)
+    run_to_end(runtime(global)?, progress::showing(Box::pin(command)))
 }
 
 /// Runs a command and returns without waiting for background work that the command did not await.
@@ -389,6 +391,7 @@ mod tests {
             ("docs/backup.md", include_str!("../../docs/backup.md")),
             ("docs/upgrade.md", include_str!("../../docs/upgrade.md")),
             ("docs/failures.md", include_str!("../../docs/failures.md")),
+            ("docs/commands.md", include_str!("../../docs/commands.md")),
             ("docs/mount.md", include_str!("../../docs/mount.md")),
         ] {
             let blocks = text.split("\n```").filter_map(|block| block.strip_prefix("sh\n"));

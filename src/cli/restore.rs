@@ -115,7 +115,7 @@ fn floor_of(contents: &Contents, clock: Timestamp, dice: u64) -> Result<u64, Fai
     let floor = floor_at(clock, dice).filter(|floor| *floor > session && first_inode(*floor) > inode);
     floor.filter(|_| clock > taken).ok_or_else(|| {
         Failure::new(format!(
-            "the clock of this machine says {} UTC, but the dump was made later, at {} UTC: set the clock. New ids are taken from the \
+            "the clock of this machine says {}, but the dump was made later, at {}: set the clock. New ids are taken from the \
              clock, so that no id is used twice",
             text::time(clock),
             text::time(taken)
@@ -215,7 +215,8 @@ impl Cluster {
     }
 
     async fn check(&self) -> Result<Vec<String>, Failure> {
-        match self.ask(&MetaRequest::Check, CHECK_TIMEOUT, CHECK_TIMEOUT).await? {
+        let checking = self.ask(&MetaRequest::Check, CHECK_TIMEOUT, CHECK_TIMEOUT);
+        match super::progress::waiting("checking the namespace", checking).await? {
             MetaReply::Checked { violations, .. } => Ok(violations),
             other => Err(Failure::new(format!("unexpected answer of a server to a check: {other:?}"))),
         }

@@ -176,7 +176,7 @@ fn render(status: &ClusterStatus, width: Option<u16>) -> String {
 fn in_grace(grace: &GraceStatus, servers: usize) -> String {
     let time = |secs| text::time(Timestamp::from_parts(secs, 0));
     format!(
-        "  note: restored from a dump at {} UTC; older blocks that nothing refers to are kept until {} UTC: {} replicas, {} ({} of {servers} \
+        "  note: restored from a dump at {}; older blocks that nothing refers to are kept until {}: {} replicas, {} ({} of {servers} \
          data servers have reported)\n    if the dump was too old, restore a newer one before that time: `pohmelfs restore --help`",
         time(grace.restored),
         time(grace.until),

@@ -9,11 +9,12 @@ use std::os::fd::AsFd;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
+use chrono::{DateTime, Local};
+use indicatif::HumanBytes;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-use super::Failure;
+use super::{Failure, progress};
 use crate::client::ClientError;
 use crate::config::units;
 use crate::runtime;
@@ -125,7 +126,7 @@ pub(super) async fn pause(length: Duration) -> Result<(), Failure> {
 
 /// Prints text to standard error, for a person who waits. The command goes on if nobody can read it.
 pub(super) fn note(text: &str) {
-    drop(io::stderr().write_all(text.as_bytes()));
+    drop(progress::aside(|| io::stderr().write_all(text.as_bytes())));
 }
 
 /// Text for people and for JSON: bytes that are not UTF-8, and control characters, are escaped.
@@ -193,26 +194,22 @@ pub(super) fn mode(kind: FileKind, mode: u32) -> String {
     .collect()
 }
 
-/// Date and time in UTC, to the second.
-pub(super) fn time(at: Timestamp) -> String {
-    let secs = at.secs();
-    let (days, rest) = (secs.div_euclid(86_400), secs.rem_euclid(86_400));
-    let (year, month, day) = civil(days);
-    format!("{year:04}-{month:02}-{day:02} {:02}:{:02}:{:02}", rest / 3600, rest / 60 % 60, rest % 60)
+/// A moment in the time zone of this machine, or in that of the variable `TZ`.
+pub(super) fn local(at: Timestamp) -> DateTime<Local> {
+    DateTime::from_timestamp_nanos(at.0).into()
 }
 
-/// Year, month and day of a day counted from 1970-01-01, in the Gregorian calendar. Years begin in March
-/// here, so that the leap day is the last day of a year; 400 years have 146,097 days.
-fn civil(days: i64) -> (i64, i64, i64) {
-    let shifted = days + 719_468;
-    let era = shifted.div_euclid(146_097);
-    let day_of_era = shifted.rem_euclid(146_097);
-    let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * month + 2) / 5 + 1;
-    let (month, carry) = if month < 10 { (month + 3, 0) } else { (month - 9, 1) };
-    (year_of_era + era * 400 + carry, month, day)
+/// Local date and time to the second, with the offset from UTC.
+pub(super) fn time(at: Timestamp) -> String {
+    local(at).format("%F %T %z").to_string()
+}
+
+/// True if standard output is a file or a device. A bar would then disturb neither the output on the screen
+/// nor a pager.
+pub(super) fn is_output_unseen() -> bool {
+    use rustix::fs::{FileType, fstat};
+    let kind = fstat(io::stdout()).map(|stat| FileType::from_raw_mode(stat.st_mode));
+    !io::stdout().is_terminal() && !matches!(kind, Ok(FileType::Fifo | FileType::Socket))
 }
 
 /// Parses a flag that is a time: in seconds, unless the text names another unit.
@@ -227,23 +224,6 @@ pub(super) fn milliseconds(text: &str) -> Result<Duration, String> {
     units::time(text, Duration::from_millis(1)).ok_or_else(wanted)
 }
 
-/// A progress bar on standard error, hidden unless that is a terminal. Counts bytes, or plain numbers.
-pub(super) fn progress(len: u64, bytes: bool) -> ProgressBar {
-    if !io::stderr().is_terminal() {
-        return ProgressBar::hidden();
-    }
-    let template = if bytes {
-        "{bar:40} {binary_bytes}/{binary_total_bytes} {binary_bytes_per_sec} {eta} {wide_msg}"
-    } else {
-        "{bar:40} {human_pos}/{human_len} {eta} {wide_msg}"
-    };
-    let bar = ProgressBar::new(len);
-    if let Ok(style) = ProgressStyle::with_template(template) {
-        bar.set_style(style);
-    }
-    bar
-}
-
 /// Standard input. Reads run on tokio's threads for blocking work.
 pub(super) fn stdin() -> io::Result<tokio::fs::File> {
     Ok(tokio::fs::File::from_std(std::fs::File::from(io::stdin().as_fd().try_clone_to_owned()?)))
@@ -252,14 +232,6 @@ pub(super) fn stdin() -> io::Result<tokio::fs::File> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_day_has_its_date() {
-        assert_eq!(time(Timestamp(0)), "1970-01-01 00:00:00");
-        assert_eq!(time(Timestamp::from_parts(951_782_400, 0)), "2000-02-29 00:00:00");
-        assert_eq!(time(Timestamp::from_parts(1_795_392_000 + 3661, 5)), "2026-11-23 01:01:01");
-        assert_eq!(time(Timestamp::from_parts(-1, 0)), "1969-12-31 23:59:59");
-    }
 
     #[test]
     fn a_path_in_json_keeps_every_byte() {

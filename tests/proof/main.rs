@@ -10,6 +10,7 @@
 mod common;
 
 mod bad_input;
+mod commands;
 mod damage;
 mod exactly_once;
 mod failover;

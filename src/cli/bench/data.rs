@@ -10,6 +10,7 @@ use futures::future::try_join_all;
 use serde::Serialize;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use super::super::progress::{self, Counted};
 use super::super::text::print;
 use super::super::{Failure, Global};
 use super::samples::{Line, Samples};
@@ -64,10 +65,14 @@ async fn measure(client: &Client, dir: &str, args: &DataArgs) -> Result<Vec<Data
         DataLine { line, bytes, bytes_per_second: bytes as f64 / took.as_secs_f64() }
     };
 
+    // Each byte is stored, then read.
+    let bar = &progress::bytes(Some(2 * bytes));
     let begin = runtime::now();
     let put = files.iter().enumerate().map(|(i, path)| async move {
         let from = runtime::now();
-        client.put(Noise::new(i as u64, args.size), path, PutOptions::default()).await?;
+        client
+            .put(Counted(Noise::new(i as u64, args.size), bar.clone()), path, PutOptions::default())
+            .await?;
         Ok::<_, ClientError>(runtime::now() - from)
     });
     let mut puts = Samples::default();
@@ -77,7 +82,7 @@ async fn measure(client: &Client, dir: &str, args: &DataArgs) -> Result<Vec<Data
     let begin = runtime::now();
     let get = files.iter().map(|path| async move {
         let from = runtime::now();
-        client.get(path, Nowhere).await?;
+        client.get(path, Counted(Nowhere, bar.clone())).await?;
         Ok::<_, ClientError>(runtime::now() - from)
     });
     let mut gets = Samples::default();

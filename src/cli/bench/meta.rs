@@ -11,11 +11,11 @@ use clap::Args;
 use comfy_table::{Cell, CellAlignment, Table, presets};
 use futures::future::try_join_all;
 use futures::stream::{self, TryStreamExt as _};
-use indicatif::{ProgressBar, ProgressStyle};
 
 use super::super::text::print;
 use super::super::{Failure, Global};
 use super::samples::{Line, Samples};
+use crate::cli::progress;
 use crate::client::{Client, ClientError};
 use crate::runtime::{self, Instant};
 use crate::types::{InodeId, Name};
@@ -72,19 +72,21 @@ pub(super) async fn run(global: &Global, args: &MetaArgs) -> Result<(), Failure>
 
 async fn measure(clients: &[Client], dir: &str, args: &MetaArgs) -> Result<Vec<Line>, ClientError> {
     let time = Duration::from_secs(args.seconds);
-    let progress = progress(args.callers.len() * 2, args.json);
     let mut lines = Vec::new();
-    progress.set_message("names to look up");
+    let made = progress::things(Some(NAMES), "names to look up");
     let names = NAMES / args.callers.len() as u64;
     let mut trees = Vec::new();
     for &callers in &args.callers {
         let tree = places(clients, &format!("{dir}/names-{callers}"), callers, args.shared).await?;
         let each = names.div_ceil(callers as u64);
-        fill(&tree, each).await?;
+        fill(&tree, each, &made).await?;
         trees.push((tree, each));
     }
+    drop(made);
+    let progress = progress::steps(args.callers.len() as u64 * 2);
     progress.set_message("rest");
     runtime::sleep(REST).await;
+    progress.reset_eta();
     for (tree, each) in trees {
         let callers = tree.len();
         progress.set_message(format!("lookup, {callers} callers"));
@@ -162,11 +164,15 @@ impl Window {
 }
 
 /// Creates `each` names in every place.
-async fn fill(places: &[Place], each: u64) -> Result<(), ClientError> {
+async fn fill(places: &[Place], each: u64, made: &indicatif::ProgressBar) -> Result<(), ClientError> {
     let names = (0..each).flat_map(|number| places.iter().map(move |place| Ok((place, number))));
     stream::iter(names)
         .try_for_each_concurrent(FILLERS, async |(place, number)| {
-            place.client.create_at(place.parent, name(place.caller, number), 0o600, true).await.map(drop)
+            place
+                .client
+                .create_at(place.parent, name(place.caller, number), 0o600, true)
+                .await
+                .map(|_| made.inc(1))
         })
         .await
 }
@@ -207,17 +213,6 @@ async fn lookups(place: Place, each: u64, time: Duration) -> Result<Samples, Cli
 fn name(caller: usize, number: u64) -> Name {
     // Digits and a letter are a name in any case.
     Name::new(format!("f{caller}-{number}")).unwrap_or_else(|e| unreachable!("digits are no name: {e}"))
-}
-
-fn progress(steps: usize, hidden: bool) -> ProgressBar {
-    if hidden {
-        return ProgressBar::hidden();
-    }
-    let bar = ProgressBar::new(steps as u64);
-    if let Ok(style) = ProgressStyle::with_template("{bar:30} {pos}/{len} {msg}") {
-        bar.set_style(style);
-    }
-    bar
 }
 
 fn show(lines: &[Line], json: bool) -> Result<(), Failure> {

@@ -94,11 +94,12 @@ async fn in_own_directory<R>(
 }
 
 async fn remove(client: &Client, dir: &str) -> Result<(), ClientError> {
+    let bar = super::progress::things(None, "names removed");
     for _ in 1..REMOVALS_MAX {
-        match client.remove_tree(dir).await {
+        match client.remove_tree_with(dir, || bar.inc(1)).await {
             Err(e) if e.fs() == Some(FsError::NotEmpty) => runtime::sleep(REMOVAL_PAUSE).await,
             removed => return removed.map(drop),
         }
     }
-    client.remove_tree(dir).await.map(drop)
+    client.remove_tree_with(dir, || bar.inc(1)).await.map(drop)
 }

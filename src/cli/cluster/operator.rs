@@ -4,13 +4,13 @@
 //! a failure; after a failure the outcome is unknown, and the same call can be repeated.
 //! Not here: output (`mod`), and the decision whether a change is allowed (`meta/membership/rules.rs`).
 
-use std::io::IsTerminal;
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::super::{status, text};
 use super::Failure;
+use crate::cli::progress;
 use crate::net::Channel;
 use crate::runtime::{self, Instant};
 use crate::types::{NodeAddress, NodeId, codec};
@@ -228,10 +228,7 @@ impl Operator {
                     runtime::sleep(LOOK).await;
                     continue;
                 }
-                _ => {
-                    progress.end();
-                    return Ok(outcome);
-                }
+                _ => return Ok(outcome),
             }
             silent_since = None;
             runtime::sleep(LOOK).await;
@@ -239,35 +236,27 @@ impl Operator {
     }
 }
 
-/// The line that shows a new server's progress: rewritten on a terminal, otherwise printed again after a
-/// change.
+/// A new server's progress: a bar on a terminal, otherwise a line after a change.
 #[derive(Default)]
 struct Progress {
     said: Option<(Instant, Option<u64>)>,
+    bar: Option<indicatif::ProgressBar>,
 }
 
 impl Progress {
     fn say(&mut self, node: NodeId, lag: Option<u64>) {
-        let lacks = lag.map_or_else(
-            || "is catching up".to_owned(),
-            |lag| format!("is catching up: {lag} log entries to go"),
-        );
-        let terminal = std::io::stderr().is_terminal();
-        let news =
-            self.said.is_none_or(|(at, before)| before != lag && at.elapsed() >= Duration::from_secs(2));
-        if terminal {
-            text::note(&format!("\r\x1b[Kmetadata server {node} {lacks}"));
-        } else if news {
-            text::note(&format!("metadata server {node} {lacks}\n"));
-        }
-        if news {
+        if self.bar.is_none()
+            && self.said.is_none_or(|(at, before)| before != lag && at.elapsed() >= Duration::from_secs(2))
+        {
+            let rest = lag.map(|lag| format!(": {lag} log entries to go")).unwrap_or_default();
+            text::note(&format!("metadata server {node} is catching up{rest}\n"));
             self.said = Some((runtime::now(), lag));
         }
-    }
-
-    fn end(&self) {
-        if self.said.is_some() && std::io::stderr().is_terminal() {
-            text::note("\r\x1b[K");
+        if let Some(lag) = lag.filter(|_| progress::is_watched()) {
+            let bar = self.bar.get_or_insert_with(|| progress::things(Some(lag), "log entries"));
+            let total = bar.length().unwrap_or(0).max(lag);
+            bar.set_length(total);
+            bar.set_position(total - lag);
         }
     }
 }

@@ -112,7 +112,7 @@ impl Contents {
         let stamp = &self.header.stamp;
         let names: Vec<&str> = self.data.iter().map(|n| n.name.as_str()).collect();
         format!(
-            "cluster {}, log index {}, taken {} UTC by pohmelfs {}\nstate hash {}, {} records in {}\n{} inodes, {} blocks on {} data servers ({}), \
+            "cluster {}, log index {}, taken {} by pohmelfs {}\nstate hash {}, {} records in {}\n{} inodes, {} blocks on {} data servers ({}), \
              {} sessions\n",
             stamp.cluster,
             stamp.index,
@@ -146,7 +146,7 @@ pub(crate) fn open(path: &Path) -> Result<(DumpReader<impl std::io::Read + use<>
     let at = |e: &dyn std::fmt::Display| Failure::new(format!("{}: {e}", path.display()));
     let file = File::open(path).map_err(|e| at(&e))?;
     let len = file.metadata().map_err(|e| at(&e))?.len();
-    let bar = text::progress(len, true);
+    let bar = crate::cli::progress::bytes(Some(len));
     let input = bar.wrap_read(BufReader::with_capacity(BUFFER_LEN, file));
     Ok((DumpReader::new(input).map_err(|e| at(&e))?, bar))
 }

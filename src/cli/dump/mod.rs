@@ -236,7 +236,8 @@ impl Write for Output {
 /// Writes the dump from one server.
 async fn attempt(channel: &Channel, as_it_is: bool, target: &mut Target<'_>) -> Result<Contents, Failed> {
     let begin = if as_it_is { DumpRequest::BeginAsIs } else { DumpRequest::Begin };
-    let (dump, stamp, block_count) = match ask(channel, begin, COPY_TIMEOUT).await? {
+    let begun = super::progress::waiting("the server copies its state", ask(channel, begin, COPY_TIMEOUT));
+    let (dump, stamp, block_count) = match begun.await? {
         DumpReply::Begun { dump, stamp, block_count } => (dump, stamp, block_count),
         DumpReply::TooMany => {
             return Err(Failed::Here(
@@ -261,7 +262,7 @@ async fn copy(
 ) -> Result<Contents, Failed> {
     let mut writer = DumpWriter::new(BufWriter::with_capacity(1 << 20, out), &header)?;
     let mut contents = Contents::new(header);
-    let bar = text::progress(block_count.into(), false);
+    let bar = super::progress::things(Some(block_count.into()), "parts");
     let asked = (0..block_count).map(|number| async move {
         match ask(channel, DumpRequest::Block { dump, number }, BLOCK_TIMEOUT).await? {
             DumpReply::Block(packed) => Ok::<Bytes, Failed>(packed),

@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 use std::ffi::OsString;
-use std::io;
+use std::io::{self, IsTerminal};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -16,11 +16,12 @@ use futures::stream;
 use indicatif::ProgressBar;
 use rustix::fs::{AtFlags, CWD, Mode, Timespec, Timestamps};
 
+use super::super::Failure;
 use super::super::interrupt::unless_interrupted;
-use super::super::{Failure, text};
+use super::super::progress::{self, Counted};
 use super::local::{LocalFile, Output};
 use super::tree::{self, Entry};
-use super::{FILES_IN_FLIGHT, Failures, mode_of_copy, unwrap_io};
+use super::{CopyBars, FILES_IN_FLIGHT, Failures, mode_of_copy, unwrap_io};
 use crate::client::{Client, ClientError};
 use crate::runtime;
 use crate::types::{Attr, FileKind, InodeId, Timestamp};
@@ -43,11 +44,19 @@ pub(super) struct GetArgs {
 
 pub(super) async fn run(client: &Client, args: &GetArgs) -> Result<ExitCode, Failure> {
     if args.target.as_os_str() == "-" {
-        client.get(&args.source, Output::new()?).await.map_err(unwrap_io)?;
+        to_output(client, &args.source, !io::stdout().is_terminal()).await?;
         return Ok(ExitCode::SUCCESS);
     }
     // After a signal, files that still have a temporary name are removed.
     unless_interrupted(copy(client, args)).await?
+}
+
+/// Writes a file to standard output.
+pub(super) async fn to_output(client: &Client, path: &Path, with_bar: bool) -> Result<(), Failure> {
+    let attr = client.stat(path).await?;
+    let bar = if with_bar { progress::bytes(Some(attr.size)) } else { ProgressBar::hidden() };
+    let written = client.get_inode(attr.inode, Counted(Output::new()?, bar)).await;
+    written.map(drop).map_err(|e| unwrap_io(e.at(path)))
 }
 
 async fn copy(client: &Client, args: &GetArgs) -> Result<ExitCode, Failure> {
@@ -59,14 +68,12 @@ async fn copy(client: &Client, args: &GetArgs) -> Result<ExitCode, Failure> {
         Some(name) if args.target.is_dir() => args.target.join(name),
         _ => args.target.clone(),
     };
-    let entries = tree::walk(client, &args.source, attr).await?;
+    let entries = tree::walk(client, &args.source, attr, Err).await?;
     let place = |entry: &Entry| {
         let below = entry.path.strip_prefix(&args.source).unwrap_or(Path::new(""));
         if below.as_os_str().is_empty() { target.clone() } else { target.join(below) }
     };
     let mut failures = Failures::default();
-    let bytes = entries.iter().filter(|e| e.attr.kind == FileKind::File).map(|e| e.attr.size).sum();
-    let bar = text::progress(bytes, true);
 
     let (dirs, rest): (Vec<_>, Vec<_>) =
         entries.into_iter().map(|e| (place(&e), e)).partition(|(_, e)| e.attr.kind == FileKind::Dir);
@@ -89,13 +96,14 @@ async fn copy(client: &Client, args: &GetArgs) -> Result<ExitCode, Failure> {
         first_of.insert(entry.attr.inode, local.clone());
         files.push((local, entry.attr));
     }
-    let bar_ref = &bar;
+    let bars = &CopyBars::of(files.iter().map(|(_, attr)| attr.size));
     let mut copying = stream::iter(files)
         .map(|(local, attr)| async move {
-            get_one(client, &attr, &local, bar_ref).await.map_err(|e| e.at(&local))
+            get_one(client, &attr, &local, &bars.bytes).await.map_err(|e| e.at(&local))
         })
         .buffer_unordered(FILES_IN_FLIGHT);
     while let Some(result) = copying.next().await {
+        bars.files.inc(1);
         failures.note(result);
     }
     drop(copying);
@@ -106,7 +114,6 @@ async fn copy(client: &Client, args: &GetArgs) -> Result<ExitCode, Failure> {
     for (local, dir) in dirs.iter().rev() {
         failures.note(finish(local, &dir.attr).map_err(|e| format!("{}: {e}", local.display())));
     }
-    bar.finish_and_clear();
     failures.end()
 }
 
@@ -126,7 +133,7 @@ async fn get_one(client: &Client, attr: &Attr, local: &Path, bar: &ProgressBar) 
     }
     let temp = Temporary(temp_name(local));
     // `get_inode` ends with an fsync.
-    client.get_inode(attr.inode, LocalFile::create(&temp.0, bar).await?).await?;
+    client.get_inode(attr.inode, Counted(LocalFile::create(&temp.0).await?, bar.clone())).await?;
     finish(&temp.0, attr)?;
     tokio::fs::rename(&temp.0, local).await?;
     Ok(())

@@ -16,7 +16,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use indicatif::ProgressBar;
 use rustix::fs::Advice;
 
 use crate::client::{BlockReader, BlockWriter};
@@ -30,24 +29,23 @@ const BEGIN_MIN: usize = 256 << 10;
 pub(super) struct LocalFile {
     file: Arc<File>,
     at: u64,
-    bar: ProgressBar,
 }
 
 impl LocalFile {
-    /// Opens a file for reading. Each read advances the progress bar.
-    pub(super) async fn open(path: &Path, bar: &ProgressBar) -> io::Result<Self> {
+    /// Opens a file for reading.
+    pub(super) async fn open(path: &Path) -> io::Result<Self> {
         let path = path.to_owned();
         let file = runtime::blocking("open local file", move || File::open(path)).await?;
-        Ok(Self { file: Arc::new(file), at: 0, bar: bar.clone() })
+        Ok(Self { file: Arc::new(file), at: 0 })
     }
 
-    /// Creates a file for writing; it must not exist yet. Each write advances the progress bar.
-    pub(super) async fn create(path: &Path, bar: &ProgressBar) -> io::Result<Self> {
+    /// Creates a file for writing; it must not exist yet.
+    pub(super) async fn create(path: &Path) -> io::Result<Self> {
         let path = path.to_owned();
         // Readable only by the owner until it is filled; its final mode comes last.
         let create = move || File::options().write(true).create_new(true).mode(0o600).open(path);
         let file = runtime::blocking("create local file", create).await?;
-        Ok(Self { file: Arc::new(file), at: 0, bar: bar.clone() })
+        Ok(Self { file: Arc::new(file), at: 0 })
     }
 }
 
@@ -68,7 +66,6 @@ impl BlockReader for LocalFile {
         })
         .await?;
         self.at += (filled - from) as u64;
-        self.bar.inc((filled - from) as u64);
         Ok((room, filled))
     }
 }
@@ -78,7 +75,6 @@ impl BlockWriter for LocalFile {
         let (file, at, len) = (self.file.clone(), self.at, bytes.len() as u64);
         runtime::blocking("write local file", move || write(&file, &bytes, at)).await?;
         self.at += len;
-        self.bar.inc(len);
         Ok(())
     }
 
@@ -133,11 +129,10 @@ mod tests {
     async fn a_file_written_in_parts_is_read_back_in_other_parts() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
-        let bar = ProgressBar::hidden();
         let mut room = Buffer::new(3_000_000, 0, 0);
         room.iter_mut().enumerate().for_each(|(i, byte)| *byte = (i * 7 + i / 251).to_le_bytes()[0]);
         let bytes = room.freeze(3_000_000);
-        let mut file = LocalFile::create(&path, &bar).await.unwrap();
+        let mut file = LocalFile::create(&path).await.unwrap();
         // Whole pages, then an unaligned end, an unaligned start, and a write within one page.
         let mut at = 0;
         for to in [1 << 20, (1 << 20) + 300_001, 2_000_000, 2_000_001, 3_000_000] {
@@ -146,10 +141,9 @@ mod tests {
         }
         file.end().await.unwrap();
         assert_eq!(std::fs::read(&path).unwrap(), bytes);
-        assert_eq!(bar.position(), 3_000_000);
-        assert_eq!(LocalFile::create(&path, &bar).await.unwrap_err().kind(), io::ErrorKind::AlreadyExists);
+        assert_eq!(LocalFile::create(&path).await.unwrap_err().kind(), io::ErrorKind::AlreadyExists);
 
-        let mut file = LocalFile::open(&path, &bar).await.unwrap();
+        let mut file = LocalFile::open(&path).await.unwrap();
         let mut found = Vec::new();
         loop {
             let (room, filled) = file.fill(Buffer::new(700_000, 0, 0), 100).await.unwrap();

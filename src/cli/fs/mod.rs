@@ -6,7 +6,10 @@
 mod get;
 mod list;
 mod local;
+mod ls;
 mod put;
+mod shown;
+mod space;
 #[cfg(test)]
 mod tests;
 mod tree;
@@ -17,10 +20,12 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
+use indicatif::ProgressBar;
 
-use super::connect::{connect, umask};
-use super::{Failure, Global, text};
+use super::connect::connect;
+use super::{Failure, Global, progress, text};
 use crate::client::{Client, ClientError, ClientOptions};
+use crate::runtime::umask;
 use crate::types::{FileKind, FsError, RenameMode};
 
 /// Files of a tree copied at the same time. Each small file waits for a commit, and one commit serves many
@@ -46,7 +51,7 @@ pub(super) struct FsArgs {
 #[derive(Clone, Debug, Subcommand)]
 enum FsCommand {
     /// List directories
-    Ls(list::LsArgs),
+    Ls(ls::LsArgs),
     /// Show all attributes
     Stat(list::StatArgs),
     /// Write files to standard output
@@ -120,8 +125,10 @@ Examples:
     },
     /// Show a directory tree
     Tree(list::TreeArgs),
-    /// Sum up the sizes of files
-    Du(list::DuArgs),
+    /// Show who uses space: by directory, by owner, with replicas
+    Du(space::DuArgs),
+    /// Show used and free space
+    Df(space::DfArgs),
 }
 
 pub(super) async fn run(global: &Global, args: &FsArgs) -> Result<ExitCode, Failure> {
@@ -133,15 +140,16 @@ pub(super) async fn run(global: &Global, args: &FsArgs) -> Result<ExitCode, Fail
 
 async fn dispatch(client: &Client, command: &FsCommand) -> Result<ExitCode, Failure> {
     match command {
-        FsCommand::Ls(args) => list::ls(client, args).await,
+        FsCommand::Ls(args) => ls::run(client, args).await,
         FsCommand::Stat(args) => list::stat(client, args).await,
         FsCommand::Tree(args) => list::tree(client, args).await,
-        FsCommand::Du(args) => list::du(client, args).await,
+        FsCommand::Du(args) => space::du(client, args).await,
+        FsCommand::Df(args) => space::df(client, args).await,
         FsCommand::Put(args) => put::run(client, args).await,
         FsCommand::Get(args) => get::run(client, args).await,
         FsCommand::Cat { paths } => {
             for path in paths {
-                client.get(path, local::Output::new()?).await.map_err(unwrap_io)?;
+                get::to_output(client, path, text::is_output_unseen()).await?;
             }
             Ok(ExitCode::SUCCESS)
         }
@@ -162,7 +170,7 @@ async fn dispatch(client: &Client, command: &FsCommand) -> Result<ExitCode, Fail
             let mut failures = Failures::default();
             for path in paths {
                 let removed = if *recursive {
-                    client.remove_tree(path).await.map(drop)
+                    remove_tree(client, path).await
                 } else {
                     client.unlink(path).await.map(drop)
                 };
@@ -194,6 +202,20 @@ async fn dispatch(client: &Client, command: &FsCommand) -> Result<ExitCode, Fail
             Ok(ExitCode::SUCCESS)
         }
     }
+}
+
+/// Removes a tree. For a person who watches, its names are counted first, which gives the time left.
+async fn remove_tree(client: &Client, path: &Path) -> Result<(), ClientError> {
+    let mut count = 0;
+    if progress::is_watched() {
+        // Refuses the root before everything is counted.
+        client.spot(path).await?;
+        // The removal reports a directory that may not be listed.
+        let failed = |e: ClientError| if e.fs().is_some() { Ok(()) } else { Err(e) };
+        tree::visit(client, path, client.lstat(path).await?, |_| count += 1, failed).await?;
+    }
+    let bar = progress::things(Some(count), "names");
+    client.remove_tree_with(path, || bar.inc(1)).await.map(drop)
 }
 
 async fn mv(client: &Client, no_clobber: bool, paths: &[PathBuf]) -> Result<ExitCode, Failure> {
@@ -258,6 +280,21 @@ impl Failures {
         }
     }
 
+    /// Notes an error that concerns one path. An error of the cluster is returned: it would repeat for every
+    /// path, each time after a timeout.
+    fn refused(&mut self, error: ClientError) -> Result<(), ClientError> {
+        if error.fs().is_none() {
+            return Err(error);
+        }
+        self.note::<()>(Err(error));
+        Ok(())
+    }
+
+    /// The value, or `None` after [`Failures::refused`].
+    fn unless_refused<T>(&mut self, result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
+        result.map(Some).or_else(|error| self.refused(error).map(|()| None))
+    }
+
     fn end(self) -> Result<ExitCode, Failure> {
         Ok(if self.0 == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
@@ -276,6 +313,26 @@ fn mode_of_copy(mode: u32, is_dir: bool, theirs: (u32, u32), ours: (u32, u32)) -
         mode &= !0o2000;
     }
     mode
+}
+
+/// The progress of a copy. Only one bar is shown: that of the files if they are small, else the bytes.
+struct CopyBars {
+    bytes: ProgressBar,
+    files: ProgressBar,
+}
+
+impl CopyBars {
+    /// About as many bytes move in the time that one more file takes.
+    const SMALL_LEN: u64 = 64 << 10;
+
+    fn of(lengths: impl Iterator<Item = u64>) -> Self {
+        let (count, len) = lengths.fold((0, 0u64), |(count, sum), len| (count + 1, sum.saturating_add(len)));
+        if len < count * Self::SMALL_LEN {
+            Self { bytes: ProgressBar::hidden(), files: progress::things(Some(count), "files") }
+        } else {
+            Self { bytes: progress::bytes(Some(len)), files: ProgressBar::hidden() }
+        }
+    }
 }
 
 /// `dir/name`, for a name of any bytes.

@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::fs::Metadata;
-use std::io;
+use std::io::{self, IsTerminal};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
@@ -19,10 +19,10 @@ use futures::stream;
 use indicatif::ProgressBar;
 
 use super::super::Failure;
-use super::super::connect::umask;
+use super::super::progress::{self, Counted};
 use super::super::text;
 use super::local::LocalFile;
-use super::{FILES_IN_FLIGHT, Failures, into_dir, mode_of_copy, require_dir};
+use super::{CopyBars, FILES_IN_FLIGHT, Failures, into_dir, mode_of_copy, require_dir};
 use crate::client::{Client, ClientError, PutOptions};
 use crate::runtime;
 use crate::types::{Attr, FileKind, InodeId, MODE_BITS, Name, SetAttr, SetTime, Timestamp};
@@ -66,8 +66,11 @@ pub(super) async fn run(client: &Client, args: &PutArgs) -> Result<ExitCode, Fai
     if let [source] = sources
         && source.as_os_str() == "-"
     {
-        let options = PutOptions { mode: 0o666 & !umask(), ..PutOptions::default() };
-        client.put(text::stdin()?, target, options).await?;
+        let options = PutOptions { mode: 0o666 & !runtime::umask(), ..PutOptions::default() };
+        let input = text::stdin()?;
+        let len = Some(input.metadata().await?).filter(Metadata::is_file).map(|file| file.len());
+        let bar = if io::stdin().is_terminal() { ProgressBar::hidden() } else { progress::bytes(len) };
+        client.put(Counted(input, bar), target, options).await?;
         return Ok(ExitCode::SUCCESS);
     }
     if sources.len() > 1 {
@@ -90,11 +93,8 @@ pub(super) async fn run(client: &Client, args: &PutArgs) -> Result<ExitCode, Fai
         list.push(Source { local: source.clone(), metadata, parent: Parent::Inode(spot.parent), name });
         list_below(&mut list, first, &mut failures).await;
     }
-    let bytes = list.iter().filter(|s| s.metadata.is_file()).map(|s| s.metadata.len()).sum();
-    let bar = text::progress(bytes, true);
-    let made = copy(client, &list, &bar, &mut failures).await;
+    let made = copy(client, &list, &mut failures).await;
     finish_dirs(client, &list, &made, &mut failures).await;
-    bar.finish_and_clear();
     failures.end()
 }
 
@@ -108,6 +108,7 @@ async fn list_below(list: &mut Vec<Source>, first: usize, failures: &mut Failure
     let mut all = std::mem::take(list);
     let (all, errors) = runtime::blocking("list local tree", move || {
         let mut errors = Vec::new();
+        let bar = progress::things(None, "names found");
         let mut next = first;
         while next < all.len() {
             if all[next].metadata.is_dir() {
@@ -117,6 +118,7 @@ async fn list_below(list: &mut Vec<Source>, first: usize, failures: &mut Failure
                 }
             }
             next += 1;
+            bar.set_position(all.len() as u64);
         }
         (all, errors)
     })
@@ -136,12 +138,7 @@ fn list_dir(local: &Path, index: usize, all: &mut Vec<Source>) -> io::Result<()>
 }
 
 /// Copies everything; returns the inode of each source that succeeded.
-async fn copy(
-    client: &Client,
-    list: &[Source],
-    bar: &ProgressBar,
-    failures: &mut Failures,
-) -> Vec<Option<InodeId>> {
+async fn copy(client: &Client, list: &[Source], failures: &mut Failures) -> Vec<Option<InodeId>> {
     let mut made: Vec<Option<InodeId>> = vec![None; list.len()];
     // Directories are made level by level, so that each parent exists.
     let mut level: Vec<usize> =
@@ -168,18 +165,15 @@ async fn copy(
         }
     }
     level.retain(|&i| list[i].metadata.is_dir());
+    let bar = dirs_bar(list);
     while !level.is_empty() {
-        let mut making = stream::iter(level.clone())
+        let making = stream::iter(level.clone())
             .map(|i| {
                 let parent = parent_of(list, &made, i);
                 async move { (i, mkdir(client, &list[i], parent).await) }
             })
             .buffer_unordered(FILES_IN_FLIGHT);
-        let mut done = Vec::new();
-        while let Some((i, result)) = making.next().await {
-            done.push((i, result));
-        }
-        drop(making);
+        let done: Vec<_> = making.inspect(|_| bar.inc(1)).collect().await;
         let mut below = Vec::new();
         for (i, result) in done {
             match result {
@@ -192,14 +186,17 @@ async fn copy(
         }
         level = below;
     }
+    drop(bar);
+    let bars = &CopyBars::of(files.iter().map(|&i| list[i].metadata.len()));
     let parents = made.clone();
     let mut copying = stream::iter(files)
         .map(|i| {
             let parent = parent_of(list, &parents, i);
-            async move { (i, put_one(client, &list[i], parent, bar).await) }
+            async move { (i, put_one(client, &list[i], parent, &bars.bytes).await) }
         })
         .buffer_unordered(FILES_IN_FLIGHT);
     while let Some((i, result)) = copying.next().await {
+        bars.files.inc(1);
         match result {
             Ok(inode) => made[i] = inode,
             Err(e) => failures.note(Err::<(), _>(e)),
@@ -212,6 +209,13 @@ async fn copy(
         }
     }
     made
+}
+
+fn dirs_bar(list: &[Source]) -> ProgressBar {
+    progress::things(
+        Some(list.iter().filter(|source| source.metadata.is_dir()).count() as u64),
+        "directories",
+    )
 }
 
 fn parent_of(list: &[Source], made: &[Option<InodeId>], index: usize) -> Option<InodeId> {
@@ -278,7 +282,7 @@ async fn put_here(
     let mode = mode_of_copy(metadata.mode() & MODE_BITS, false, theirs, ours);
     let mtime = mtime(metadata);
     if kind.is_file() {
-        let file = LocalFile::open(&source.local, bar).await?;
+        let file = Counted(LocalFile::open(&source.local).await?, bar.clone());
         let options = PutOptions { mode, exclusive: false, mtime: Some(mtime) };
         let attr = client.put_at(file, parent, name, options).await?;
         if attr.mode == mode {
@@ -330,7 +334,9 @@ async fn finish_dirs(client: &Client, list: &[Source], made: &[Option<InodeId>],
             client.setattr_at(inode, set, false).await.map_err(|e| e.at(&source.local))
         })
         .buffer_unordered(FILES_IN_FLIGHT);
+    let bar = dirs_bar(list);
     while let Some(result) = setting.next().await {
+        bar.inc(1);
         failures.note(result);
     }
 }

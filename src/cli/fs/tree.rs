@@ -4,10 +4,12 @@ use std::path::{Path, PathBuf};
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use indicatif::ProgressBar;
 
+use super::super::{progress, text};
 use super::join;
 use crate::client::{Client, ClientError};
-use crate::types::{Attr, DirEntry, FileKind, FsError};
+use crate::types::{Attr, FileKind};
 
 /// Directories listed at the same time.
 const DIRS_IN_FLIGHT: usize = 16;
@@ -20,34 +22,50 @@ pub(super) struct Entry {
 }
 
 /// The entries of one directory, sorted by name, with attributes.
-pub(super) async fn entries(client: &Client, dir: &Path, attr: &Attr) -> Result<Vec<Entry>, ClientError> {
+pub(super) async fn entries(
+    client: &Client,
+    dir: &Path,
+    attr: &Attr,
+    bar: &ProgressBar,
+) -> Result<Vec<Entry>, ClientError> {
     let mut stream = client.readdir_at(attr.inode, true);
     let mut entries = Vec::new();
-    while let Some(entry) = stream.next().await.map_err(|e| e.at(dir))? {
-        if let Some(entry) = with_attr(client, dir, entry).await? {
-            entries.push(entry);
-        }
+    while let Some((name, attr)) = stream.next_with_attr().await.map_err(|e| e.at(dir))? {
+        entries.push(Entry { path: join(dir, name.as_bytes()), attr });
+        bar.inc(1);
     }
     entries.sort_by(|a, b| a.path.cmp(&b.path));
     Ok(entries)
 }
 
-/// Adds the attributes to an entry; `None` if the entry was removed in the meantime.
-async fn with_attr(client: &Client, dir: &Path, entry: DirEntry) -> Result<Option<Entry>, ClientError> {
-    let path = join(dir, entry.name.as_bytes());
-    if let Some(found) = entry.found {
-        return Ok(Some(Entry { path, attr: found.attr }));
-    }
-    match client.getattr(entry.inode).await {
-        Ok(attr) => Ok(Some(Entry { path, attr })),
-        Err(e) if e.is_not_found() || e.fs() == Some(FsError::Stale) => Ok(None),
-        Err(e) => Err(e.at(path)),
-    }
+/// A bar for a command that prints names while it finds them.
+pub(super) fn bar_beside_output() -> ProgressBar {
+    if text::is_output_unseen() { progress::things(None, "names found") } else { ProgressBar::hidden() }
 }
 
-/// `root` and everything below it, each directory before its contents.
-pub(super) async fn walk(client: &Client, root: &Path, attr: Attr) -> Result<Vec<Entry>, ClientError> {
+/// `root` and everything below it, each directory before its contents. `failed` gets the error of a directory
+/// that cannot be listed, and decides whether the walk goes on.
+pub(super) async fn walk(
+    client: &Client,
+    root: &Path,
+    attr: Attr,
+    failed: impl FnMut(ClientError) -> Result<(), ClientError>,
+) -> Result<Vec<Entry>, ClientError> {
     let mut all = Vec::new();
+    visit(client, root, attr, |entry| all.push(entry), failed).await?;
+    all.sort_by(|a, b| a.path.cmp(&b.path));
+    Ok(all)
+}
+
+/// Like [`walk`], but hands each entry to `found` instead of keeping it.
+pub(super) async fn visit(
+    client: &Client,
+    root: &Path,
+    attr: Attr,
+    mut found: impl FnMut(Entry),
+    mut failed: impl FnMut(ClientError) -> Result<(), ClientError>,
+) -> Result<(), ClientError> {
+    let bar = &progress::things(None, "names found");
     let mut queue = vec![Entry { path: root.to_owned(), attr }];
     let mut running = FuturesUnordered::new();
     loop {
@@ -56,16 +74,15 @@ pub(super) async fn walk(client: &Client, root: &Path, attr: Attr) -> Result<Vec
         {
             if entry.attr.kind == FileKind::Dir {
                 let dir = entry.clone();
-                running.push(async move { entries(client, &dir.path, &dir.attr).await });
+                running.push(async move { entries(client, &dir.path, &dir.attr, bar).await });
             }
-            all.push(entry);
+            found(entry);
         }
         match running.next().await {
-            Some(found) => queue.extend(found?),
-            None if queue.is_empty() => break,
+            Some(Ok(entries)) => queue.extend(entries),
+            Some(Err(e)) => failed(e)?,
+            None if queue.is_empty() => return Ok(()),
             None => {}
         }
     }
-    all.sort_by(|a, b| a.path.cmp(&b.path));
-    Ok(all)
 }

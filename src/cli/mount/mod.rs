@@ -47,7 +47,7 @@ pub(crate) struct MountArgs {
     /// Mount options, separated by commas: ro, suid, dev, noexec, sync, allow_other, subdir=PATH, transport=,
     /// memory=, timeout=, connect_timeout=SECONDS (longest wait for a cluster that does not answer yet;
     /// default 10), log=FILE, fsname=NAME (shown as the source), separate (see
-    /// below), long_cookies, remount, and those that only mount(8) reads
+    /// --help), long_cookies, remount, and those that only mount(8) reads
     #[arg(long = "options", short = 'o', value_name = "OPTIONS")]
     options: Vec<String>,
     /// How requests come from the kernel: auto, uring, dev

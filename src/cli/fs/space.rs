@@ -1,0 +1,235 @@
+//! `du` and `df`: who uses how much space, and how much is left.
+//!
+//! Holds: within one argument of `du`, a file with several names and a block of several files count once,
+//! under the first path in the order of names.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use clap::Args;
+use futures::{StreamExt, stream};
+use serde::Serialize;
+use serde_json::json;
+
+use super::super::text::{self, Out};
+use super::super::{Failure, progress};
+use super::shown::{Format, Owners};
+use super::tree::{self, Entry};
+use super::{FILES_IN_FLIGHT, Failures};
+use crate::client::{Client, ClientError, Located, Place};
+use crate::types::{Attr, FileKind, FsError};
+
+#[derive(Clone, Debug, Args)]
+#[command(after_help = "\
+Examples:
+  pohmelfs fs du /photos /music
+  pohmelfs fs du -d 1 --stored /
+  pohmelfs fs du --by-owner /home
+  pohmelfs fs du --json / | jq .used
+
+size    the lengths of the files
+used    the same without holes
+stored  their blocks on the data servers, with all replicas")]
+pub(super) struct DuArgs {
+    /// Show directories down to this depth too
+    #[arg(short = 'd', long, default_value_t = 0, value_name = "DEPTH")]
+    max_depth: usize,
+    /// Show only the sum of each argument, which is the default
+    #[arg(short, conflicts_with = "max_depth", hide_short_help = true)]
+    summarize: bool,
+    /// Show a line for each owner
+    #[arg(long)]
+    by_owner: bool,
+    /// Show bytes on data servers, and replicas. Takes one more request for each file
+    #[arg(long)]
+    stored: bool,
+    #[command(flatten)]
+    format: Format,
+    /// Files and directories
+    #[arg(default_value = "/")]
+    paths: Vec<PathBuf>,
+}
+
+#[derive(Clone, Debug, Args)]
+#[command(after_help = "\
+Examples:
+  pohmelfs fs df
+  pohmelfs fs df --json | jq .free
+
+Sizes are bytes of files: the disks hold each byte once for each replica.
+Use% is the part of Size that is not free, so other data on the disks counts.
+`pohmelfs status` shows each server, and `pohmelfs fs du` each directory.")]
+pub(super) struct DfArgs {
+    #[command(flatten)]
+    format: Format,
+    /// Any path of the cluster; all have the same figures
+    #[arg(default_value = "/")]
+    path: PathBuf,
+}
+
+/// The figures of one line of `du`.
+#[derive(Default, Serialize)]
+struct Sum {
+    size: u64,
+    used: u64,
+    files: u64,
+    dirs: u64,
+    /// Bytes on data servers, by the number of replicas that the blocks have.
+    #[serde(skip)]
+    stored: BTreeMap<u64, u64>,
+}
+
+impl Sum {
+    /// `blocks` has the length and the number of replicas of each block.
+    fn add(&mut self, attr: &Attr, blocks: &[(u64, u64)]) {
+        if attr.kind == FileKind::Dir {
+            self.dirs += 1;
+            return;
+        }
+        self.files += 1;
+        self.size = self.size.saturating_add(attr.size);
+        self.used = self.used.saturating_add(attr.used);
+        for (len, replicas) in blocks {
+            *self.stored.entry(*replicas).or_default() += len * replicas;
+        }
+    }
+}
+
+/// The lines of `du`, by directory and, with `--by-owner`, by user.
+type Sums = BTreeMap<(PathBuf, Option<u32>), Sum>;
+
+pub(super) async fn du(client: &Client, args: &DuArgs) -> Result<ExitCode, Failure> {
+    let mut failures = Failures::default();
+    for path in &args.paths {
+        let Some(attr) = failures.unless_refused(client.lstat(path).await)? else { continue };
+        let mut entries = tree::walk(client, path, attr, |e| failures.refused(e)).await?;
+        let mut seen = BTreeSet::new();
+        entries.retain(|entry| seen.insert(entry.attr.inode));
+        show(&sum_up(client, args, path, &entries, &mut failures).await?, args)?;
+    }
+    failures.end()
+}
+
+async fn sum_up(
+    client: &Client,
+    args: &DuArgs,
+    top: &Path,
+    entries: &[Entry],
+    failures: &mut Failures,
+) -> Result<Sums, ClientError> {
+    let bar = progress::things(Some(entries.len() as u64), "files");
+    let locate =
+        async |entry| (entry, if args.stored { ranges(client, entry).await } else { Ok(Vec::new()) });
+    let mut located = stream::iter(entries).map(&locate).buffered(FILES_IN_FLIGHT);
+    let (mut sums, mut seen) = (Sums::new(), BTreeSet::new());
+    while let Some((entry, ranges)) = located.next().await {
+        let mut blocks = Vec::new();
+        for range in failures.unless_refused(ranges)?.unwrap_or_default() {
+            if let Place::Block { block, replicas, .. } = range.place
+                && seen.insert(block.id)
+            {
+                blocks.push((u64::from(block.len), replicas.len() as u64));
+            }
+        }
+        let owner = args.by_owner.then_some(entry.attr.uid);
+        let mut add = |dir: &Path| sums.entry((dir.to_owned(), owner)).or_default().add(&entry.attr, &blocks);
+        let mut names = entry.path.strip_prefix(top).unwrap_or(Path::new("")).iter();
+        if entry.attr.kind != FileKind::Dir {
+            names.next_back();
+        }
+        let mut dir = top.to_owned();
+        add(&dir);
+        for name in names.take(args.max_depth) {
+            dir.push(name);
+            add(&dir);
+        }
+        bar.inc(1);
+    }
+    Ok(sums)
+}
+
+/// Where the bytes of an entry are. A file that was removed meanwhile has none.
+async fn ranges(client: &Client, entry: &Entry) -> Result<Vec<Located>, ClientError> {
+    if entry.attr.kind != FileKind::File || entry.attr.used == 0 {
+        return Ok(Vec::new());
+    }
+    match client.locate(entry.attr.inode).await {
+        Ok((_, ranges)) => Ok(ranges),
+        Err(e) if matches!(e.fs(), Some(FsError::NotFound | FsError::Stale)) => Ok(Vec::new()),
+        Err(e) => Err(e.at(&entry.path)),
+    }
+}
+
+fn show(sums: &Sums, args: &DuArgs) -> Result<(), Failure> {
+    let (mut out, owners) = (Out::new(), Owners::default());
+    for ((path, owner), sum) in sums {
+        let path = path.as_os_str().as_bytes();
+        let stored: u64 = sum.stored.values().sum();
+        if args.format.json {
+            let mut object = json!(sum);
+            text::put_path(&mut object, path);
+            if args.stored {
+                object["stored"] = stored.into();
+                object["replicas"] = sum.stored.keys().copied().collect();
+            }
+            if let Some(uid) = *owner {
+                object["uid"] = uid.into();
+            }
+            out.json(&object)?;
+            continue;
+        }
+        let [used, size, stored] = [sum.used, sum.size, stored].map(|bytes| args.format.size(bytes));
+        if args.stored {
+            let counts: Vec<String> = sum.stored.keys().map(u64::to_string).collect();
+            let replicas = if counts.is_empty() { "-".to_owned() } else { counts.join(",") };
+            write!(out, "{used:>12} used  {stored:>12} stored  {replicas:>3} replicas  ")?;
+        } else {
+            write!(out, "{used:>12} used  {size:>12} size  {:>8} files  ", sum.files)?;
+        }
+        match owner {
+            Some(uid) => write!(out, "{:<11}  ", owners.user(*uid))?,
+            None if args.stored => {}
+            None => write!(out, "{:>6} dirs  ", sum.dirs)?,
+        }
+        out.name(path)?;
+        writeln!(out)?;
+    }
+    out.end()
+}
+
+pub(super) async fn df(client: &Client, args: &DfArgs) -> Result<ExitCode, Failure> {
+    let (_, totals, files_free) =
+        tokio::try_join!(client.stat(&args.path), client.statfs(), client.files_free())?;
+    let replicas = client.map().layout.replica_count;
+    let mut out = Out::new();
+    if args.format.json {
+        out.json(&json!({
+            "size": totals.total,
+            "used": totals.used,
+            "free": totals.free,
+            "replicas": replicas,
+            "inodes": totals.inode_count,
+            "inodes_free": files_free,
+        }))?;
+    } else {
+        let taken = u128::from(totals.total.saturating_sub(totals.free)) * 100;
+        let unknown = || "-".to_owned();
+        let columns = [
+            ("Size", args.format.size(totals.total)),
+            ("Used", args.format.size(totals.used)),
+            ("Free", args.format.size(totals.free)),
+            ("Use%", taken.checked_div(totals.total.into()).map_or_else(unknown, |part| format!("{part}%"))),
+            ("Replicas", replicas.to_string()),
+            ("Inodes", totals.inode_count.to_string()),
+            ("IFree", files_free.map_or_else(unknown, |count| count.to_string())),
+        ];
+        let titles = columns.each_ref().map(|(title, value)| format!("{title:>0$}", value.len()));
+        let values = columns.each_ref().map(|(title, value)| format!("{value:>0$}", title.len()));
+        writeln!(out, "{}\n{}", titles.join("  "), values.join("  "))?;
+    }
+    out.end()?;
+    Ok(ExitCode::SUCCESS)
+}
