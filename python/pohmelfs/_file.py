@@ -1,0 +1,168 @@
+"""Open files: a raw file under the buffers of Python's own ``io``."""
+
+from __future__ import annotations
+
+import errno
+import io
+import posixpath
+import uuid
+from typing import TYPE_CHECKING
+
+from ._native import Connection, OpenFile
+
+if TYPE_CHECKING:
+    from _typeshed import ReadableBuffer, WriteableBuffer
+
+# Most bytes of one call of the library, which copies them.
+PART_MAX = 8 << 20
+# Large enough that the cost of a call does not count, small enough for reads at random places.
+BUFFER_LEN = 256 << 10
+
+
+class RawFile(io.RawIOBase):
+    """A file of the cluster with a position."""
+
+    _open_file: OpenFile | None = None
+
+    def __init__(self, connection: Connection, path: str, mode: str) -> None:
+        self.name = path
+        self.mode = mode
+        self._open_file = connection.open(path, mode)
+        self._position = self.size if "a" in mode else 0
+
+    @property
+    def _file(self) -> OpenFile:
+        if self._open_file is None:
+            raise ValueError("I/O operation on closed file")
+        return self._open_file
+
+    @property
+    def size(self) -> int:
+        return self._file.size()
+
+    def readable(self) -> bool:
+        return "r" in self.mode or "+" in self.mode
+
+    def writable(self) -> bool:
+        return "r" not in self.mode or "+" in self.mode
+
+    def seekable(self) -> bool:
+        return True
+
+    def _read(self, count: int) -> bytes:
+        if not self.readable():
+            raise io.UnsupportedOperation(f"{self.name} is not open for reading")
+        data = self._file.read_at(self._position, min(count, PART_MAX))
+        self._position += len(data)
+        return data
+
+    def readinto(self, buffer: WriteableBuffer, /) -> int:
+        view = memoryview(buffer).cast("B")
+        filled = 0
+        while filled < len(view) and (data := self._read(len(view) - filled)):
+            view[filled : filled + len(data)] = data
+            filled += len(data)
+        return filled
+
+    def readall(self) -> bytes:
+        return b"".join(iter(lambda: self._read(PART_MAX), b""))
+
+    def write(self, buffer: ReadableBuffer, /) -> int:
+        view = memoryview(buffer).cast("B")
+        if "a" in self.mode:
+            self._position = self._file.append(bytes(view))
+        else:
+            view = view[:PART_MAX]
+            self._file.write_at(self._position, bytes(view))
+        self._position += len(view)
+        return len(view)
+
+    def seek(self, offset: int, whence: int = io.SEEK_SET, /) -> int:
+        if whence == io.SEEK_CUR:
+            offset += self._position
+        elif whence == io.SEEK_END:
+            offset += self.size
+        elif whence != io.SEEK_SET:
+            raise ValueError(f"whence is {whence}: give 0, 1 or 2")
+        if offset < 0:
+            raise OSError(errno.EINVAL, "cannot seek before the start of the file", self.name)
+        self._position = offset
+        return offset
+
+    def truncate(self, size: int | None = None, /) -> int:
+        size = self._position if size is None else size
+        self._file.truncate(size)
+        return size
+
+    def flush(self) -> None:
+        if self._open_file is not None and self.writable():
+            self._open_file.flush()
+
+    def close(self) -> None:
+        try:
+            super().close()
+        finally:
+            self._open_file = None
+
+
+class Reader(io.BufferedReader):
+    """A buffered file with the attribute ``size``, which fsspec expects."""
+
+    def __init__(self, raw: RawFile) -> None:
+        super().__init__(raw, BUFFER_LEN)
+        self.size = raw.size
+
+
+class Writer(io.BufferedWriter):
+    """A buffered file whose ``flush`` makes the bytes durable and visible to other clients."""
+
+    def flush(self) -> None:
+        super().flush()
+        self.raw.flush()
+
+
+class ReaderWriter(io.BufferedRandom):
+    """Like ``Writer``, for modes with ``+``."""
+
+    def flush(self) -> None:
+        super().flush()
+        self.raw.flush()
+
+
+class StagedWriter(Writer):
+    """A file of an fsspec transaction. It has a temporary name until the commit."""
+
+    def __init__(self, connection: Connection, path: str, replace: bool) -> None:
+        self._connection, self._target, self._replace = connection, path, replace
+        self._temporary = posixpath.join(posixpath.dirname(path), f".pohmelfs-{uuid.uuid4().hex}")
+        super().__init__(RawFile(connection, self._temporary, "xb"), BUFFER_LEN)
+
+    def commit(self) -> None:
+        self.close()
+        try:
+            self._connection.rename(self._temporary, self._target, self._replace)
+        except (FileExistsError, IsADirectoryError):
+            self.discard()
+            raise
+
+    def discard(self) -> None:
+        self._connection.unlink(self._temporary)
+        self.close()
+
+
+def open_file(connection: Connection, path: str, mode: str, autocommit: bool) -> io.IOBase:
+    """Opens a file in a binary mode of Python's ``open``."""
+    kind = mode.replace("b", "", 1)
+    if kind.removesuffix("+") not in ("r", "w", "x", "a"):
+        raise ValueError(f"invalid mode {mode!r}: give r, w, x or a, with + and b if needed")
+    if kind == "r":
+        return Reader(RawFile(connection, path, mode))
+    if not autocommit:
+        if kind not in ("w", "x"):
+            raise ValueError(f"a transaction writes whole files: use mode w or x, not {mode!r}")
+        return StagedWriter(connection, path, replace=kind == "w")
+    raw = RawFile(connection, path, mode)
+    if "a" in kind:
+        # A buffer would cut records in two, and would repeat an append whose outcome is unknown.
+        return raw
+    return ReaderWriter(raw, BUFFER_LEN) if "+" in kind else Writer(raw, BUFFER_LEN)

@@ -1,0 +1,235 @@
+"""The fsspec filesystem: URLs, attributes, directories."""
+
+from __future__ import annotations
+
+import errno
+import io
+import os
+import posixpath
+import stat
+from collections.abc import Callable, Iterator
+from datetime import datetime, timedelta, timezone
+from functools import partial
+from glob import has_magic
+from typing import Any, TypeVar
+
+from fsspec import AbstractFileSystem
+from fsspec.utils import stringify_path
+
+from ._file import open_file
+from ._native import Connection
+
+Info = dict[str, Any]
+T = TypeVar("T")
+
+SCHEME = "pohmelfs://"
+TYPES = {stat.S_IFREG: "file", stat.S_IFDIR: "directory", stat.S_IFLNK: "link"}
+# These errors say that a path leads nowhere. All others leave it unknown.
+ABSENT = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
+TIMEOUT_MAX = 86_400
+
+
+def split_url(url: str) -> tuple[str, str]:
+    """The servers and the absolute path. ``?``, ``#`` and ``%`` are ordinary characters of a name."""
+    cluster, path = "", url
+    if url.lower().startswith(SCHEME):
+        cluster, _, path = url[len(SCHEME) :].partition("/")
+        if cluster and ":" not in cluster:
+            raise ValueError(
+                f"{url}: write pohmelfs://HOST:PORT/PATH, or pohmelfs:///PATH with three slashes"
+            )
+    return cluster, "/" + path.strip("/")
+
+
+def info_of(path: str, attr: Info) -> Info:
+    kind = TYPES.get(stat.S_IFMT(attr["mode"]), "other")
+    return {**attr, "name": path, "type": kind, "size": 0 if kind == "directory" else attr["size"]}
+
+
+def raise_unless_absent(error: OSError) -> None:
+    if error.errno not in ABSENT:
+        raise error
+
+
+class PohmelFileSystem(AbstractFileSystem):
+    """The files of a POHMELFS cluster, with the rights and the umask of this process.
+
+    Parameters
+    ----------
+    cluster:
+        Metadata servers: ``"host1:7000,host2:7000"`` or a list. Default: the variable ``POHMELFS_CLUSTER``.
+    timeout:
+        Longest time of one call to the cluster, in seconds.
+    """
+
+    protocol = "pohmelfs"
+    root_marker = "/"
+
+    def __init__(self, cluster: str | list[str] | None = None, timeout: float = 30, **kwargs: Any) -> None:
+        super().__init__(**kwargs)
+        cluster = cluster or os.environ.get("POHMELFS_CLUSTER")
+        if not cluster:
+            raise ValueError(
+                "no metadata servers: write pohmelfs://HOST:PORT/PATH, give cluster=, or set POHMELFS_CLUSTER"
+            )
+        if not 0 < float(timeout) <= TIMEOUT_MAX:
+            raise ValueError(f"timeout is {timeout}: give seconds, above 0 and up to {TIMEOUT_MAX}")
+        self.cluster = cluster if isinstance(cluster, str) else ",".join(cluster)
+        self.timeout = float(timeout)
+        self._connect()
+
+    def _connect(self) -> None:
+        self._connected = (os.getpid(), Connection(self.cluster, timedelta(seconds=self.timeout)))
+
+    @property
+    def _connection(self) -> Connection:
+        if self._connected[0] != os.getpid():
+            self._connect()
+        return self._connected[1]
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        # A worker on another machine may lack POHMELFS_CLUSTER.
+        return type(self), (self.cluster, self.timeout)
+
+    @classmethod
+    def _strip_protocol(cls, path: Any) -> Any:
+        if isinstance(path, list):
+            return [cls._strip_protocol(each) for each in path]
+        return split_url(stringify_path(path))[1]
+
+    @staticmethod
+    def _get_kwargs_from_urls(path: str) -> dict[str, str]:
+        cluster, _ = split_url(path)
+        return {"cluster": cluster} if cluster else {}
+
+    def unstrip_protocol(self, name: str) -> str:
+        return f"{SCHEME}{self.cluster}{self._strip_protocol(name)}"
+
+    def info(self, path: str, **kwargs: Any) -> Info:
+        path = self._strip_protocol(path)
+        return info_of(path, self._connection.stat(path, follow=True))
+
+    def _type(self, path: str, follow: bool = True) -> str | None:
+        """None if nothing is there. fsspec's own tests of a path would take an outage for a missing file."""
+        try:
+            return str(info_of(path, self._connection.stat(self._strip_protocol(path), follow))["type"])
+        except OSError as error:
+            raise_unless_absent(error)
+            return None
+
+    def exists(self, path: str, **kwargs: Any) -> bool:
+        return self._type(path) is not None
+
+    def lexists(self, path: str, **kwargs: Any) -> bool:
+        return self._type(path, follow=False) is not None
+
+    def isdir(self, path: str) -> bool:
+        return self._type(path) == "directory"
+
+    def isfile(self, path: str) -> bool:
+        return self._type(path) == "file"
+
+    def created(self, path: str) -> datetime:
+        return datetime.fromtimestamp(self.info(path)["created"], timezone.utc)
+
+    def modified(self, path: str) -> datetime:
+        return datetime.fromtimestamp(self.info(path)["mtime"], timezone.utc)
+
+    def ls(self, path: str, detail: bool = True, **kwargs: Any) -> list[Any]:
+        path = self._strip_protocol(path)
+        try:
+            entries = sorted(self._connection.entries(path), key=lambda entry: entry[0])
+            infos = [self._listed(info_of(posixpath.join(path, name), attr)) for name, attr in entries]
+        except NotADirectoryError:
+            infos = [self.info(path)]
+        return infos if detail else [info["name"] for info in infos]
+
+    def _listed(self, info: Info) -> Info:
+        """A symlink to a file is listed as that file. Others stay links, so that no walk leaves its tree."""
+        try:
+            return self.info(info["name"]) if info["type"] == "link" and self.isfile(info["name"]) else info
+        except PermissionError:
+            return info
+
+    def walk(
+        self, path: str, maxdepth: int | None = None, topdown: bool = True, **kwargs: Any
+    ) -> Iterator[Any]:
+        # fsspec leaves out directories that it cannot list: a data set would silently lose a part.
+        kwargs.setdefault("on_error", raise_unless_absent)
+        yield from super().walk(path, maxdepth, topdown, **kwargs)
+
+    def mkdir(self, path: str, create_parents: bool = True, **kwargs: Any) -> None:
+        if create_parents:
+            self._connection.mkdir_all(self._parent(path))
+        self._connection.mkdir(self._strip_protocol(path))
+
+    def makedirs(self, path: str, exist_ok: bool = False) -> None:
+        if exist_ok:
+            self._connection.mkdir_all(self._strip_protocol(path))
+        else:
+            self.mkdir(path)
+
+    def rmdir(self, path: str) -> None:
+        self._connection.rmdir(self._strip_protocol(path))
+
+    def rm_file(self, path: str) -> None:
+        self._connection.unlink(self._strip_protocol(path))
+
+    def _is_pattern(self, path: str) -> bool:
+        return has_magic(self._strip_protocol(path)) and not self.lexists(path)
+
+    def rm(self, path: str | list[str], recursive: bool = False, maxdepth: int | None = None) -> None:
+        if maxdepth is not None:
+            raise NotImplementedError("rm removes whole trees: give a pattern instead of maxdepth")
+        found: set[str] = set()
+        for each in self._strip_protocol([path] if isinstance(path, (str, os.PathLike)) else list(path)):
+            found.update(self.expand_path(each) if self._is_pattern(each) else [each])
+        remove = self._connection.remove_tree if recursive else self._connection.unlink
+        for each in sorted(found, reverse=True):
+            remove(each)
+
+    def cp_file(self, path1: str, path2: str, **kwargs: Any) -> None:
+        if self.info(path1)["type"] == "directory":
+            self.makedirs(path2, exist_ok=True)
+        else:
+            self.makedirs(self._parent(path2), exist_ok=True)
+            self._connection.copy(self._strip_protocol(path1), self._strip_protocol(path2))
+
+    def mv(
+        self, path1: Any, path2: Any, recursive: bool = False, maxdepth: int | None = None, **kwargs: Any
+    ) -> None:
+        """Renames one file or tree in one step. fsspec moves lists and patterns by copying."""
+        if maxdepth is not None:
+            raise NotImplementedError("mv moves whole trees: give a pattern instead of maxdepth")
+        if isinstance(path1, list) or self._is_pattern(path1):
+            super().mv(path1, path2, recursive, **kwargs)
+            return
+        source, target = self._strip_protocol([path1, path2])
+        if source != target and (stringify_path(path2).endswith("/") or self.isdir(target)):
+            target = posixpath.join(target, posixpath.basename(source))
+        self.makedirs(self._parent(target), exist_ok=True)
+        self._connection.rename(source, target, replace=True)
+
+    def touch(self, path: str, truncate: bool = True, **kwargs: Any) -> None:
+        self.open(path, "wb" if truncate else "ab").close()
+        if not truncate:
+            self._connection.touch(self._strip_protocol(path))
+
+    def pipe_file(self, path: str, value: bytes, mode: str = "overwrite", **kwargs: Any) -> None:
+        if self._intrans:
+            super().pipe_file(path, value, mode, **kwargs)
+        else:
+            path, data = self._strip_protocol(path), bytes(memoryview(value))
+            self._with_parents(path, lambda: self._connection.put(path, data, mode == "create"))
+
+    def _open(self, path: str, mode: str = "rb", autocommit: bool = True, **kwargs: Any) -> io.IOBase:
+        attempt = partial(open_file, self._connection, self._strip_protocol(path), mode, autocommit)
+        return attempt() if "r" in mode else self._with_parents(path, attempt)
+
+    def _with_parents(self, path: str, create: Callable[[], T]) -> T:
+        """Makes missing directories for a new file, as users of fsspec expect."""
+        try:
+            return create()
+        except FileNotFoundError:
+            self.makedirs(self._parent(path), exist_ok=True)
+        return create()

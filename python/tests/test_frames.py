@@ -1,0 +1,39 @@
+"""pandas and dask read and write pohmelfs:// paths."""
+
+import dask.dataframe as dd
+import pandas as pd
+import pytest
+from pandas.testing import assert_frame_equal
+
+FRAME = pd.DataFrame({"number": range(30_000), "town": ["Köln", "Томск", "a,b"] * 10_000})
+
+
+@pytest.mark.parametrize("name", ["t.csv", "t.csv.gz", "t.csv.zip", "new/50% #1.csv"])
+def test_pandas_reads_the_csv_that_it_wrote(fs, home, name):
+    FRAME.to_csv(f"pohmelfs://{home}/{name}", index=False)
+    assert fs.isfile(f"{home}/{name}")
+    assert_frame_equal(pd.read_csv(f"pohmelfs://{fs.cluster}{home}/{name}"), FRAME)
+
+
+def test_pandas_reads_the_parquet_that_it_wrote(fs, home):
+    url = fs.unstrip_protocol(home)
+    FRAME.to_parquet(f"{url}/t.parquet")
+    assert_frame_equal(pd.read_parquet(f"{url}/t.parquet"), FRAME)
+    FRAME.to_parquet(f"{url}/parts", partition_cols=["town"])
+    assert len(pd.read_parquet(f"{url}/parts", filters=[("town", "=", "Köln")])) == 10_000
+
+
+@pytest.mark.parametrize("scheduler", ["threads", "processes"])
+def test_dask_reads_parts_of_several_files(fs, home, scheduler, monkeypatch):
+    dd.from_pandas(FRAME, npartitions=3).to_csv(f"pohmelfs://{home}/*.csv", index=False)
+    frame = dd.read_csv(f"pohmelfs://{home}/*.csv", blocksize=50_000)
+    assert frame.npartitions > 3
+    monkeypatch.delenv("POHMELFS_CLUSTER")
+    assert frame.number.sum().compute(scheduler=scheduler, num_workers=2) == FRAME.number.sum()
+
+
+def test_dask_replaces_a_data_set(home):
+    url = f"pohmelfs://{home}/set"
+    for count in (30_000, 100):
+        dd.from_pandas(FRAME[:count], npartitions=3).to_parquet(url, overwrite=True)
+        assert list(dd.read_parquet(url).number.compute()) == list(range(count))
