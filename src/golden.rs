@@ -12,6 +12,7 @@
 
 mod messages;
 mod samples;
+pub(crate) mod upkeep;
 
 use std::collections::BTreeMap;
 use std::fmt::{Debug, Write};

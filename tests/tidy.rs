@@ -142,7 +142,7 @@ const FUNCTION_LINES_MAX: usize = 70;
 /// Longer functions: (file, function). The list may only become shorter.
 const LONG_FUNCTIONS: &[(&str, &str)] = &[
     ("benches/view.rs", "main"),
-    ("src/cli/check.rs", "check_page"),
+    ("src/cli/check/mod.rs", "check_page"),
     ("src/cli/mount/stats.rs", "prometheus"),
     ("src/client/blocks/download.rs", "read_replica"),
     ("src/client/blocks/upload.rs", "store"),
@@ -158,7 +158,7 @@ const LONG_FUNCTIONS: &[(&str, &str)] = &[
     ("src/meta/status/mod.rs", "cluster_now"),
     ("src/meta/status/mod.rs", "server_now"),
     ("src/mount/fuse/parse.rs", "op"),
-    ("src/namespace/golden.rs", "samples"),
+    ("src/namespace/golden.rs", "of_files_and_servers"),
     ("src/namespace/ops/rename.rs", "rename"),
     ("src/namespace/query.rs", "answer"),
     ("src/namespace/records.rs", "record_bytes_are_frozen"),

@@ -126,8 +126,12 @@ Examples:
     Status(status::StatusArgs),
     /// Show which client and which server does what, live
     Top(top::TopArgs),
-    /// Add, replace and remove metadata servers while the cluster runs, and choose the leader
+    /// Add, drain, replace and remove servers while the cluster runs, and choose the leader
     Cluster(cluster::ClusterArgs),
+    /// Show or change the number of replicas and the write rule
+    Policy(cluster::PolicyArgs),
+    /// Show the background work: repair, drain, rebalance, scrub; pause, resume or limit it
+    Workers(cluster::WorkersArgs),
     /// Mount the filesystem on a directory, for all programs
     Mount(mount::MountArgs),
     /// Unmount the filesystem
@@ -285,6 +289,8 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
         Command::Status(args) => tool(&global, status::run(&global, &args)),
         Command::Top(args) => tool(&global, top::run(&global, &args)),
         Command::Cluster(args) => tool(&global, cluster::run(&global, &args)),
+        Command::Policy(args) => tool(&global, cluster::policy(&global, &args)),
+        Command::Workers(args) => tool(&global, cluster::workers(&global, &args)),
         Command::Mount(args) => mount::run(&global, &args),
         Command::Umount(args) => tool(&global, mount::umount(&args)),
         Command::Stats(args) => tool(&global, mount::stats(&args)),

@@ -470,6 +470,7 @@ impl Core {
                 let _home = self.home.enter();
                 self.servers.learn(&map);
                 self.data.learn(&map);
+                self.records.follow_map(map.epoch);
                 // The probing worker contacts servers that are new in the map.
                 self.probe_wanted.notify_one();
                 tracing::debug!(epoch = map.epoch.0, "cluster map");

@@ -108,6 +108,8 @@ pub struct MetaTimers {
     pub suspect_ms: u64,
     /// A data server that has been silent for this long counts as `Down`.
     pub down_ms: u64,
+    /// A data server that is `Down` and has been silent for this long is replaced in its groups by others.
+    pub repair_ms: u64,
     /// Time after which a request that finds no leader is answered with an error, unless its client has set a
     /// shorter deadline.
     pub request_ms: u64,
@@ -125,6 +127,7 @@ impl Default for MetaTimers {
             session_ttl_ms: 15_000,
             suspect_ms: 1_500,
             down_ms: 10_000,
+            repair_ms: 600_000,
             request_ms: 10_000,
             reclaim_grace_ms: 24 * 3_600_000,
         }
@@ -318,7 +321,7 @@ impl MetaConfig {
         }
         self.check_peers(alone, found);
         found.note(check_advertised(&self.address().0, &self.advertise));
-        found.note(check_range("replicas", self.replicas, 1, 5));
+        found.note(check_range("replicas", self.replicas, 1, Layout::REPLICAS_MAX));
         if self.durable_min < 1 || self.durable_min > self.replicas {
             let allowed = format!("1 to {} (the value of replicas)", self.replicas);
             found.add(ConfigError::value("durable_min", self.durable_min, allowed));
@@ -399,6 +402,7 @@ impl MetaTimers {
             let allowed = format!("above timers.suspect_ms ({}), up to 3600000", self.suspect_ms);
             found.add(ConfigError::value("timers.down_ms", self.down_ms, allowed));
         }
+        found.note(check_range("timers.repair_ms", self.repair_ms, 1_000, 30 * 24 * 3_600_000));
         if self.request_ms <= self.election_ms_max || self.request_ms > 600_000 {
             let allowed = format!(
                 "above timers.election_ms_max ({}), so that requests outlast a change of leader, up to 600000",

@@ -2,16 +2,17 @@
 //!
 //! ```text
 //! ask, page by page: the blocks of this server's groups that extents refer to
-//!   compare with the store -> fetch each missing one from another member -> verify -> put
+//!   compare with the store -> fetch each missing one from another server -> verify -> put
 //! ```
 //!
-//! Runs after registration, after the server was away, when it joined a group, when damage was found, and
-//! every ten minutes, in case writers stored blocks without this server and nobody noticed.
+//! Runs after registration, after the server was away, when one of its groups changed, when the leader asks,
+//! when damage was found, and every ten minutes, in case writers stored blocks without this server.
 //! Holds: a block is stored only if it has the length and checksum that the namespace names; a damaged block
 //! stays in place until good bytes are at hand; few fetches run at once, at a bounded rate, so that clients
 //! hardly notice.
 //! Not here: which servers form a group.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -21,22 +22,22 @@ use futures::StreamExt;
 
 use super::core::{Core, rpc_error};
 use super::meta_servers::unexpected;
+use super::search::{self, get};
 use super::service::replica_state;
 use super::store::{BlockStore, StoreError};
 use super::worker::Woken;
 use crate::runtime::{self, StopSignal};
-use crate::types::{BlockRef, Checksum, DataNode, NodeState, SECTOR_LEN, codec};
+use crate::types::{BlockRef, Checksum, ClusterMap, DataNode, NodeId, NodeState, SECTOR_LEN};
 use crate::wire::RpcError;
-use crate::wire::message::{DataReply, DataRequest, MetaReply, MetaRequest, ReplicaState, kind};
+use crate::wire::message::{MetaReply, MetaRequest, ReplicaState};
+use crate::wire::upkeep::Comparison;
 
 /// Blocks that the metadata server scans for one page.
 const PAGE: u32 = 1024;
 /// Timeout for one page: the metadata server has to scan the extents of [`PAGE`] blocks.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Parallel fetches: enough to hide the latency of the other server, and at most 16 MiB of memory.
-const FETCHES_MAX: usize = 4;
-/// Most bytes per second that fetches take: a quarter of a disk's sequential rate, a tenth of a 10 Gbit link.
-const RATE_MAX: u64 = 128 << 20;
+const FETCHES_MAX: u32 = 4;
 /// Time between two passes if nothing calls for one earlier.
 const PERIOD: Duration = Duration::from_secs(600);
 /// Pause after a pass that failed or left blocks missing. Doubles, up to [`PERIOD`], while no block can be
@@ -105,7 +106,14 @@ pub(super) async fn pass(core: &Core) -> Result<Pass, RpcError> {
     let mut total = Pass::default();
     let mut after = None;
     core.with_store("distrust", BlockStore::distrust_failed).await;
-    let absences = core.whole.lock().absences;
+    let epoch = core.map().epoch;
+    let absences = {
+        let mut whole = core.whole.lock();
+        whole.begun = epoch;
+        whole.absences
+    };
+    let (mut lacking, mut incomplete) = (0, BTreeSet::new());
+    core.catch_up.begin();
     loop {
         let ask = MetaRequest::Blocks { node: Some(core.node), after, limit: PAGE };
         let (blocks, next) = match core.meta.ask_within(&ask, PAGE_TIMEOUT).await?.0 {
@@ -118,19 +126,27 @@ pub(super) async fn pass(core: &Core) -> Result<Pass, RpcError> {
             let lacks = |block: &BlockRef| replica_state(store, block, false) != ReplicaState::Good;
             blocks.into_iter().filter(lacks).collect::<Vec<_>>()
         });
-        let wanted = wanted.await;
-        let mut missing = wanted.len() as u64;
-        core.whole.lock().found(absences, total.failed + missing, false);
-        let mut fetches =
-            futures::stream::iter(wanted).map(|block| fetch(core, block)).buffer_unordered(FETCHES_MAX);
-        while let Some(result) = fetches.next().await {
-            missing -= 1;
+        let mut wanted = wanted.await;
+        let map = core.map();
+        wanted.retain(|block| part(&map, core.node, block) != Part::Leaves);
+        // A block that moves here has its replicas elsewhere, so the cluster does not lack one.
+        let counts = |block: &BlockRef| u64::from(part(&map, core.node, block) == Part::Keeps);
+        lacking += wanted.iter().map(counts).sum::<u64>();
+        core.catch_up.found(wanted.len() as u64);
+        core.whole.lock().found(absences, lacking, false);
+        let fetches =
+            futures::stream::iter(wanted).map(|block| async move { (block, fetch(core, block).await) });
+        let mut fetches = fetches.buffer_unordered(FETCHES_MAX as usize);
+        while let Some((block, result)) = fetches.next().await {
             match result {
                 Ok(()) => {
+                    lacking -= counts(&block);
+                    core.catch_up.done(block.len);
                     total.fetched += 1;
                     core.fetched.fetch_add(1, Relaxed);
                 }
                 Err(error) => {
+                    incomplete.insert(block.group);
                     total.failed += 1;
                     // Thousands may be missing for one reason: the total is logged at the end of the pass.
                     if total.failed <= FAILURES_TOLD {
@@ -138,19 +154,41 @@ pub(super) async fn pass(core: &Core) -> Result<Pass, RpcError> {
                     }
                 }
             }
-            core.whole.lock().found(absences, total.failed + missing, false);
+            core.whole.lock().found(absences, lacking, false);
         }
         match next {
             Some(block) => after = Some(block),
             None => {
-                core.whole.lock().found(absences, total.failed, true);
+                let mut whole = core.whole.lock();
+                whole.found(absences, lacking, true);
+                if whole.absences == absences {
+                    whole.comparison =
+                        Some(Comparison { epoch, incomplete: incomplete.into_iter().collect() });
+                }
                 return Ok(total);
             }
         }
     }
 }
 
-/// Fetches one block from another member of its group, and stores it.
+/// The part of a server in a group.
+#[derive(PartialEq, Eq)]
+enum Part {
+    Keeps,
+    Arrives,
+    Leaves,
+}
+
+fn part(map: &ClusterMap, node: NodeId, block: &BlockRef) -> Part {
+    let Some(group) = map.groups.get(&block.group) else { return Part::Keeps };
+    match group.members.split_at(map.stayers(group).len()) {
+        (_, leavers) if leavers.contains(&node) => Part::Leaves,
+        ([.., last], [_, ..]) if *last == node => Part::Arrives,
+        _ => Part::Keeps,
+    }
+}
+
+/// Fetches one block from another member of its group, or else from any server, and stores it.
 async fn fetch(core: &Core, block: BlockRef) -> Result<(), String> {
     // A block that can still be read here needs no network; a block that no directory has room for is not
     // fetched.
@@ -183,6 +221,11 @@ async fn fetch(core: &Core, block: BlockRef) -> Result<(), String> {
             }
         }
     }
+    match search::find(core, search::others(core, &map, block).1, block, 0, block.len).await {
+        Ok(Some(data)) => return store(core, block, data, "outside its group").await,
+        Ok(None) => {}
+        Err(error) => last += &format!("; outside its group: {error}"),
+    }
     match put_together(core, &members, block).await {
         Some(data) => store(core, block, data, "several").await,
         None => Err(last),
@@ -192,8 +235,7 @@ async fn fetch(core: &Core, block: BlockRef) -> Result<(), String> {
 /// Stores a block that was fetched.
 async fn store(core: &Core, block: BlockRef, data: Bytes, from: &str) -> Result<(), String> {
     // The throttle: a fetch keeps its slot for at least as long as its bytes take at the allowed rate.
-    let share = RATE_MAX / FETCHES_MAX as u64;
-    let cost = Duration::from_nanos(u64::from(block.len).saturating_mul(1_000_000_000) / share);
+    let cost = core.time_for(block.len) * FETCHES_MAX;
     let stored = core.with_store("catch-up", move |store| match store.put(block.id, block.checksum, &data) {
         Err(StoreError::Conflict { .. }) => {
             // The block stored under this id is not the one that the namespace refers to, and good bytes are
@@ -239,28 +281,4 @@ async fn get_all(core: &Core, member: &DataNode, block: BlockRef) -> Result<Byte
         return Err(rpc_error(wrong, &member.address));
     }
     Ok(data)
-}
-
-/// `len` bytes of the block from `offset`, which `member` has verified.
-async fn get(
-    core: &Core,
-    member: &DataNode,
-    block: BlockRef,
-    offset: u32,
-    len: u32,
-) -> Result<Bytes, RpcError> {
-    let request = DataRequest::Get { block, offset, len };
-    let meta = codec::encode(&request).map_err(|e| RpcError::Refused { reason: e.to_string() })?;
-    let timeout = Duration::from_millis(core.config.timers.request_ms);
-    let reply = core.peer(member).call(kind::DATA, meta, Bytes::new(), timeout).await?;
-    let bad = |reason: String| RpcError::BadFrame { peer: member.address.clone(), reason };
-    match codec::decode(&reply.meta) {
-        Ok(DataReply::Bytes) => {}
-        Ok(other) => return Err(bad(format!("unexpected answer {other:?}"))),
-        Err(e) => return Err(bad(e.to_string())),
-    }
-    if reply.payload.len() != len as usize {
-        return Err(bad(format!("{} bytes instead of {len}", reply.payload.len())));
-    }
-    Ok(reply.payload)
 }

@@ -4,9 +4,10 @@
 //! Holds: a call into the store that has begun runs to its end, even if its caller was cancelled. Not here:
 //! decisions.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Semaphore;
@@ -17,14 +18,18 @@ use super::worker::Worker;
 use crate::config::DataConfig;
 use crate::net::{Channel, ChannelOptions, Server};
 use crate::runtime::{self, Instant};
-use crate::types::{BlockId, ClusterMap, DataNode, NodeAddress, NodeId, NodeState};
+use crate::types::{BlockId, ClusterMap, DataNode, Epoch, Group, NodeAddress, NodeId, NodeState, Orders};
 use crate::wire::message::{Kept, Trouble};
+use crate::wire::upkeep::Comparison;
 use crate::wire::{Class, Hello, Role, RpcError};
 
 /// Store calls that the background workers may make at a time, on top of those of requests.
 const WORKERS: usize = 32;
 /// Most threads that wait for the store: half of what the runtime has.
 const THREADS_MAX: usize = 256;
+
+/// Why a removed server does not work.
+pub(super) const REMOVED: &str = "this data server was removed from the cluster, and its machine can be wiped. To use it again, start it with a new node id and empty directories";
 
 /// State that all parts of the data server share.
 #[derive(Debug)]
@@ -45,6 +50,15 @@ pub(super) struct Core {
     pub catch_up: Worker,
     pub reclaim: Worker,
     pub scrub: Worker,
+    pub hand_over: Worker,
+    /// Replicas that `hand_over` is about to delete: no other server may rely on them.
+    pub marked: Mutex<BTreeSet<BlockId>>,
+    /// Puts of other processes that have not ended.
+    pub puts: AtomicU64,
+    /// Most bytes per second to fetch, as the leader last said.
+    pub rate_max: AtomicU64,
+    /// False while the scrub is paused.
+    pub scrubs: AtomicBool,
     pub reclaimed: AtomicU64,
     /// Blocks kept for the grace period after a restore. None: no grace runs, or no sweep has ended since it
     /// began.
@@ -89,7 +103,7 @@ impl Standing {
 }
 
 /// Whether this server holds all blocks that it should.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Whole {
     /// How often the server was away. The result of a catch-up pass that began before the last absence does
     /// not count.
@@ -98,12 +112,16 @@ pub(super) struct Whole {
     pub compared: bool,
     /// Blocks that are missing or damaged here, among those compared so far.
     pub lacking: u64,
+    /// The map under which the newest pass began.
+    pub begun: Epoch,
+    /// The result of the last pass that has ended.
+    pub comparison: Option<Comparison>,
 }
 
 impl Whole {
     /// Notes that writers may have stored blocks without this server.
     pub(super) fn was_away(&mut self) {
-        *self = Self { absences: self.absences + 1, compared: false, lacking: 0 };
+        *self = Self { absences: self.absences + 1, ..Self::default() };
     }
 
     /// Notes that a pass found `lacking` blocks missing or damaged, after it compared `all` blocks or some of
@@ -151,6 +169,11 @@ impl Core {
             catch_up: Worker::new("catch_up"),
             reclaim: Worker::new("reclaim"),
             scrub: Worker::new("scrub"),
+            hand_over: Worker::new("hand_over"),
+            marked: Mutex::default(),
+            puts: AtomicU64::new(0),
+            rate_max: AtomicU64::new(Orders::default().rate_max),
+            scrubs: AtomicBool::new(true),
             reclaimed: AtomicU64::new(0),
             kept: Mutex::new(None),
             looked_for: Mutex::new(None),
@@ -189,7 +212,7 @@ impl Core {
     }
 
     /// Adopts `map`, unless a newer one is known. Starts a catch-up when this server joined a group, or when
-    /// another member of one of its groups is up again.
+    /// another member of one of its groups is up again; and a hand-over when it may have left a group.
     pub(super) fn learn(&self, map: ClusterMap) {
         let old = self.map();
         if map.cluster == old.cluster && map.epoch < old.epoch {
@@ -200,7 +223,7 @@ impl Core {
                 .values()
                 .filter(|g| g.members.contains(&self.node))
                 .map(|g| g.group)
-                .collect::<Vec<_>>()
+                .collect::<BTreeSet<_>>()
         };
         let (before, now) = (mine(&old), mine(&map));
         let is_up = |map: &ClusterMap, node| map.data.get(node).is_some_and(|n| n.state == NodeState::Up);
@@ -211,10 +234,49 @@ impl Core {
         let is_here =
             |node: &NodeId, c: &Channel| map.data.get(node).is_some_and(|n| n.address == *c.address());
         self.peers.lock().retain(|node, channel| is_here(node, channel));
+        let has_moved = |g: &&Group| map.groups.get(&g.group).is_some_and(|new| new.members != g.members);
+        let moved = old.groups.values().filter(|g| g.members.contains(&self.node)).filter(has_moved);
+        let (stays, left): (Vec<&Group>, Vec<&Group>) = moved.partition(|g| now.contains(&g.group));
+        // While this server was away, its groups may have been split, and their parts moved.
+        let state = |map: &ClusterMap| map.data.get(&self.node).map(|own| (own.state, own.since));
+        let may_have_left = !left.is_empty() || state(&old) != state(&map);
         *self.map.write() = Arc::new(map);
-        if is_back || now.iter().any(|group| !before.contains(group)) {
+        if may_have_left {
+            self.hand_over.call_repeatedly();
+        }
+        let mut joined = now.iter().filter(|group| !before.contains(group));
+        if !stays.is_empty() || joined.clone().any(|group| old.groups.contains_key(group)) {
+            self.catch_up.call_repeatedly();
+        } else if is_back || joined.next().is_some() {
             self.catch_up.call();
         }
+    }
+
+    /// True if this server takes no new blocks under `map`, because it is being taken out.
+    pub(super) fn is_closed(&self, map: &ClusterMap) -> bool {
+        map.data
+            .get(&self.node)
+            .is_some_and(|own| matches!(own.state, NodeState::Draining | NodeState::Removed))
+    }
+
+    pub(super) fn is_removed(&self) -> bool {
+        self.map().data.get(&self.node).is_some_and(|own| own.state == NodeState::Removed)
+    }
+
+    pub(super) const fn workers(&self) -> [&Worker; 4] {
+        [&self.catch_up, &self.reclaim, &self.scrub, &self.hand_over]
+    }
+
+    /// The time that `len` bytes take at the rate that background work may use.
+    pub(super) fn time_for(&self, len: u32) -> Duration {
+        Duration::from_nanos(
+            u64::from(len) * 1_000_000_000 / self.rate_max.load(Relaxed).max(Orders::RATE_MIN),
+        )
+    }
+
+    /// Timeout for a request to another data server.
+    pub(super) const fn timeout(&self) -> Duration {
+        Duration::from_millis(self.config.timers.request_ms)
     }
 
     /// Closes the connections to other data servers: those know this server as a member of another cluster.

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::core::{Core, Standing};
+use super::core::{Core, REMOVED, Standing};
 use super::meta_servers::unexpected;
 use super::new_store_check;
 use super::store::StoreError;
@@ -44,6 +44,8 @@ enum Problem {
          blocks, start once with --set forget_missing=true"
     )]
     Unmounted,
+    #[error("{REMOVED}")]
+    Removed,
 }
 
 /// Runs this task until the server stops.
@@ -137,12 +139,15 @@ async fn register(core: &Core) -> Result<(), Problem> {
             tracing::info!(%cluster, %with, "registered");
             core.whole.lock().was_away();
             core.standing.lock().registered(with);
-            for worker in [&core.catch_up, &core.reclaim, &core.scrub] {
+            for worker in core.workers() {
                 worker.call();
             }
             Ok(())
         }
-        (MetaReply::Refused(error), _) => Err(Problem::Refused(error)),
+        (MetaReply::Refused(error), _) => {
+            fetch_map(core, core.map().epoch).await?;
+            Err(if core.is_removed() { Problem::Removed } else { Problem::Refused(error) })
+        }
         (other, _) => Err(unexpected(&other).into()),
     }
 }

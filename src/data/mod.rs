@@ -2,20 +2,24 @@
 //!
 //! [`DataServer`] is started by `cli` and by tests. `store` is the block store, synchronous code over a disk;
 //! `service` answers requests; `membership` keeps the server registered and sends its heartbeats; `reclaim`,
-//! `catch_up` and `scrub` are its background workers; `directories` watches each directory; `troubles` tells
-//! the leader what is wrong.
+//! `catch_up`, `hand_over` and `scrub` are its background workers; `search` reads from other data servers;
+//! `directories` watches each directory; `troubles` tells the leader what is wrong, and `report` how far the
+//! workers are.
 //! Holds: the server starts and serves the blocks it has, even if no other server answers; a block is deleted
-//! only after a metadata server said that nothing refers to it.
+//! only after a metadata server said that nothing refers to it, or when it is proven whole elsewhere.
 //! Not here: which blocks should be stored. The metadata servers know that and are asked through `wire`.
 
 mod catch_up;
 mod core;
 mod directories;
+mod hand_over;
 mod membership;
 mod meta_servers;
 mod new_store_check;
 mod reclaim;
+mod report;
 mod scrub;
+mod search;
 mod server;
 mod service;
 mod status;

@@ -114,7 +114,9 @@ pub(super) async fn queue(core: &Core) -> Result<u64, RpcError> {
         let Some(last) = blocks.last() else { return Ok(count) };
         after = Some(last.block);
         core.reclaim.say(format!("deletes {} blocks of the queue", blocks.len()));
+        core.reclaim.found(blocks.len() as u64);
         let (gone, deleted) = delete(core, cluster, blocks.into_iter().map(|b| b.block).collect()).await;
+        core.reclaim.begin();
         count += deleted;
         if !gone.is_empty() {
             match core.meta.ask(&MetaRequest::Reclaimed { node: core.node, blocks: gone }).await?.0 {

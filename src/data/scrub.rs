@@ -5,6 +5,7 @@
 //! a new pass begins.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::core::Core;
@@ -19,6 +20,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// Shortest pause between two blocks: even with the smallest blocks, the scrub takes half of a thread at
 /// most.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
+
+/// Time between two looks whether a paused scrub may go on.
+const PAUSED_LOOK: Duration = Duration::from_secs(1);
 
 /// The pause before each block, so that `count` blocks take `period`.
 fn pace(period: Duration, count: u64) -> Duration {
@@ -36,6 +40,8 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
     }
     loop {
         let (mut after, mut seen, mut bad) = (None, 0_u64, 0_u64);
+        worker.begin();
+        worker.found(core.store.block_count());
         loop {
             let page = core.store.list(after, PAGE);
             let Some(last) = page.last() else { break };
@@ -44,6 +50,12 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
             for block in page {
                 if worker.pause(pace(period, count), &stop).await == Woken::Stop {
                     return;
+                }
+                while !core.scrubs.load(Relaxed) {
+                    worker.say("paused");
+                    if worker.pause(PAUSED_LOOK, &stop).await == Woken::Stop {
+                        return;
+                    }
                 }
                 let id = block.id;
                 let verify = move |store: &BlockStore| (store.is_corrupt(id), store.verify(id));
@@ -60,10 +72,13 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
                         }
                     }
                 }
+                worker.done(block.len);
                 seen += 1;
                 worker.say(format!("verified {seen} of about {count} blocks, {bad} damaged"));
             }
         }
+        // Blocks that were deleted during the pass are not left to do.
+        worker.begin();
         if seen == 0 {
             worker.say("waits for blocks");
         }

@@ -12,7 +12,7 @@ use super::meta_servers::MetaServers;
 use super::service::{Entrance, LateEntrance, frame_limit};
 use super::status::{DataStatusSource, spread};
 use super::store::{BlockStore, Identity, StoreConfig, StoreError};
-use super::{catch_up, directories, membership, reclaim, scrub, troubles};
+use super::{catch_up, directories, hand_over, membership, reclaim, report, scrub, troubles};
 use crate::config::DataConfig;
 use crate::net::{Limits, Server};
 use crate::runtime::disk::{Disk, RealDisk};
@@ -140,6 +140,8 @@ impl DataServer {
         tasks.spawn("membership", membership::run(core.clone(), stop()));
         tasks.spawn("reclaim", reclaim::run(core.clone(), stop()));
         tasks.spawn("catch-up", catch_up::run(core.clone(), stop()));
+        tasks.spawn("hand-over", hand_over::run(core.clone(), stop()));
+        tasks.spawn("report", report::run(core.clone(), stop()));
         tasks.spawn("scrub", scrub::run(core.clone(), stop()));
         tasks.spawn("troubles", troubles::run(core.clone(), stop()));
         for index in 0..core.store.directory_count() {

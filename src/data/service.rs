@@ -6,16 +6,18 @@
 //! all together take at most 4 MiB times the requests in flight, which `net` limits.
 //! Not here: deleting. No request can delete a block; `reclaim` asks the metadata servers which ones may go.
 
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
 use super::core::{Core, rpc_error};
+use super::search;
 use super::store::{BlockStore, CopyFault, StoreError, StoredBlock};
 use crate::net::{Handler, PeerInfo, Reply, Request};
 use crate::types::{BLOCK_LEN_MAX, BlockRef, codec};
-use crate::wire::RpcError;
 use crate::wire::message::{BLOCKS_MAX, DataReply, DataRequest, ReplicaState, kind};
+use crate::wire::{Role, RpcError};
 
 /// Longest `meta` of a request, in bytes: a question about [`BLOCKS_MAX`] blocks, each of at most 40 bytes.
 const REQUEST_META_MAX: u32 = 256 << 10;
@@ -34,7 +36,7 @@ pub(super) fn frame_limit(kind: u16) -> (u32, u32) {
 pub(super) struct Entrance(pub(super) Arc<Core>);
 
 impl Handler for Entrance {
-    async fn handle(&self, _from: &PeerInfo, request: Request) -> Result<Reply, RpcError> {
+    async fn handle(&self, from: &PeerInfo, request: Request) -> Result<Reply, RpcError> {
         if request.kind != kind::DATA {
             return Err(RpcError::Refused {
                 reason: format!("a data server does not take requests of kind {:#x}", request.kind),
@@ -48,7 +50,7 @@ impl Handler for Entrance {
             DataRequest::Get { block, offset: 0, len } if *len == block.len => Some(block.checksum.0),
             _ => None,
         };
-        let (reply, payload) = answer(&self.0, asked, request.payload).await?;
+        let (reply, payload) = answer(&self.0, from.role, asked, request.payload).await?;
         let meta = codec::encode(&reply).map_err(|e| RpcError::Internal { reason: e.to_string() })?;
         Ok(Reply { meta: meta.into(), payload, payload_crc })
     }
@@ -69,6 +71,7 @@ impl Handler for LateEntrance {
 
 async fn answer(
     core: &Arc<Core>,
+    caller: Role,
     asked: DataRequest,
     payload: Bytes,
 ) -> Result<(DataReply, Bytes), RpcError> {
@@ -78,7 +81,15 @@ async fn answer(
     let refused = |error| rpc_error(error, &core.address);
     let reply = match asked {
         DataRequest::Put { id, checksum } => {
-            core.with_store("put", move |store| store.put(id, checksum, &payload)).await.map_err(refused)?;
+            let called = core.clone();
+            let put = move |store: &BlockStore| {
+                called.puts.fetch_add(1, SeqCst);
+                let stored = (!called.is_closed(&called.map())).then(|| store.put(id, checksum, &payload));
+                called.puts.fetch_sub(1, SeqCst);
+                stored
+            };
+            // A server that is being taken out answers like a full one: then clients fetch the map.
+            core.with_store("put", put).await.ok_or(RpcError::NoSpace)?.map_err(refused)?;
             DataReply::Stored
         }
         DataRequest::Get { block, offset, len } => {
@@ -106,7 +117,14 @@ async fn answer(
                 }
                 bytes
             };
-            let bytes = core.with_store("get", get).await;
+            let mut bytes = core.with_store("get", get.clone()).await;
+            if caller == Role::Client && matches!(bytes, Err(StoreError::NotFound(_))) {
+                bytes = match Box::pin(search::relay(core, block, offset, len)).await? {
+                    Some(bytes) => Ok(bytes),
+                    // The block may have moved to this server meanwhile.
+                    None => core.with_store("get", get).await,
+                };
+            }
             return Ok((DataReply::Bytes, bytes.map_err(refused)?));
         }
         DataRequest::Stat { id } => match core.store.stat(id) {
@@ -148,6 +166,8 @@ async fn verify(core: &Core, blocks: Vec<BlockRef>, deep: bool) -> Result<Vec<Re
     if blocks.len() > BLOCKS_MAX {
         return Err(RpcError::Refused { reason: format!("more than {BLOCKS_MAX} blocks in one request") });
     }
+    // Looked at before the replicas: a mark is taken away only after its replica was deleted.
+    let marked = core.marked.lock().clone();
     let mut states = Vec::with_capacity(blocks.len());
     let batch_len = if deep { DEEP_BATCH } else { BLOCKS_MAX };
     for batch in blocks.chunks(batch_len) {
@@ -158,7 +178,10 @@ async fn verify(core: &Core, blocks: Vec<BlockRef>, deep: bool) -> Result<Vec<Re
         }
         states.extend(found);
     }
-    Ok(states)
+    let told = |(block, state): (&BlockRef, _)| {
+        if marked.contains(&block.id) { ReplicaState::Missing } else { state }
+    };
+    Ok(blocks.iter().zip(states).map(told).collect())
 }
 
 /// States of the replicas of `blocks` on this server, and whether there may be something to fetch.

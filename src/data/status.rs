@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 
-use super::core::{Core, Rates};
+use super::core::{Core, REMOVED, Rates};
 use super::store::{DirectoryState, DirectoryUsage, Spread};
 use crate::config::{DataConfig, DirectoryMode};
 use crate::runtime;
@@ -55,7 +55,7 @@ impl Core {
             };
         }
         let in_flight = u32::try_from(self.server.in_flight()).unwrap_or(u32::MAX);
-        let whole = *self.whole.lock();
+        let whole = self.whole.lock();
         NodeLoad {
             in_flight,
             read_rate: rates.read,
@@ -67,6 +67,9 @@ impl Core {
 
     /// Whether the server is ready; if not, why.
     fn readiness(&self, directories: &[DirectoryUsage]) -> (bool, String) {
+        if self.is_removed() {
+            return (false, REMOVED.into());
+        }
         let standing = self.standing.lock();
         if standing.registered_with.is_none() {
             let problem =
@@ -141,7 +144,7 @@ pub(super) async fn server_now(core: &Core) -> ServerStatus {
         address: core.address.0.clone(),
         http: core.config.http_address().0,
         resident_bytes: runtime::resident_bytes(),
-        workers: [&core.catch_up, &core.reclaim, &core.scrub].map(super::worker::Worker::status).to_vec(),
+        workers: core.workers().map(super::worker::Worker::status).to_vec(),
         traffic: Some(core.server.traffic()),
         meta: None,
         data: Some(data),

@@ -17,6 +17,7 @@ use crate::types::{
     NodeState, QueryReply, SessionId, Timestamp, Unreferenced, codec,
 };
 use crate::wire::message::{BlockFate, DataReply, DataRequest, Grace, Kept, MetaReply, MetaRequest, kind};
+use crate::wire::upkeep::Home;
 use crate::wire::{Class, Hello, Role, RpcError};
 
 /// The group that all servers of a test are members of.
@@ -38,6 +39,8 @@ pub(super) struct Namespace {
     pub(super) formerly: Vec<ClusterId>,
     /// If true, every request is answered with an error.
     pub(super) down: bool,
+    /// If true, each server is told that its blocks belong to the others.
+    pub(super) is_elsewhere: bool,
 }
 
 /// A running fake metadata server.
@@ -119,7 +122,7 @@ impl Door {
                 as_of: None,
             },
             // Pages of two blocks, so that every listing has several pages.
-            MetaRequest::Blocks { after, .. } => {
+            MetaRequest::Blocks { after, .. } if !n.is_elsewhere => {
                 let behind = |id: &BlockId| after.is_none_or(|after| *id > after);
                 let blocks: Vec<BlockRef> =
                     n.referenced.values().filter(|b| behind(&b.id)).take(2).copied().collect();
@@ -153,6 +156,12 @@ impl Door {
                     })
                     .collect(),
             ),
+            MetaRequest::Homes { node, blocks } if n.is_elsewhere => {
+                let stayers: Vec<NodeId> =
+                    n.map.data.keys().copied().filter(|other| *other != node).collect();
+                let home = |id| Home::Elsewhere { block: n.referenced[id], stayers: stayers.clone() };
+                MetaReply::Homes(blocks.iter().map(home).collect())
+            }
             other => return Err(RpcError::Refused { reason: format!("the fake does not know {other:?}") }),
         })
     }

@@ -1,22 +1,30 @@
-//! The status line of a background worker (what it does now, in words), and how often it failed.
+//! The status line of a background worker (what it does now, in words), its progress, and its errors.
 //!
 //! Each worker owns one; `status` reads them. Holds: a line is always replaced as a whole.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::runtime::{self, Failures, StopSignal};
+use crate::runtime::{self, Failures, Instant, StopSignal};
 use crate::wire::status::WorkerStatus;
+use crate::wire::upkeep::Progress;
+
+/// The first pause after [`Worker::call_repeatedly`], and the factor by which each further one grows.
+const ECHO_FIRST: Duration = Duration::from_secs(2);
+const ECHO_GROWTH: u32 = 4;
 
 /// The part of a worker that others see and call.
 #[derive(Debug)]
 pub(super) struct Worker {
     name: &'static str,
     line: Mutex<String>,
-    error_count: AtomicU64,
+    /// When the last pass began, and how far it has come.
+    progress: Mutex<(Instant, Progress)>,
+    /// The longest next pause.
+    echo: Mutex<Duration>,
     failures: Failures,
     wake: Notify,
     /// A call was made, and the worker has not yet woken up for it.
@@ -38,7 +46,8 @@ impl Worker {
         Self {
             name,
             line,
-            error_count: AtomicU64::new(0),
+            progress: Mutex::new((runtime::now(), Progress { name: name.into(), ..Progress::default() })),
+            echo: Mutex::new(Duration::MAX),
             failures: Failures::default(),
             wake: Notify::new(),
             called: AtomicBool::new(false),
@@ -51,9 +60,38 @@ impl Worker {
         *self.line.lock() = line.into();
     }
 
+    /// Notes that a pass begins.
+    pub(super) fn begin(&self) {
+        let (began, progress) = &mut *self.progress.lock();
+        *began = runtime::now();
+        (progress.left_count, progress.done_count, progress.done_len) = (0, 0, 0);
+    }
+
+    /// Notes that the pass has `count` more blocks to work on.
+    pub(super) fn found(&self, count: u64) {
+        self.progress.lock().1.left_count += count;
+    }
+
+    /// Notes that a block of `len` bytes is done.
+    pub(super) fn done(&self, len: u32) {
+        let progress = &mut self.progress.lock().1;
+        progress.left_count = progress.left_count.saturating_sub(1);
+        progress.done_count += 1;
+        progress.done_len += u64::from(len);
+    }
+
+    pub(super) fn progress(&self) -> Progress {
+        let (began, progress) = self.progress.lock().clone();
+        Progress { elapsed_ms: u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX), ..progress }
+    }
+
     /// Counts a failure and puts it into the status line.
     pub(super) fn failed(&self, what: impl std::fmt::Display) {
-        self.error_count.fetch_add(1, Relaxed);
+        {
+            let progress = &mut self.progress.lock().1;
+            progress.error_count += 1;
+            progress.last_error = what.to_string();
+        }
         if let Some(failures) = self.failures.failed(&what) {
             tracing::warn!(worker = self.name, reason = %what, failures, "worker met an error");
         }
@@ -66,8 +104,16 @@ impl Worker {
         self.wake.notify_one();
     }
 
+    /// Calls the worker now, and again after growing pauses: blocks that were uploaded before a change of the
+    /// map may be published at any time after it.
+    pub(super) fn call_repeatedly(&self) {
+        *self.echo.lock() = ECHO_FIRST;
+        self.call();
+    }
+
     /// Waits for a call, at most for `pause`.
     pub(super) async fn pause(&self, pause: Duration, stop: &StopSignal) -> Woken {
+        let pause = pause.min(*self.echo.lock());
         // No call is lost when the pause ends otherwise: it ends the next pause.
         self.resting.store(true, SeqCst);
         let woken = tokio::select! {
@@ -78,6 +124,9 @@ impl Worker {
         self.resting.store(false, SeqCst);
         if woken == Woken::Called {
             self.called.store(false, SeqCst);
+        } else {
+            let mut echo = self.echo.lock();
+            *echo = echo.saturating_mul(ECHO_GROWTH);
         }
         woken
     }
@@ -92,7 +141,7 @@ impl Worker {
         WorkerStatus {
             name: self.name.to_owned(),
             line: self.line.lock().clone(),
-            error_count: self.error_count.load(Relaxed),
+            error_count: self.progress().error_count,
         }
     }
 }

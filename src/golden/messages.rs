@@ -1,7 +1,7 @@
 //! Frozen bytes of the public types: log entries, and messages on a connection.
 
 use super::samples::*;
-use super::{check, covers, of};
+use super::{check, covers, of, upkeep};
 use crate::namespace::Command;
 use crate::types::*;
 use crate::wire::dump::{DumpReply, DumpRequest, RestoreProgress, RestoreRefusal};
@@ -132,7 +132,7 @@ fn golden_meta_messages() {
         let counted = RequestKind::of(kind::META, &codec::encode(request).unwrap());
         assert_eq!(counted.map(RequestKind::word), expected, "{request:?}");
     }
-    freeze("MetaRequest", "meta_request", "src/wire/message.rs", requests);
+    freeze("MetaRequest", "meta_request", "src/wire/message.rs", [requests, upkeep::requests()].concat());
     let addresses = vec![(node, NodeAddress(ADDRESS.into()))];
     let replies = vec![
         MetaReply::Updated { result: Ok(UpdateReply::Done), epoch: Epoch(4) },
@@ -173,7 +173,7 @@ fn golden_meta_messages() {
         MetaReply::Changed { result: Ok(UpdateReply::Done), epoch: Epoch(4), then: Some(records_reply()) },
         MetaReply::Shown { http: 200, json: "{}".into() },
     ];
-    freeze("MetaReply", "meta_reply", "src/wire/message.rs", replies);
+    freeze("MetaReply", "meta_reply", "src/wire/message.rs", [replies, upkeep::replies()].concat());
 }
 
 #[test]
@@ -400,6 +400,7 @@ fn golden_status_keys() {
         meta: vec![MetaNodeStatus { levels: Some(LevelsStatus::default()), ..MetaNodeStatus::default() }],
         data: vec![DataNodeStatus { kept, ..DataNodeStatus::default() }],
         grace: Some(GraceStatus::default()),
+        upkeep: Some(UpkeepStatus { work: vec![WorkStatus::default()], ..UpkeepStatus::default() }),
         removed: vec![NodeId(1)],
         notes: vec![String::new()],
         ..ClusterStatus::default()

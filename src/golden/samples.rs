@@ -298,6 +298,7 @@ pub(super) fn ops() -> Vec<Op> {
         Op::RaiseLevel(Level(2)),
     ]);
     all.extend(restore_steps().into_iter().map(Op::Restore));
+    all.extend(super::upkeep::steps().map(Op::Upkeep));
     all
 }
 

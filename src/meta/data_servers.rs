@@ -20,6 +20,7 @@ use crate::namespace::{self, BlockUse, Op, View, ViewError};
 use crate::runtime;
 use crate::types::{BlockId, ClusterId, ClusterMap, FsError, NodeId, NodeReport, NodeSpec, Unreferenced};
 use crate::wire::message::{BLOCKS_MAX, BlockFate, Grace, Kept, MetaReply, TROUBLES_MAX, Trouble};
+use crate::wire::upkeep::Home;
 use crate::wire::{Program, RpcError};
 
 /// Most entries of the reclaim queue that one request looks at: some tenths of a second, less than the caller
@@ -183,6 +184,26 @@ impl DataServers {
             self.reader.read(|view, _| Ok((self.grace(view)?, namespace::block_refs(view, blocks)?)))?;
         let fates = blocks.iter().zip(uses).map(|(id, of)| fate(of, grace.is_some_and(|g| g.covers(*id))));
         Ok(MetaReply::Fates(fates.collect()))
+    }
+
+    /// Where each of the blocks belongs that `node` has stored.
+    pub(super) fn homes(&self, node: NodeId, blocks: &[BlockId]) -> Result<MetaReply, RpcError> {
+        let (map, grace, uses) = self.reader.read(|view, epoch| {
+            Ok((self.reader.map_of(view, epoch)?, self.grace(view)?, namespace::block_refs(view, blocks)?))
+        })?;
+        let is_enough =
+            |members: &[NodeId]| members.len() >= map.layout.replica_count.into() && !members.contains(&node);
+        let home = |(id, of): (&BlockId, BlockUse)| match of {
+            BlockUse::Referenced(block) => match map.groups.get(&block.group) {
+                Some(group) if is_enough(&group.members) => {
+                    Home::Elsewhere { block, stayers: map.stayers(group).to_vec() }
+                }
+                _ => Home::Here,
+            },
+            _ if fate(of, grace.is_some_and(|g| g.covers(*id))) == BlockFate::Pending => Home::Pending,
+            _ => Home::Nowhere,
+        };
+        Ok(MetaReply::Homes(blocks.iter().zip(uses).map(home).collect()))
     }
 
     /// Blocks in the reclaim queue that the groups of `node` hold. Looks at [`SCANNED_MAX`] entries at most,

@@ -7,7 +7,7 @@
 //! has changed (`lock_waits`). `leader` and `worker` watch over sessions and data servers; `data_servers`
 //! answers the requests of data servers. `membership` adds and removes metadata servers, `backup` dumps and
 //! restores the state, `leases` and `recalls` keep the answers true that clients may reuse, `status` reports
-//! how the server and the cluster are.
+//! how the server and the cluster are, `upkeep` moves blocks between data servers.
 //!
 //! Each part owns its state and is handed what it needs. Only `updates`, `recalls`, `worker` and `status` see
 //! the whole `service`: they bring its parts together.
@@ -42,6 +42,7 @@ mod service;
 pub mod state;
 mod status;
 mod updates;
+mod upkeep;
 mod worker;
 
 pub use machine::{Entry, Machine, Position, Room, SnapshotFile, StateHash, StoreError};

@@ -15,8 +15,8 @@ pub(super) fn of_layout(configured: Layout, has: Layout) -> Option<String> {
         |layout: Layout| format!("replicas = {}, durable_min = {}", layout.replica_count, layout.durable_min);
     (words(configured) != words(has)).then(|| {
         format!(
-            "the configuration says {}, but the cluster has {}. This was decided when the cluster was founded (or \
-             restored) and cannot change: correct the configuration",
+            "the configuration says {}, but the cluster has {}. These keys count only when a cluster is \
+             founded: change the cluster with `pohmelfs policy set`, or correct the configuration",
             words(configured),
             words(has)
         )

@@ -244,6 +244,7 @@ fn leader_config(config: &MetaConfig, configured: Vec<MetaNode>) -> LeaderConfig
             suspect_after: Duration::from_millis(config.timers.suspect_ms),
             down_after: Duration::from_millis(config.timers.down_ms),
         },
+        repair_after: Duration::from_millis(config.timers.repair_ms),
         layout: config.layout(),
         founds: !config.join,
         // For a server that was added later, the configuration only says which servers to ask.

@@ -32,6 +32,7 @@ use super::raft::Consensus;
 use super::reader::{RESTORING, StateReader};
 use super::recalls::Recalls;
 use super::state::State;
+use super::upkeep::Upkeep;
 use super::{admission, check, quorum};
 use crate::namespace::{self, View, ViewError};
 use crate::net::{Handler, PeerInfo, Reply, Request};
@@ -73,6 +74,8 @@ pub struct Service {
     pub(super) pulses: Arc<Pulses>,
     /// Tables of the leader, while this server leads and has applied everything of earlier terms.
     pub(super) leader: watch::Sender<Option<Arc<Leader>>>,
+    /// The upkeep, during the same time.
+    pub(super) upkeep: RwLock<Option<Arc<Upkeep>>>,
     counts: Counts,
     status: RwLock<Option<Arc<dyn StatusSource>>>,
 }
@@ -144,6 +147,7 @@ impl Service {
             leases: Leases::default(),
             recalls: Arc::default(),
             leader: watch::Sender::new(None),
+            upkeep: RwLock::new(None),
             counts: Counts::default(),
             status: RwLock::new(None),
         }
@@ -218,11 +222,8 @@ impl Service {
         if request != MetaRequest::Status {
             admission::admit(caller, &self.reader, &self.consensus, &self.pulses)?;
         }
-        if let MetaRequest::Update(update) | MetaRequest::Change(ChangeRequest { update, .. }) = &request {
-            // Checked here too: a leader with a program from before the format levels would not know the
-            // command.
-            self.membership.allow(update.update.level(), deadline).await?;
-        }
+        // Checked here too: a leader with an older program would not know the command.
+        self.membership.allow(level_of(&request), deadline).await?;
         match request {
             MetaRequest::Query { cred, query, epoch, reading } => {
                 self.query(&cred, &query, epoch, &reading, deadline).await
@@ -253,6 +254,11 @@ impl Service {
                 self.linearize(deadline).await?;
                 self.data_servers.fates(&blocks)
             }
+            MetaRequest::Homes { node, blocks } => {
+                bounded(&blocks)?;
+                self.linearize(deadline).await?;
+                self.data_servers.homes(node, &blocks)
+            }
             MetaRequest::ReclaimList { node, after, limit } => {
                 self.linearize(deadline).await?;
                 self.data_servers.reclaim_list(node, after, limit).await
@@ -276,6 +282,8 @@ impl Service {
             | MetaRequest::Records(_)
             | MetaRequest::Watch { .. }
             | MetaRequest::Change(_)
+            | MetaRequest::Report(_)
+            | MetaRequest::Order(_)
             | MetaRequest::Troubles { .. }
             | MetaRequest::Reclaimed { .. } => self.through_leader(bytes, request, deadline).await,
         }
@@ -449,8 +457,18 @@ impl Service {
             MetaRequest::Troubles { node, troubles } => {
                 self.data_servers.has_troubles(&leader, node, troubles)
             }
+            MetaRequest::Report(report) => self.upkeep()?.report(report).map(MetaReply::Duties),
+            MetaRequest::Order(order) => {
+                self.allowed(Level::UPKEEP)?;
+                Box::pin(self.upkeep()?.order(order)).await.map(MetaReply::Ordered)
+            }
             other => Err(RpcError::Refused { reason: format!("{other:?} is not for the leader") }),
         }
+    }
+
+    /// The upkeep, if this server leads.
+    pub(super) fn upkeep(&self) -> Result<Arc<Upkeep>, RpcError> {
+        self.upkeep.read().clone().ok_or(RpcError::NoLeader)
     }
 
     fn keep_alive(&self, leader: &Leader, keep_alive: &KeepAlive) -> Result<MetaReply, RpcError> {
@@ -497,6 +515,17 @@ impl Service {
                 is_empty: self.consensus.is_empty(),
             }),
         }
+    }
+}
+
+/// The format level of the commands that a request leads to.
+fn level_of(request: &MetaRequest) -> Level {
+    match request {
+        MetaRequest::Update(update) | MetaRequest::Change(ChangeRequest { update, .. }) => {
+            update.update.level()
+        }
+        MetaRequest::Order(_) => Level::UPKEEP,
+        _ => Level::FIRST,
     }
 }
 

@@ -13,6 +13,7 @@ use super::identity::Identity;
 use super::leader::{Leader, NodeTimes};
 use super::raft::Members;
 use super::service::Service;
+use super::upkeep::{Patience, Upkeep};
 use super::{notes, pulse, recalls};
 use crate::namespace::{self, Op};
 use crate::net::Server;
@@ -34,6 +35,8 @@ const TAKE_OVER: Duration = Duration::from_secs(5);
 pub struct LeaderConfig {
     /// How long data servers may be silent.
     pub times: NodeTimes,
+    /// How long a data server may be silent before others take its place.
+    pub repair_after: Duration,
     /// How files are kept, for the founder of the cluster.
     pub layout: Layout,
     /// This server makes a cluster if there is none.
@@ -182,7 +185,6 @@ async fn lead(
     failures: &Failures,
     stop: &StopSignal,
 ) {
-    let is_ours = || service.consensus.leader().is_some_and(|l| l.node == service.node && l.term == term);
     // The read index of a leader covers its own first entry, and so all entries of earlier terms.
     if let Err(error) = service.linearize(runtime::now() + TAKE_OVER).await {
         if let Some(failures) = failures.failed(&error) {
@@ -190,7 +192,7 @@ async fn lead(
         }
         return;
     }
-    if !is_ours() {
+    if !leads_in(service, term) {
         return;
     }
     if is_unused(service) {
@@ -198,16 +200,42 @@ async fn lead(
         service.membership.begin_to_raise();
     }
     let leader = Arc::new(Leader::begin(runtime::now(), config.times));
+    let patience = Patience { down_after: config.times.down_after, repair_after: config.repair_after };
+    let upkeep = Arc::new(Upkeep::new(service.reader.clone(), service.proposer.clone(), patience));
+    *service.upkeep.write() = Some(upkeep.clone());
     service.leader.send_replace(Some(leader.clone()));
     tracing::info!(term, node = %service.node, "leads");
     let newest = service.state.read(namespace::superblock).ok().flatten().map(|s| s.newest);
     if let Some(note) = newest.and_then(|newest| notes::of_times(newest, runtime::wall_clock())) {
         tracing::warn!(term, "{note}");
     }
+    // The next leader decides a dropped step of the upkeep again.
+    tokio::select! {
+        () = tick_through(term, service, config, &leader, failures, stop) => {}
+        () = upkeep.run() => {}
+    }
+    *service.upkeep.write() = None;
+    service.leader.send_replace(None);
+    tracing::info!(term, node = %service.node, "leads no more");
+}
+
+fn leads_in(service: &Service, term: u64) -> bool {
+    service.consensus.leader().is_some_and(|l| l.node == service.node && l.term == term)
+}
+
+/// Ticks until the term is over.
+async fn tick_through(
+    term: u64,
+    service: &Arc<Service>,
+    config: &LeaderConfig,
+    leader: &Leader,
+    failures: &Failures,
+    stop: &StopSignal,
+) {
     let mut interval = runtime::interval(TICK);
     let mut changes = service.consensus.watch_leader();
-    while is_ours() && !stop.is_stopping() {
-        if let Err(error) = tick(service, config, &leader).await
+    while leads_in(service, term) && !stop.is_stopping() {
+        if let Err(error) = tick(service, config, leader).await
             && let Some(failures) = failures.failed(&error)
         {
             tracing::warn!(term, %error, failures, "a decision of the leader was not committed: taken again at the next tick");
@@ -227,8 +255,6 @@ async fn lead(
             break;
         }
     }
-    service.leader.send_replace(None);
-    tracing::info!(term, node = %service.node, "leads no more");
 }
 
 /// One tick: looks at everything, proposes what it decides, and waits for the outcome, so that nothing is

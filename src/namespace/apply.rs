@@ -79,6 +79,7 @@ fn decide(txn: &mut Txn<'_>, command: &Command) -> Step<UpdateReply> {
         }
         Op::RaiseLevel(level) => ops::level::raise(txn, at, *level),
         Op::Restore(step) => ops::restore::restore(txn, at, step),
+        Op::Upkeep(step) => ops::upkeep::upkeep(txn, at, step),
         Op::FreeOrphans(inodes) => ops::orphans::free(txn, inodes),
         Op::Reclaimed(blocks) => {
             for block in blocks {

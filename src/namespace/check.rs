@@ -23,6 +23,7 @@ use super::ops::{nodes, session, xattr};
 use super::records::{
     Block, Healthy, Inode, Orphan, Reclaim, Record, Session, Slot, StoredReply, Superblock, read,
 };
+use super::routes::Routes;
 use super::view::{corrupt, scan};
 use super::{View, ViewError, extents, keys};
 use crate::types::{
@@ -329,6 +330,7 @@ impl Check<'_> {
     }
 
     fn blocks(&mut self, mut refs: BTreeMap<BlockId, (BlockRef, u64)>) -> Result<(), ViewError> {
+        let mut tags = Vec::new();
         scan(self.view, &keys::all_blocks(), |key, value| {
             let (session, index) = two(key)?;
             let id = BlockId { session: SessionId(session), index };
@@ -345,14 +347,14 @@ impl Check<'_> {
                 }
                 None => self.bad.push(format!("block {id} has a record, but no reference")),
             }
-            hold!(
-                self,
-                self.groups.contains(&block.group),
-                "block {id} is in group {}, which is missing",
-                block.group
-            );
+            tags.push((id, block.group));
             Ok(ControlFlow::Continue(()))
         })?;
+        let mut routes = Routes::new(self.view);
+        for (id, tag) in tags {
+            let group = routes.group(id, tag)?;
+            hold!(self, self.groups.contains(&group), "block {id} is in group {group}, which is missing");
+        }
         for id in refs.keys() {
             self.bad.push(format!("block {id} has references, but no record"));
         }

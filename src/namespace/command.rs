@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::{
     BlockId, ClusterId, Cred, Group, InodeId, Layout, Level, MetaNode, NodeId, NodeReport, NodeSpec,
-    NodeState, RequestId, RestoreStep, SessionId, Timestamp, Update, UpdateResult,
+    NodeState, RequestId, RestoreStep, SessionId, Timestamp, Update, UpdateResult, UpkeepStep,
 };
 
 /// One decided change.
@@ -74,6 +74,8 @@ pub enum Op {
     RaiseLevel(Level),
     /// One step of filling an empty cluster with the state of a dump.
     Restore(RestoreStep),
+    /// A step of the work that keeps blocks on the right data servers.
+    Upkeep(UpkeepStep),
 }
 
 impl Op {
@@ -94,6 +96,7 @@ impl Op {
             | Self::Reclaimed(_)
             | Self::RemoveMeta(_) => Level(1),
             Self::Restore(_) => Level(2),
+            Self::Upkeep(_) => Level::UPKEEP,
             Self::RaiseLevel(level) => *level,
         }
     }

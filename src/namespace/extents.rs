@@ -20,7 +20,8 @@ use super::txn::{Overlay, Step};
 use super::view::{corrupt, scan};
 use super::{View, ViewError};
 use crate::types::{
-    BLOCK_LEN_MAX, BlockId, BlockRef, Extent, ExtentSource, FsError, INLINE_LEN_MAX, InodeId, SessionId,
+    BLOCK_LEN_MAX, BlockId, BlockRef, Extent, ExtentSource, FsError, GroupId, INLINE_LEN_MAX, InodeId,
+    SessionId,
 };
 
 /// Largest size of a file in bytes: 2^63 - 1, the largest `off_t`.
@@ -308,13 +309,13 @@ pub(super) fn checked(extent: &Extent, base: u64) -> Result<Extent, FsError> {
 
 /// EIO unless a session may publish this block: extents refer to it already, or it is a new block of the
 /// session. An unreferenced block of another session may be deleted at any moment, and so may a block in the
-/// reclaim queue.
-pub(super) fn admit(records: &Overlay<'_>, session: SessionId, block: &BlockRef) -> Step<()> {
+/// reclaim queue. `block` has the tag to store, and the client has named `group`.
+pub(super) fn admit(records: &Overlay<'_>, session: SessionId, block: &BlockRef, group: GroupId) -> Step<()> {
     let good = if let Some(known) = read::<Block>(records, &keys::block(block.id))? {
         known.agrees(block)
     } else {
         block.id.session == session
-            && records.get(&keys::group(block.group))?.is_some()
+            && records.get(&keys::group(group))?.is_some()
             && records.get(&keys::reclaim(block.id))?.is_none()
             && !was_reclaimed(records, block.id)?
     };

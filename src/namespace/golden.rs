@@ -14,6 +14,7 @@ use super::ops::fixture::Bench;
 use super::records::tests::sample_inode;
 use super::records::*;
 use super::restore::{Lineage, Restored};
+use super::routes::Route;
 use super::{BlockUse, Op, View, acl, block_refs, keys};
 use crate::golden::{self, Sample};
 use crate::types::*;
@@ -80,6 +81,15 @@ fn restores() -> Vec<Sample> {
 }
 
 fn samples() -> Vec<Sample> {
+    let upkeep = vec![
+        of("parts", &Route::Parts(vec![GroupId(2), GroupId(300)])),
+        of("group", &Route::Group(GroupId(1))),
+        of("", &golden::upkeep::orders()),
+    ];
+    [of_files_and_servers(), upkeep].concat()
+}
+
+fn of_files_and_servers() -> Vec<Sample> {
     let address = NodeAddress("a:1".into());
     let acl = Extended {
         users: vec![Named { id: 300, perm: 6 }],
@@ -226,7 +236,7 @@ fn values() -> Vec<Sample> {
 
 /// Each table, and the name of a sample of its values. The format level has a file of its own
 /// (`ops/level.rs`).
-const TABLES: [(u8, &str); 19] = [
+const TABLES: [(u8, &str); 21] = [
     (keys::SUPERBLOCK[0], "superblock"),
     (keys::INODE, "inode (untouched)"),
     (keys::DENTRY, "dentry"),
@@ -246,6 +256,8 @@ const TABLES: [(u8, &str); 19] = [
     (keys::LOCK_COUNT, "lock count"),
     (keys::LABEL[0], "label"),
     (keys::LINEAGE[0], "lineage"),
+    (keys::ROUTE, "route (parts)"),
+    (keys::ORDERS[0], "orders"),
 ];
 
 fn source(file: &str) -> String {
@@ -267,7 +279,7 @@ fn tables() -> BTreeSet<u8> {
 
 /// The names of all records, as the sources define them.
 fn names() -> Vec<String> {
-    let sources = ["records.rs", "locks.rs", "restore.rs"].map(source).concat();
+    let sources = ["records.rs", "locks.rs", "restore.rs", "routes.rs"].map(source).concat();
     let lines = sources.lines().map(str::trim).filter(|line| line.ends_with("\";"));
     lines.filter_map(|line| Some(line.split_once(" = \"")?.1.trim_end_matches("\";").to_owned())).collect()
 }
@@ -323,6 +335,8 @@ fn golden_keys() {
         ("level", keys::LEVEL.to_vec()),
         ("label", keys::LABEL.to_vec()),
         ("lineage", keys::LINEAGE.to_vec()),
+        ("route", keys::route(GroupId(18)).to_vec()),
+        ("orders", keys::ORDERS.to_vec()),
     ];
     let tags: BTreeSet<u8> = keys.iter().map(|(_, key)| key[0]).collect();
     assert_eq!(tags.len(), keys.len(), "each table has a tag of its own");

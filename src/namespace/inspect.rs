@@ -7,10 +7,11 @@ use std::ops::ControlFlow;
 
 use super::ops::{self, nodes};
 use super::records::{Block, Orphan, Reclaim, Record, Restoring, Session, StoredReply, Superblock, read};
+use super::routes::Routes;
 use super::view::{corrupt, scan};
 use super::{Reply, View, ViewError, extents, keys};
 use crate::types::{
-    BlockId, BlockRef, ClusterId, ClusterMap, DumpStamp, Epoch, InodeId, Level, RequestId, SessionId,
+    BlockId, BlockRef, ClusterId, ClusterMap, DumpStamp, Epoch, InodeId, Level, Orders, RequestId, SessionId,
     Timestamp, Unreferenced,
 };
 
@@ -165,6 +166,14 @@ pub fn label(view: &dyn View) -> Result<String, ViewError> {
     ops::label::label(view)
 }
 
+/// What operators have ordered for the upkeep.
+///
+/// # Errors
+/// When the view cannot be read.
+pub fn orders(view: &dyn View) -> Result<Orders, ViewError> {
+    nodes::orders(view)
+}
+
 /// A page of a table: at most `limit` records, as `make` turns them into items.
 fn page<T: Record, R>(
     view: &dyn View,
@@ -240,7 +249,12 @@ pub fn reclaim_queue(
     if let Some(after) = after {
         range = range.behind(&keys::reclaim(after));
     }
-    page(view, &range, limit, |key, r: Reclaim| Some(Unreferenced { block: block_id(key)?, group: r.group }))
+    let stored = page(view, &range, limit, |key, r: Reclaim| Some((block_id(key)?, r.group)))?;
+    let mut routes = Routes::new(view);
+    stored
+        .into_iter()
+        .map(|(block, tag)| Ok(Unreferenced { block, group: routes.group(block, tag)? }))
+        .collect()
 }
 
 /// What the namespace knows of each of `ids`, in their order.
@@ -248,12 +262,16 @@ pub fn reclaim_queue(
 /// # Errors
 /// When the view cannot be read.
 pub fn block_refs(view: &dyn View, ids: &[BlockId]) -> Result<Vec<BlockUse>, ViewError> {
-    ids.iter().map(|id| block_use(view, *id)).collect()
+    let mut routes = Routes::new(view);
+    ids.iter().map(|id| block_use(view, &mut routes, *id)).collect()
 }
 
-fn block_use(view: &dyn View, id: BlockId) -> Result<BlockUse, ViewError> {
+fn block_use(view: &dyn View, routes: &mut Routes<'_>, id: BlockId) -> Result<BlockUse, ViewError> {
     if let Some(block) = read::<Block>(view, &keys::block(id))? {
-        return Ok(BlockUse::Referenced(block.block_ref(id)));
+        return Ok(BlockUse::Referenced(BlockRef {
+            group: routes.group(id, block.group)?,
+            ..block.block_ref(id)
+        }));
     }
     if view.get(&keys::reclaim(id))?.is_some() {
         return Ok(BlockUse::Queued);
@@ -274,7 +292,12 @@ pub fn blocks(view: &dyn View, after: Option<BlockId>, limit: usize) -> Result<V
     if let Some(after) = after {
         range = range.behind(&keys::block(after));
     }
-    page(view, &range, limit, |key, b: Block| Some(b.block_ref(block_id(key)?)))
+    let stored = page(view, &range, limit, |key, b: Block| Some(b.block_ref(block_id(key)?)))?;
+    let mut routes = Routes::new(view);
+    stored
+        .into_iter()
+        .map(|block| Ok(BlockRef { group: routes.group(block.id, block.group)?, ..block }))
+        .collect()
 }
 
 /// The remembered reply to a request, if it has one.

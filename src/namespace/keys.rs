@@ -21,6 +21,8 @@
 //! 12                                format level, once it is above the first
 //! 13                                label of the cluster, once it has one
 //! 14                                clusters whose state was restored into this one
+//! 15 tag:4                          route from a tag to groups, once a group was split
+//! 16                                orders of operators for the upkeep, once there are any
 //! ```
 //!
 //! Numbers are big-endian, so that keys sort in the order of their numbers. Tags from 0x80 on are free for
@@ -38,6 +40,7 @@ pub(super) const HEALTHY: &[u8] = &[15];
 pub(super) const LEVEL: &[u8] = &[18];
 pub(super) const LABEL: &[u8] = &[19];
 pub(super) const LINEAGE: &[u8] = &[20];
+pub(super) const ORDERS: &[u8] = &[22];
 
 pub(super) const INODE: u8 = 2;
 pub(super) const DENTRY: u8 = 3;
@@ -54,6 +57,7 @@ pub(super) const RECLAIM: u8 = 13;
 pub(super) const RECLAIMED: u8 = 14;
 pub(super) const LOCK: u8 = 16;
 pub(super) const LOCK_COUNT: u8 = 17;
+pub(super) const ROUTE: u8 = 21;
 
 /// Length of the keys of a table whose last number is handed out in sequence, so that records written
 /// together stand side by side. None for the other tables.
@@ -129,6 +133,12 @@ pub(super) fn meta_node(id: NodeId) -> [u8; 9] {
 pub(super) fn group(id: GroupId) -> [u8; 5] {
     let mut key = [GROUP; 5];
     key[1..].copy_from_slice(&id.0.to_be_bytes());
+    key
+}
+
+pub(super) fn route(tag: GroupId) -> [u8; 5] {
+    let mut key = group(tag);
+    key[0] = ROUTE;
     key
 }
 

@@ -26,6 +26,7 @@ mod query;
 mod recorder;
 mod records;
 mod restore;
+mod routes;
 mod touched;
 mod txn;
 mod usable;
@@ -36,7 +37,7 @@ pub use check::check;
 pub use command::{Command, Op, Reply};
 pub use inspect::{
     BlockUse, OrphanInfo, RestoringInfo, SessionInfo, SuperblockInfo, block_refs, blocks, label, level,
-    level_in, map, orphans, reclaim_queue, remembered, session_alive, sessions, superblock,
+    level_in, map, orders, orphans, reclaim_queue, remembered, session_alive, sessions, superblock,
 };
 pub use key::Key;
 pub use keys::counting_key_len;

@@ -225,9 +225,9 @@ impl Partial {
         self.len -= gone.map(|(key, known)| weight(&key, known.value.as_ref())).sum::<usize>();
     }
 
-    /// Forgets the records of groups, which change with the cluster map.
+    /// Forgets the records of groups and routes, which change with the cluster map.
     pub fn forget_groups(&mut self) {
-        self.cluster.retain(|key, _| !is_of_groups(key));
+        self.cluster.retain(|key, _| !is_of_groups(key) && key.first() != Some(&keys::ROUTE));
     }
 }
 

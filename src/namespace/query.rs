@@ -14,6 +14,7 @@ use super::locks::{self, Table};
 use super::lookup::{dentries, hash_rule, named, step, superblock, usable, usable_dir};
 use super::ops::{nodes, xattr};
 use super::records::{Healthy, Inode, read};
+use super::routes::Routes;
 use super::txn::{Step, Stop};
 use super::usable::require_file;
 use super::view::scan;
@@ -76,7 +77,8 @@ fn answer(view: &dyn View, cred: &Cred, query: &Query) -> Step<QueryReply> {
             require_file(&inode)?;
             let limit = (*limit).clamp(1, Query::EXTENTS_MAX) as usize;
             let end = offset.saturating_add(*len);
-            let (extents, more) = extents::touching(view, *id, *offset, end, limit)?;
+            let (mut extents, more) = extents::touching(view, *id, *offset, end, limit)?;
+            Routes::new(view).resolve(&mut extents)?;
             Ok(QueryReply::Extents { attr: inode.attr(*id), extents, end: !more })
         }
         Query::StatFs => totals(view).map(QueryReply::Totals),

@@ -16,8 +16,8 @@ use super::view::corrupt;
 use super::{View, ViewError};
 use crate::types::{
     Attr, BlockId, BlockRef, Checksum, ClusterId, DataNode, DumpStamp, Epoch, ExtentSource, FileKind, Group,
-    GroupId, InodeId, Layout, MetaNode, Name, RequestId, SessionId, Tally, Timestamp, UpdateResult, Version,
-    codec,
+    GroupId, InodeId, Layout, MetaNode, Name, Orders, RequestId, SessionId, Tally, Timestamp, UpdateResult,
+    Version, codec,
 };
 
 /// A type that is stored under a key.
@@ -77,6 +77,7 @@ records! {
     Group = "group";
     Reclaim = "reclaim";
     Label = "label";
+    Orders = "orders";
 }
 
 /// Identity and counters of the namespace. Written once for each run of commands.

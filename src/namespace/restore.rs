@@ -6,7 +6,8 @@
 //! is refused.
 //!
 //! ```text
-//! stored        inodes, dentries, attributes, extents, blocks, orphans, groups, label, reclaim queue
+//! stored        inodes, dentries, attributes, extents, blocks, orphans, groups, routes, orders, label,
+//!               reclaim queue
 //! changed       superblock (identity, counters, time), data servers (down until they register), lineage
 //! not replaced  this cluster's own metadata servers and format level
 //! dropped       sessions, remembered replies, bitmaps of reclaimed blocks, locks
@@ -21,9 +22,12 @@ use serde::{Deserialize, Serialize};
 use super::inspect::{SuperblockInfo, info};
 use super::ops::level;
 use super::records::{Block, Inode, Label, Orphan, Reclaim, Record, Slot, Superblock, read};
+use super::routes::Route;
 use super::view::corrupt;
 use super::{View, ViewError, extents, keys};
-use crate::types::{ClusterId, DataNode, Group, InodeId, Level, LogIndex, ROOT_INODE, StateHash, Timestamp};
+use crate::types::{
+    ClusterId, DataNode, Group, InodeId, Level, LogIndex, Orders, ROOT_INODE, StateHash, Timestamp,
+};
 
 /// Most restores that a cluster remembers. A data server that was away during more of them is not taken back.
 pub(super) const LIVES_MAX: usize = 16;
@@ -207,6 +211,8 @@ impl Fate {
                 ))),
                 level => Ok(Self::Level(level)),
             },
+            Some(keys::ROUTE) if key.len() == 5 => Route::decode(value).map(|_| Self::Kept),
+            _ if key == keys::ORDERS => Orders::decode(value).map(|_| Self::Kept),
             _ if key == keys::LABEL => Label::decode(value).map(|_| Self::Kept),
             _ if key == keys::LINEAGE => Ok(Self::Lineage(Lineage::decode(value)?)),
             _ => Err(wrong_key()),

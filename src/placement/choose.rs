@@ -8,7 +8,7 @@ use crate::types::{ClusterMap, Group, NodeId};
 pub struct Choice<'m> {
     /// The group.
     pub group: &'m Group,
-    /// True if every member is up and none is in `avoid`: the block gets all its replicas at once.
+    /// True if every stayer is up and none is in `avoid`: the block gets all its replicas at once.
     pub whole: bool,
 }
 
@@ -26,7 +26,9 @@ pub fn choose<'m>(map: &'m ClusterMap, len: u64, seed: u64, avoid: &[NodeId]) ->
         !avoid.contains(id)
             && map.data.get(id).is_some_and(|n| n.state.takes_blocks() && n.capacity.free >= len)
     };
-    let whole: Vec<&Group> = map.groups.values().filter(|g| g.members.iter().all(usable)).collect();
+    let is_whole =
+        |g: &&Group| g.members.len() >= map.layout.replica_count.into() && map.stayers(g).iter().all(usable);
+    let whole: Vec<&Group> = map.groups.values().filter(is_whole).collect();
     let whole = apart(map, whole);
     // Only the room of usable members counts, because the others do not get the block.
     let room = |g: &Group| {
@@ -51,7 +53,7 @@ pub fn choose<'m>(map: &'m ClusterMap, len: u64, seed: u64, avoid: &[NodeId]) ->
 
 /// The groups whose members lie in different failure domains, or all groups if there are none of these.
 fn apart<'m>(map: &ClusterMap, groups: Vec<&'m Group>) -> Vec<&'m Group> {
-    let apart: Vec<&Group> = groups.iter().copied().filter(|g| stands_apart(map, &g.members)).collect();
+    let apart: Vec<&Group> = groups.iter().copied().filter(|g| stands_apart(map, map.stayers(g))).collect();
     if apart.is_empty() { groups } else { apart }
 }
 

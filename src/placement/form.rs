@@ -28,18 +28,22 @@ pub fn form_groups(map: &ClusterMap) -> Vec<Group> {
     let by_domain = distinct.len() >= replica_count;
 
     // Groups from a time with fewer domains do not count.
-    let counts = |group: &&Group| !by_domain || stands_apart(map, &group.members);
-    let mut groups: Vec<BTreeSet<NodeId>> =
-        map.groups.values().filter(counts).map(|g| g.members.iter().copied().collect()).collect();
+    let counts = |group: &&Group| !by_domain || stands_apart(map, map.stayers(group));
     let is_up: BTreeSet<NodeId> = up.iter().map(|n| n.node).collect();
-    groups.retain(|members| members.len() == replica_count && members.is_subset(&is_up));
+    let is_whole = |group: &&Group| {
+        group.members.len() >= replica_count && group.members.iter().all(|m| is_up.contains(m))
+    };
+    let whole = map.groups.values().filter(is_whole).filter(counts);
+    let mut groups: Vec<BTreeSet<NodeId>> = whole.map(|g| map.stayers(g).iter().copied().collect()).collect();
+    let mut group_counts: BTreeMap<NodeId, usize> = BTreeMap::new();
+    groups.iter().flatten().for_each(|node| *group_counts.entry(*node).or_default() += 1);
 
     let wanted = wanted_per_node(up.len(), replica_count);
     let mut id = map.groups.keys().next_back().map_or(GroupId(1), |last| last.next());
     let mut new = Vec::new();
     let mut hopeless = BTreeSet::new();
     while new.len() < NEW_GROUPS_MAX {
-        let count = |node: NodeId| groups.iter().filter(|g| g.contains(&node)).count();
+        let count = |node: NodeId| group_counts.get(&node).copied().unwrap_or(0);
         let poorest = up
             .iter()
             .filter(|n| !hopeless.contains(&n.node) && count(n.node) < wanted)
@@ -47,6 +51,7 @@ pub fn form_groups(map: &ClusterMap) -> Vec<Group> {
         let Some(first) = poorest else { break };
         match partners(first, &up, &groups, replica_count, by_domain) {
             Some(members) if !groups.contains(&members) => {
+                members.iter().for_each(|node| *group_counts.entry(*node).or_default() += 1);
                 groups.push(members.clone());
                 new.push(Group { group: id, members: members.into_iter().collect() });
                 id = id.next();
@@ -86,18 +91,21 @@ fn partners(
 ) -> Option<BTreeSet<NodeId>> {
     let mut members: BTreeMap<NodeId, &DataNode> = BTreeMap::from([(first.node, first)]);
     while members.len() < replica_count {
+        // For each server: the groups that it shares with the members, and all its groups.
+        let mut counts: BTreeMap<NodeId, (usize, usize)> = BTreeMap::new();
+        for group in groups {
+            let is_shared = members.keys().any(|m| group.contains(m));
+            for node in group {
+                let (shared, total) = counts.entry(*node).or_default();
+                *shared += usize::from(is_shared);
+                *total += 1;
+            }
+        }
         let next = up
             .iter()
             .filter(|n| !members.contains_key(&n.node))
             .filter(|n| !by_domain || members.values().all(|m| m.domain != n.domain))
-            .min_by_key(|n| {
-                let shared = groups
-                    .iter()
-                    .filter(|g| g.contains(&n.node) && members.keys().any(|m| g.contains(m)))
-                    .count();
-                let total = groups.iter().filter(|g| g.contains(&n.node)).count();
-                (shared, total, n.node)
-            })?;
+            .min_by_key(|n| (counts.get(&n.node).copied().unwrap_or_default(), n.node))?;
         members.insert(next.node, next);
     }
     Some(members.into_keys().collect())

@@ -1,4 +1,5 @@
-//! The pure choice of groups: which data servers form a group, and which group takes a new block.
+//! The pure choice of groups: which data servers form a group, which group takes a new block, and which
+//! group moves where.
 //!
 //! `meta` forms groups when it commits them to the cluster map; `client` chooses among them without asking a
 //! server. Holds: the same map and the same seed give the same choice; there is no clock, randomness or
@@ -6,20 +7,24 @@
 //! Not here: copying blocks (`data`), and the order in which replicas are read (`client`).
 
 mod choose;
+mod facts;
 mod form;
+mod moves;
 
 pub use choose::{Choice, choose};
+pub use facts::{Facts, Size, Space, domain_count};
 pub use form::form_groups;
+pub use moves::{Plan, call_back, plan, thin_out};
 
 #[cfg(test)]
-mod testing {
-    //! Small maps for the tests of this folder: servers 101, 102, ... in given failure domains, all up.
+pub(crate) mod testing {
+    //! Small maps for tests: servers 101, 102, ... in given failure domains, all up.
 
     use crate::types::{
         Capacity, ClusterMap, DataNode, DomainLabel, NodeAddress, NodeId, NodeState, Timestamp,
     };
 
-    pub(super) fn map_of(domains: &[&str]) -> ClusterMap {
+    pub(crate) fn map_of(domains: &[&str]) -> ClusterMap {
         let mut map = ClusterMap::default();
         for (domain, id) in domains.iter().zip(101..) {
             let node = NodeId(id);
@@ -38,7 +43,7 @@ mod testing {
         map
     }
 
-    pub(super) fn set_state(map: &mut ClusterMap, node: NodeId, state: NodeState) {
+    pub(crate) fn set_state(map: &mut ClusterMap, node: NodeId, state: NodeState) {
         if let Some(data) = map.data.get_mut(&node) {
             data.state = state;
         }

@@ -2,7 +2,7 @@
 //!
 //! Replicated state, small enough for each client to hold: it grows with servers and groups, not with files.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -73,6 +73,12 @@ impl NodeState {
     pub const fn takes_blocks(self) -> bool {
         matches!(self, Self::Up)
     }
+
+    /// True if its heartbeats arrive.
+    #[must_use]
+    pub const fn answers(self) -> bool {
+        matches!(self, Self::Up | Self::Draining)
+    }
 }
 
 /// A data server in the cluster map.
@@ -114,8 +120,13 @@ pub struct MetaNode {
 pub struct Group {
     /// Identity.
     pub group: GroupId,
-    /// Its members, as many as the replica count.
+    /// Its members: as many stayers as the replica count, and behind them the leavers of a move.
     pub members: Vec<NodeId>,
+}
+
+impl Group {
+    /// Most members: enough for each stayer to be replaced twice before a move ends.
+    pub const MEMBERS_MAX: usize = 16;
 }
 
 /// How the data of a file is stored.
@@ -128,6 +139,11 @@ pub struct Layout {
     pub durable_min: u8,
     /// Length of a full block, in bytes.
     pub block_len: u32,
+}
+
+impl Layout {
+    /// Most replicas of a block.
+    pub const REPLICAS_MAX: u8 = 5;
 }
 
 impl Default for Layout {
@@ -157,6 +173,18 @@ impl ClusterMap {
     /// The members of `group` that are in the map, in the group's order.
     pub fn members(&self, group: GroupId) -> impl Iterator<Item = &DataNode> {
         self.groups.get(&group).into_iter().flat_map(|g| &g.members).filter_map(|id| self.data.get(id))
+    }
+
+    /// The members of `group` that stay in it. The others leave once these have all its blocks.
+    #[must_use]
+    pub fn stayers<'g>(&self, group: &'g Group) -> &'g [NodeId] {
+        &group.members[..group.members.len().min(self.layout.replica_count.max(1).into())]
+    }
+
+    /// The data servers that are members of a group.
+    #[must_use]
+    pub fn grouped(&self) -> BTreeSet<NodeId> {
+        self.groups.values().flat_map(|group| &group.members).copied().collect()
     }
 
     /// True if the map has a metadata server at `address`.

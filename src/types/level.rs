@@ -9,7 +9,8 @@
 //! level 1  everything older than levels
 //! level 2  raising the level; the label of a cluster; restoring from a dump; packed snapshots; log segments
 //!          with room ahead
-//! level 3  whiteouts; a write clears file capabilities; the client's kernel may vouch for a caller's rights
+//! level 3  whiteouts; a write clears file capabilities; the client's kernel may vouch for a caller's rights;
+//!          groups move and are split; orders and policies of operators
 //! ```
 //!
 //! Not here: versions of the protocol, which `wire/hello` agrees on for each connection.
@@ -31,6 +32,8 @@ impl Level {
     /// From this level on, the client's kernel may have checked a caller's rights, and a rename may leave a
     /// whiteout.
     pub const CALLERS: Self = Self(3);
+    /// From this level on, blocks move between data servers.
+    pub const UPKEEP: Self = Self(3);
     /// The newest level that this program knows.
     pub const NEWEST: Self = Self(3);
 }

@@ -23,6 +23,7 @@ mod room;
 mod tally;
 mod time;
 mod update;
+mod upkeep;
 
 pub use address::AddressError;
 pub use attr::{Attr, FileKind, MODE_BITS, SetAttr, SetTime};
@@ -56,3 +57,4 @@ pub use update::{
     DirEntry, Found, FsTotals, Listed, Query, QueryReply, Seen, Unreferenced, Update, UpdateReply,
     UpdateResult,
 };
+pub use upkeep::{Drain, Job, Orders, UpkeepStep};

@@ -17,6 +17,7 @@ use crate::types::{
 use super::dump::{DumpReply, DumpRequest, RestoreProgress, RestoreRefusal};
 use super::members::{MembersOutcome, MembersRequest, Refusal};
 pub use super::topic::Topic;
+use super::upkeep::{Duties, Home, Order, Ordered, Report};
 
 /// Kinds of frames. Each range of numbers belongs to one kind of sender.
 pub mod kind {
@@ -167,6 +168,17 @@ pub enum MetaRequest {
     Change(ChangeRequest),
     /// A report as JSON, as the HTTP endpoints give it. Answered by [`MetaReply::Shown`].
     Show(Topic),
+    /// A data server reports its background work. Answered by [`MetaReply::Duties`], from the leader.
+    Report(Report),
+    /// Where the blocks belong that a data server has stored. Answered by [`MetaReply::Homes`].
+    Homes {
+        /// The data server that asks.
+        node: NodeId,
+        /// The blocks, at most [`BLOCKS_MAX`].
+        blocks: Vec<BlockId>,
+    },
+    /// An operator directs the background work. Answered by [`MetaReply::Ordered`], from the leader.
+    Order(Order),
 }
 
 /// Most troubles in one report of a data server.
@@ -437,6 +449,12 @@ pub enum MetaReply {
         /// The report or the error.
         json: String,
     },
+    /// To `Report`.
+    Duties(Duties),
+    /// To `Homes`, in the order of the request.
+    Homes(Vec<Home>),
+    /// To `Order`.
+    Ordered(Ordered),
 }
 
 /// The time after a restore during which older blocks are kept although nothing refers to them, in case a

@@ -15,6 +15,7 @@ mod program;
 pub mod status;
 mod topic;
 pub mod traffic;
+pub mod upkeep;
 
 #[cfg(test)]
 pub(crate) use error::tests::one_of_each as error_samples;

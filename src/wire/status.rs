@@ -18,6 +18,7 @@ mod path;
 mod reports;
 mod source;
 mod space;
+mod upkeep;
 
 pub use path::{AttrStatus, ExtentStatus, PathStatus, ServerAddress, kind_word, percent_encode};
 pub use reports::{
@@ -25,6 +26,7 @@ pub use reports::{
 };
 pub use source::{StatusError, StatusSource, report_in, report_reply};
 pub use space::SpaceStatus;
+pub use upkeep::{UpkeepStatus, WorkStatus, WorkerStatus};
 
 /// The role of a server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -217,6 +219,8 @@ pub struct MetaStatus {
     pub notes: Vec<String>,
     /// On the leader: problems that data servers report.
     pub troubles: Vec<TroubleStatus>,
+    /// On the leader: the policy and the background work of the cluster.
+    pub upkeep: Option<UpkeepStatus>,
 }
 
 /// A server that runs at another address than the cluster has for it.
@@ -369,18 +373,6 @@ pub struct DataCounters {
     pub reclaimed: u64,
 }
 
-/// A background task with its status line.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(default)]
-pub struct WorkerStatus {
-    /// Its name, unique in its server.
-    pub name: String,
-    /// What it is doing now, for people.
-    pub line: String,
-    /// Errors since the start.
-    pub error_count: u64,
-}
-
 /// Health of the cluster, in one word.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
@@ -462,6 +454,8 @@ pub struct ClusterStatus {
     pub grace: Option<GraceStatus>,
     /// Remarks that need no action at once.
     pub notes: Vec<String>,
+    /// The policy and the background work; absent if no leader has told them.
+    pub upkeep: Option<UpkeepStatus>,
 }
 
 /// A metadata server as the cluster sees it.

@@ -239,6 +239,22 @@ impl Cluster {
         self.meta_count - 1
     }
 
+    /// Writes the configuration of one more data server, and returns its index.
+    pub fn prepare_data(&mut self) -> usize {
+        let (ports, number) = (free_ports(2), self.data().len() as u64 + 1);
+        let node = Node::new(
+            self.root(),
+            ServerRole::Data,
+            100 + number,
+            format!("data-{number}"),
+            (ports[0], ports[1]),
+            Place::default(),
+        );
+        std::fs::write(&node.config, self.config_of(&node)).unwrap();
+        self.nodes.push(node);
+        self.nodes.len() - 1
+    }
+
     /// Takes a metadata server that is no longer a member out of the cluster's nodes.
     pub fn dismiss(&mut self, index: usize) -> Node {
         assert!(index < self.meta_count, "a metadata server");

@@ -14,6 +14,7 @@ pub mod http;
 pub mod load;
 pub mod node;
 pub mod raw;
+pub mod small_disk;
 pub mod stall;
 pub mod wait;
 

@@ -1,54 +1,24 @@
 //! All servers share one small disk: writes that would fill it are refused in time, and removing files makes
 //! room again.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use pohmelfs::client::{Client, PutOptions};
 use pohmelfs::types::FsError;
-use rustix::mount::{MountFlags, UnmountFlags};
-use tempfile::TempDir;
 
 use crate::common::cluster::Turn;
 use crate::common::load::read_all;
 use crate::common::node::Place;
+use crate::common::small_disk::SmallDisk;
 use crate::common::{Cluster, Shape, content_of, until};
 
 /// Size of the disk: enough for three metadata servers, and full after about a thousand files.
-const DISK_MIB: u32 = 192;
+const DISK_MIB: usize = 192;
 const ROUNDS: usize = 2;
 const WRITERS: usize = 8;
 /// Length of each file, in bytes: short enough to be stored with the metadata.
 const FILE_LEN: usize = 4096;
-
-/// A filesystem in memory, unmounted when this is dropped.
-struct SmallDisk(TempDir);
-
-impl SmallDisk {
-    fn mount() -> Option<Self> {
-        if !rustix::process::geteuid().is_root() {
-            eprintln!("skipped: a small disk is mounted, which needs root");
-            return None;
-        }
-        let dir = TempDir::new().unwrap();
-        let size = std::ffi::CString::new(format!("size={DISK_MIB}m")).unwrap();
-        rustix::mount::mount("none", dir.path(), "tmpfs", MountFlags::empty(), Some(&*size)).unwrap();
-        Some(Self(dir))
-    }
-
-    fn path(&self) -> PathBuf {
-        self.0.path().to_owned()
-    }
-}
-
-impl Drop for SmallDisk {
-    fn drop(&mut self) {
-        if let Err(error) = rustix::mount::unmount(self.0.path(), UnmountFlags::DETACH) {
-            eprintln!("{}: {error}", self.0.path().display());
-        }
-    }
-}
 
 fn name_of(round: usize, writer: usize, number: usize) -> String {
     format!("/{round}/{writer}/{number}")
@@ -83,7 +53,7 @@ async fn fill(client: &Client, round: usize) -> Vec<usize> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_disk_is_read_emptied_and_filled_again() {
     let turn = Turn::take().await;
-    let Some(disk) = SmallDisk::mount() else { return };
+    let Some(disk) = SmallDisk::mount(DISK_MIB) else { return };
     let place = Place { parent: Some(disk.path()), ..Place::default() };
     let root = tempfile::Builder::new().prefix("pohmelfs-limits-").tempdir().unwrap();
     let mut cluster = Cluster::prepare_at(Shape::default(), root, turn, &vec![place; 6]);

@@ -1,10 +1,11 @@
-//! Metadata servers are added, replaced and removed while a cluster of real processes works: no call fails,
+//! Servers are added, replaced and removed while a cluster of real processes works: no call fails,
 //! nothing is lost or done twice, and no configuration has to change first.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
 #[path = "../common/mod.rs"]
 mod common;
 
+mod blocks;
 mod grow;
 mod leases;
 mod refusals;

@@ -39,6 +39,8 @@ pub struct Shared {
     pub sources: Arc<Mutex<BTreeMap<HostId, Arc<dyn StatusSource>>>>,
     /// Tells the server on a host to stop in order.
     stops: Arc<Mutex<BTreeMap<HostId, Arc<Notify>>>>,
+    /// Data servers are replaced after so short a silence that many of them return too late.
+    repairs_soon: bool,
 }
 
 impl Shared {
@@ -79,16 +81,20 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    pub fn new() -> Self {
+    pub fn new(repairs_soon: bool) -> Self {
         let network = Network::install();
-        let shared = Shared::default();
+        let shared = Shared { repairs_soon, ..Shared::default() };
         let mut hosts = Vec::new();
         for i in 0..META {
             let program = meta_program(i, node_of(i), shared.clone());
             hosts.push(Host::new(&network, &name_of(node_of(i)), program));
         }
         for i in 0..DATA {
-            hosts.push(Host::new(&network, &format!("data-{}", i + 1), data_program(i, shared.clone())));
+            hosts.push(Host::new(
+                &network,
+                &format!("data-{}", i + 1),
+                data_program(i, META + i, shared.clone()),
+            ));
         }
         Self {
             network,
@@ -113,6 +119,11 @@ impl Cluster {
         self.newcomers.push(host);
         self.idle.insert(host);
         host
+    }
+
+    /// Starts the data server with this index on a new host.
+    pub fn add_data(&mut self, index: usize) {
+        self.add(&format!("data-{}", index + 1), data_program(index, self.hosts.len(), self.shared.clone()));
     }
 
     /// Hosts of servers, whether in service or not.
@@ -287,7 +298,7 @@ fn meta_program(host: HostId, node: NodeId, shared: Shared) -> Program {
         address: address_of(peer).0,
         http: String::new(),
     });
-    let config = MetaConfig {
+    let mut config = MetaConfig {
         node: node.0,
         name: name_of(node),
         listen: format!("{}:7000", ip_of(host)),
@@ -301,6 +312,9 @@ fn meta_program(host: HostId, node: NodeId, shared: Shared) -> Program {
         limits: MetaLimits { snapshot_entries: 150, keep_entries: 40, ..MetaLimits::default() },
         ..MetaConfig::example()
     };
+    if shared.repairs_soon {
+        (config.timers.down_ms, config.timers.repair_ms) = (2_000, 2_000);
+    }
     Box::new(move |disk| {
         let (config, shared) = (config.clone(), shared.clone());
         Box::pin(async move {
@@ -320,11 +334,11 @@ fn meta_program(host: HostId, node: NodeId, shared: Shared) -> Program {
     })
 }
 
-fn data_program(i: usize, shared: Shared) -> Program {
+fn data_program(i: usize, host: HostId, shared: Shared) -> Program {
     let config = DataConfig {
         node: i as u64 + 101,
         name: format!("data-{}", i + 1),
-        listen: format!("{}:7000", ip_of(META + i)),
+        listen: format!("{}:7000", ip_of(host)),
         advertise: format!("data-{}:7000", i + 1),
         http_listen: String::new(),
         http_advertise: String::new(),
@@ -339,7 +353,7 @@ fn data_program(i: usize, shared: Shared) -> Program {
     Box::new(move |disk| {
         let (config, shared) = (config.clone(), shared.clone());
         Box::pin(async move {
-            let (name, stop) = (config.name.clone(), shared.stop_of(META + i));
+            let (name, stop) = (config.name.clone(), shared.stop_of(host));
             match DataServer::start_on(disk, config).await {
                 Ok(server) => {
                     stop.notified().await;

@@ -20,7 +20,7 @@ use super::cluster::{Cluster, DATA, META, meta_addresses, node_of};
 use super::host::Program;
 use super::members::{self, Event};
 use super::roll::Standing;
-use super::workload;
+use super::{moves, workload};
 
 /// One event.
 #[derive(Clone, Debug)]
@@ -54,6 +54,8 @@ pub enum Fault {
     KillClient(u32),
     /// The members change.
     Members(Event),
+    /// Blocks have to move.
+    Moves(moves::Event),
 }
 
 /// An event and its time.
@@ -263,6 +265,7 @@ pub fn strike(cluster: &mut Cluster, fault: &Fault) {
             }
         }
         Fault::Members(ref event) => members::strike(cluster, event),
+        Fault::Moves(event) => moves::strike(cluster, event),
         Fault::KillClient(number) => cluster.hosts[META + DATA + number as usize].kill(),
     }
 }

@@ -17,6 +17,7 @@ mod faults;
 mod host;
 mod members;
 mod model_rules;
+mod moves;
 mod random_histories;
 mod roll;
 mod run;

@@ -16,16 +16,16 @@ use pohmelfs::types::{Name, ROOT_INODE};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use super::cluster::{Cluster, META, address_of, meta_addresses};
+use super::cluster::{Cluster, DATA, META, address_of, meta_addresses};
 use super::faults::{self, Disturbance, Fault, Timed};
 use super::host::Program;
 use super::judges::invariants::{
     Watch, map_names_the_voters, removed_serve_nobody, whole_namespace, whole_replicas, whole_roll,
 };
 use super::judges::{Clock, judge};
-use super::members;
 use super::roll::Standing;
 use super::workload::{self, Work};
+use super::{members, moves};
 
 /// Time between two looks at the servers.
 const LOOK_EVERY: Duration = Duration::from_millis(25);
@@ -67,6 +67,14 @@ impl Plan {
         if seed >= FULL_FROM {
             disturbances.extend(faults::cut_clients(seed, clients, FAULTS_FROM, FAULTS_UNTIL));
             disturbances.extend(faults::forgetful_voter(seed, FAULTS_FROM, FAULTS_UNTIL));
+            let rotten = disturbances.iter().flatten().find_map(|timed| match timed.fault {
+                Fault::Rot(host, _) => Some(host),
+                _ => None,
+            });
+            let moves = moves::plan(seed, rotten, FAULTS_FROM, FAULTS_UNTIL).into_iter();
+            let moves: Disturbance =
+                moves.map(|(at, event)| Timed { at, fault: Fault::Moves(event) }).collect();
+            disturbances.extend((!moves.is_empty()).then_some(moves));
         }
         Self { seed, clients, calls, disturbances, has_newcomers }
     }
@@ -99,8 +107,9 @@ pub struct Verdict {
 pub fn run(plan: &Plan) -> Verdict {
     super::seeded::hold(plan.seed);
     pohmelfs::runtime::simulated::simulate(plan.seed);
+    let has_moves = plan.disturbances.iter().flatten().any(|timed| matches!(timed.fault, Fault::Moves(_)));
     let mut running = Running {
-        cluster: Cluster::new(),
+        cluster: Cluster::new(has_moves),
         watch: Watch::default(),
         verdict: Verdict::default(),
         trace: DefaultHasher::new(),
@@ -147,6 +156,9 @@ pub fn run(plan: &Plan) -> Verdict {
         .verdict
         .broken
         .extend(roll.open().iter().map(|order| format!("all is mended, and it is not done: {order}")));
+    if has_moves {
+        running.end_moves();
+    }
     running.judge(&work);
     if plan.has_newcomers {
         running.judge_removed();
@@ -221,6 +233,22 @@ impl Running {
             self.verdict.broken.push(format!("the servers do not answer the {name}"));
         }
         self.verdict.broken.extend(found.lock().take().unwrap_or_default());
+    }
+
+    /// Waits for the end of all moves, and then destroys the data servers that were removed.
+    fn end_moves(&mut self) {
+        let hosts = META..META + DATA;
+        let lost: Vec<_> =
+            hosts.clone().filter(|host| !self.cluster.is_in_service(*host)).map(moves::node_of).collect();
+        let removed = Arc::new(Mutex::new(Vec::new()));
+        let told = removed.clone();
+        self.ask("judge of the moves", move || {
+            let (lost, told) = (lost.clone(), told.clone());
+            async move { Vec::from_iter(moves::ended(&lost).await.map(|nodes| *told.lock() = nodes).err()) }
+        });
+        hosts
+            .filter(|host| removed.lock().contains(&moves::node_of(*host)))
+            .for_each(|host| self.cluster.lose(host));
     }
 
     /// After all faults have ended, asks each voter for what it sees.

@@ -1,10 +1,13 @@
-//! `pohmelfs cluster`: changes the list of metadata servers while the cluster runs.
+//! `pohmelfs cluster`: changes the list of servers while the cluster runs.
 //!
 //! Each command can be sent to any server, and sent again; the leader decides (`meta/membership/rules.rs`).
 //! [`Operator`] carries out the steps of a command, waiting included; this file parses the command line and
 //! prints the outcome. Holds: a refusal is one line that says what to do, with exit code 1.
+//! `data_servers` has the commands for data servers, `orders` those for the background work on blocks.
 
+mod data_servers;
 mod operator;
+mod orders;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -19,14 +22,19 @@ use super::{Failure, Global};
 use crate::client::ClientOptions;
 use crate::config;
 use crate::runtime;
-use crate::types::{NodeAddress, NodeId};
+use crate::types::{Drain, NodeAddress, NodeId};
 use crate::wire::members::{MembersOutcome, MembersRequest, Refusal};
 use crate::wire::status::ClusterStatus;
+use crate::wire::upkeep::Order;
+use data_servers::{Waiting, node_of, take_out};
 use operator::PAUSE;
 pub use operator::{Operator, Outcome};
+pub(super) use orders::{PolicyArgs, WorkersArgs, policy, workers};
 
 /// How often the list of members is read until it shows the change.
 const LOOKS_MAX: usize = 30;
+/// Longest wait of `replace` for a new metadata server, without `--timeout`.
+const CATCH_UP_MAX: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
@@ -35,12 +43,13 @@ Examples:
   pohmelfs cluster add 4 meta-4:7001 --promote
   pohmelfs cluster replace 3 4 meta-4:7001        meta-3 is lost for good
   pohmelfs cluster remove 5
+  pohmelfs cluster drain data-2                   moves its blocks away, then removes it
   pohmelfs cluster transfer-leader 2
   pohmelfs cluster upgrade                        when every server runs the new program
   pohmelfs cluster label \"build farm\"
 
-First start the new server, with `join = true` in its configuration, an empty directory and a node id that was never
-used. Every command can be repeated: a change that is already done is not done twice.")]
+A new data server joins by itself. A new metadata server is started first, with `join = true` in its configuration, an
+empty directory and a node id that was never used. Every command can be repeated: a change is not made twice.")]
 pub(super) struct ClusterArgs {
     #[command(subcommand)]
     command: Command,
@@ -51,7 +60,7 @@ pub(super) struct ClusterArgs {
 
 #[derive(Clone, Debug, Subcommand)]
 enum Command {
-    /// List the metadata servers, their roles, and how many log entries each lacks
+    /// List the metadata servers with their roles, and the data servers with their fullness
     #[command(after_help = "\
 Examples:
   pohmelfs cluster members
@@ -90,31 +99,55 @@ Examples:
         #[command(flatten)]
         wait: Wait,
     },
-    /// Remove a voter or learner for ever: its node id is never used again
+    /// Move all blocks away from a data server, and remove it once it is empty
     #[command(after_help = "\
 Examples:
-  pohmelfs cluster remove 5")]
-    Remove {
-        /// Node id of the server to remove
+  pohmelfs cluster drain data-2
+  pohmelfs cluster drain 102 --no-wait
+  pohmelfs cluster drain data-2 --cancel
+
+The drain goes on if this command is interrupted.")]
+    Drain {
+        /// Node id or name of the data server
         #[arg(value_name = "NODE")]
-        node: u64,
+        node: String,
+        /// Call the drain off: the server stays, and takes blocks again
+        #[arg(long, conflicts_with_all = ["no_wait", "timeout"])]
+        cancel: bool,
+        #[command(flatten)]
+        waiting: Waiting,
+    },
+    /// Remove a server, which may be dead, for ever. A data server is drained first
+    #[command(after_help = "\
+Examples:
+  pohmelfs cluster remove 5
+  pohmelfs cluster remove data-2
+
+The node id of a removed server is never used again.")]
+    Remove {
+        /// Node id or name of the server to remove
+        #[arg(value_name = "NODE")]
+        node: String,
+        #[command(flatten)]
+        waiting: Waiting,
     },
     /// Replace a server, which may be dead, by a new one
     #[command(after_help = "\
 Examples:
-  pohmelfs cluster replace 3 4 meta-4:7001")]
+  pohmelfs cluster replace 3 4 meta-4:7001
+  pohmelfs cluster replace data-2 data-5      data-5 runs already, and gets the blocks of data-2")]
     Replace {
-        /// Node id of the server to remove
+        /// Node id or name of the server to remove
         #[arg(value_name = "OLD")]
-        old: u64,
-        /// Node id of the new server, never used before
+        old: String,
+        /// Node id of the new server, never used before; or the name of a data server
         #[arg(value_name = "NEW")]
-        new: u64,
-        /// HOST:PORT where the other servers reach the new one
+        new: String,
+        /// HOST:PORT where the other servers reach the new one; not needed for a data server
         #[arg(value_name = "ADDRESS")]
-        address: String,
+        address: Option<String>,
         #[command(flatten)]
-        wait: Wait,
+        waiting: Waiting,
     },
     /// Make another voter the leader
     #[command(after_help = "\
@@ -175,19 +208,18 @@ pub(super) async fn run(global: &Global, args: &ClusterArgs) -> Result<ExitCode,
             let outcome = operator.promote(node, waits.then(|| wait.timeout)).await?;
             (outcome, MembersRequest::Promote { node })
         }
-        Command::Remove { node } => {
-            let node = NodeId(*node);
-            (operator.remove(node).await?, MembersRequest::Remove { node })
+        Command::Drain { node, cancel, waiting } => {
+            let node = node_of(&operator.look().await?, node)?;
+            return if *cancel {
+                orders::tell(&operator.order(Order::Keep(node)).await?, "the server stays", args.json)
+            } else {
+                take_out(operator, node, Drain::default(), *waiting, args.json).await
+            };
         }
-        Command::Replace { old, new, address, wait } => {
-            let (old, new) = (NodeId(*old), NodeId(*new));
-            let outcome = operator.replace(old, new, checked(address)?, wait.timeout).await?;
-            if outcome == Err(Refusal::Removed { node: old }) {
-                return Err(Failure::new(format!(
-                    "metadata server {old} was already removed, so there is nothing to replace: add the new server with `pohmelfs cluster add {new} {address} --promote`"
-                )));
-            }
-            (outcome, MembersRequest::Replace { old, new })
+        Command::Remove { node, waiting } => return remove(printer, node, *waiting).await,
+        Command::Replace { old, new, address, waiting } => {
+            let address = address.as_deref().map(checked).transpose()?;
+            return replace(printer, old, new, address, *waiting).await;
         }
         Command::TransferLeader { node } => {
             let (request, outcome) = operator.transfer_leader(node.map(NodeId)).await?;
@@ -214,6 +246,57 @@ pub(super) async fn run(global: &Global, args: &ClusterArgs) -> Result<ExitCode,
         }
     };
     printer.show_outcome(&outcome, &wanted).await
+}
+
+async fn remove(mut printer: Printer, node: &str, waiting: Waiting) -> Result<ExitCode, Failure> {
+    let operator = &mut printer.operator;
+    let status = operator.look().await?;
+    let node = node_of(&status, node)?;
+    if data_servers::find(&status, node).is_some() {
+        return take_out(operator, node, Drain { successor: None, gives_up: true }, waiting, printer.json)
+            .await;
+    }
+    let outcome = operator.remove(node).await?;
+    printer.show_outcome(&outcome, &MembersRequest::Remove { node }).await
+}
+
+async fn replace(
+    mut printer: Printer,
+    old: &str,
+    new: &str,
+    address: Option<NodeAddress>,
+    waiting: Waiting,
+) -> Result<ExitCode, Failure> {
+    let operator = &mut printer.operator;
+    let status = operator.look().await?;
+    let (old, new) = (node_of(&status, old)?, node_of(&status, new)?);
+    if data_servers::find(&status, old).is_some() {
+        if let Some((server, address)) = data_servers::find(&status, new).zip(address)
+            && server.address != address.0
+        {
+            let reason = format!("data server {} is at {}, not at {address}", server.name, server.address);
+            return orders::refuse(&reason, printer.json);
+        }
+        return take_out(
+            operator,
+            old,
+            Drain { successor: Some(new), gives_up: true },
+            waiting,
+            printer.json,
+        )
+        .await;
+    }
+    let address = address.ok_or_else(|| {
+        Failure::usage(format!("node {old} is no data server, and a new metadata server needs its ADDRESS"))
+    })?;
+    let outcome =
+        operator.replace(old, new, address.clone(), waiting.timeout.unwrap_or(CATCH_UP_MAX)).await?;
+    if outcome == Err(Refusal::Removed { node: old }) {
+        return Err(Failure::new(format!(
+            "metadata server {old} was already removed, so there is nothing to replace: add the new server with `pohmelfs cluster add {new} {address} --promote`"
+        )));
+    }
+    printer.show_outcome(&outcome, &MembersRequest::Replace { old, new }).await
 }
 
 /// Which servers prevent a higher format level, as far as the answering server knows. Checked before the
@@ -261,11 +344,7 @@ impl Printer {
             Ok(MembersOutcome::Already) => "already so",
             Err(refusal) => {
                 let reason = explained(refusal, wanted, self.operator.look().await.ok().as_ref());
-                if !self.json {
-                    return Err(Failure::new(reason));
-                }
-                let told = json!({ "outcome": "refused", "reason": reason }).to_string() + "\n";
-                return text::end(print(&told), ExitCode::FAILURE);
+                return orders::refuse(&reason, self.json);
             }
         };
         // The change succeeded even if the list cannot be read. The server that sends the list may learn of
@@ -307,8 +386,8 @@ fn explained(refusal: &Refusal, wanted: &MembersRequest, status: Option<&Cluster
     let Refusal::Unknown { node } = refusal else { return refusal.to_string() };
     if let Some(server) = status.and_then(|status| status.data.iter().find(|d| d.node == *node)) {
         return format!(
-            "node {node} is data server {}, and this command is for metadata servers. To replace a data server that is lost for good, start a \
-             new one with the same `node` and `name` and empty directories: it fetches the blocks",
+            "node {node} is data server {}, and this command is for metadata servers. A data server joins when it is \
+             started, and leaves with `pohmelfs cluster drain`",
             server.name
         );
     }
@@ -342,6 +421,7 @@ fn members_json(status: &ClusterStatus) -> serde_json::Value {
         "term": status.term,
         "is_changing": status.is_changing,
         "members": status.meta,
+        "data": status.data,
         "removed": status.removed,
         "warning": status.warning,
         "level": status.level,
@@ -359,7 +439,7 @@ fn render(status: &ClusterStatus, width: Option<u16>) -> String {
         row
     });
     let table = table(&header, rows, &["log", "levels", "program", "lag"], width);
-    let mut text = format!("{table}\nformat level {}\n", status.level);
+    let mut text = format!("{table}\n{}format level {}\n", data_servers::render(status, width), status.level);
     if let Some(note) = &status.level_note {
         text += &format!("\n{note}\n");
     }
@@ -424,7 +504,7 @@ mod tests {
         let data = DataNodeStatus { node: NodeId(101), name: "data-1".into(), ..DataNodeStatus::default() };
         let status = ClusterStatus { data: vec![data], ..ClusterStatus::default() };
         let told = |node, wanted| explained(&Refusal::Unknown { node }, &wanted, Some(&status));
-        let told_of_data = told(NodeId(101), MembersRequest::Remove { node: NodeId(101) });
+        let told_of_data = told(NodeId(101), MembersRequest::Promote { node: NodeId(101) });
         assert!(told_of_data.contains("data-1") && !told_of_data.contains("cluster add"), "{told_of_data}");
         assert!(!told(NodeId(7), MembersRequest::Remove { node: NodeId(7) }).contains("cluster add"));
         assert!(told(NodeId(7), MembersRequest::Promote { node: NodeId(7) }).contains("cluster add 7"));

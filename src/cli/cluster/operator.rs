@@ -18,6 +18,7 @@ use crate::wire::RpcError;
 use crate::wire::members::{MembersOutcome, MembersRequest, Refusal};
 use crate::wire::message::{MetaReply, MetaRequest, kind};
 use crate::wire::status::ClusterStatus;
+use crate::wire::upkeep::{Order, Ordered};
 
 /// Longest wait for the outcome of a change, elections included.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -29,6 +30,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(15);
 const LOOK: Duration = Duration::from_millis(500);
 /// Longest wait for a leader before the first request is sent: several elections.
 const LEADERLESS_MAX: Duration = Duration::from_secs(10);
+/// Longest wait for a leader that counts all blocks before it judges an order.
+const COUNT_MAX: Duration = Duration::from_secs(300);
 /// Pause between two attempts while no server knows a leader.
 pub(super) const PAUSE: Duration = Duration::from_millis(100);
 
@@ -156,9 +159,33 @@ impl Operator {
         Ok(status)
     }
 
-    /// Sends a request to one server after another, the leader first, until one answers.
+    /// Gives an order for the background work on blocks.
+    ///
+    /// # Errors
+    /// The outcome is unknown, or the cluster is too old for orders.
+    pub async fn order(&mut self, order: Order) -> Result<Ordered, Failure> {
+        let began = runtime::now();
+        loop {
+            match self.send(&MetaRequest::Order(order)).await? {
+                MetaReply::Ordered(Ordered::Later) if began.elapsed() < COUNT_MAX => {
+                    runtime::sleep(PAUSE).await
+                }
+                MetaReply::Ordered(ordered) => return Ok(ordered),
+                other => return Err(Failure::new(format!("unexpected answer {other:?}"))),
+            }
+        }
+    }
+
     pub(super) async fn change(&mut self, request: &MembersRequest) -> Result<Outcome, Failure> {
-        let bytes = codec::encode(&MetaRequest::Members(request.clone())).map_err(Failure::new)?;
+        match self.send(&MetaRequest::Members(request.clone())).await? {
+            MetaReply::Members(outcome) => Ok(outcome),
+            other => Err(Failure::new(format!("unexpected answer {other:?}"))),
+        }
+    }
+
+    /// Sends a request to one server after another, the leader first, until one answers.
+    async fn send(&mut self, request: &MetaRequest) -> Result<MetaReply, Failure> {
+        let bytes = codec::encode(request).map_err(Failure::new)?;
         let deadline = runtime::now() + CHANGE_TIMEOUT;
         let leaderless = runtime::now() + LEADERLESS_MAX;
         let (mut is_sent, mut last) = (false, String::new());
@@ -176,16 +203,18 @@ impl Operator {
             for (address, channel) in &self.channels {
                 let left = deadline.saturating_duration_since(runtime::now()).min(ATTEMPT_TIMEOUT);
                 let error = match channel.call(kind::META, bytes.clone(), Bytes::new(), left).await {
-                    Ok(reply) => match codec::decode(&reply.meta) {
-                        Ok(MetaReply::Members(outcome)) => return Ok(outcome),
-                        Ok(other) => {
-                            return Err(Failure::new(format!("{address}: unexpected answer {other:?}")));
-                        }
-                        Err(e) => return Err(Failure::new(format!("{address}: {e}"))),
-                    },
+                    Ok(reply) => {
+                        return codec::decode(&reply.meta)
+                            .map_err(|e| Failure::new(format!("{address}: {e}")));
+                    }
                     Err(e) => e,
                 };
-                if let RpcError::Refused { .. } = error {
+                if let (RpcError::Refused { .. }, MetaRequest::Order(_)) = (&error, request) {
+                    return Err(Failure::new(format!(
+                        "{address} does not know this command: install this program on all metadata servers, then run `pohmelfs cluster upgrade` ({error})"
+                    )));
+                }
+                if let RpcError::Refused { .. } | RpcError::LevelTooLow { .. } = error {
                     return Err(Failure::new(format!("{address}: {error}")));
                 }
                 last = format!("{address}: {error}");

@@ -200,11 +200,15 @@ impl State {
         namespace::subjects(&brought.records).map(|inode| (inode, of(&inode))).collect()
     }
 
-    fn learn(&mut self, brought: RecordsReply, keeps: &HashMap<InodeId, Keeps>) {
-        if brought.epoch > self.epoch {
+    fn follow_map(&mut self, epoch: Epoch) {
+        if epoch > self.epoch {
             self.part.forget_groups();
-            self.epoch = brought.epoch;
+            self.epoch = epoch;
         }
+    }
+
+    fn learn(&mut self, brought: RecordsReply, keeps: &HashMap<InodeId, Keeps>) {
+        self.follow_map(brought.epoch);
         let keeps = |inode| keeps.get(&inode).copied().unwrap_or(Keeps::Nothing);
         self.part.learn(brought.records, brought.as_of, keeps);
         if self.part.len() > LEN_MAX {
@@ -329,6 +333,11 @@ impl KeptRecords {
     /// Takes over the leader's answer to a question for recalls.
     fn told(&self, asked: &Asked, terms: &Terms) {
         self.state.write().take_terms(asked, terms);
+    }
+
+    /// Forgets the records of groups if they are older than the map of `epoch`: a group may have been split.
+    pub(super) fn follow_map(&self, epoch: Epoch) {
+        self.state.write().follow_map(epoch);
     }
 
     /// How the records are used.

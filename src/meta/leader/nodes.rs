@@ -52,7 +52,7 @@ impl NodeTable {
     }
 
     fn state_of(&self, node: &DataNode, times: NodeTimes, now: Instant) -> NodeState {
-        if matches!(node.state, NodeState::Draining | NodeState::Removed) {
+        if node.state == NodeState::Removed {
             return node.state;
         }
         let seen = self.newest.get(&node.node).map(|(seen, _)| *seen);
@@ -61,8 +61,9 @@ impl NodeTable {
             (_, silent) if silent > times.down_after => NodeState::Down,
             // The time since a new leader began proves nothing: only a heartbeat
             // improves the state of a server.
-            (_, silent) if silent > times.suspect_after && node.state == NodeState::Up => NodeState::Suspect,
-            (Some(_), silent) if silent <= times.suspect_after => NodeState::Up,
+            (_, silent) if silent > times.suspect_after && node.state.answers() => NodeState::Suspect,
+            // The namespace turns Up into Draining if an operator has ordered that.
+            (Some(_), silent) if silent <= times.suspect_after && !node.state.answers() => NodeState::Up,
             _ => node.state,
         }
     }

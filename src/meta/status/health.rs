@@ -160,14 +160,23 @@ fn of_data_servers(map: &ClusterMap, data: &[DataNodeStatus], groups: GroupTotal
     let mut reasons = Vec::new();
     let mut add =
         |health, what: String, hint: &str| reasons.push(HealthReason { health, what, hint: hint.to_owned() });
+    let members = map.grouped();
     for node in map.data.values().filter(|n| !matches!(n.state, NodeState::Up | NodeState::Removed)) {
-        let what = format!("data server {} is {}", node.name, word(&node.state));
-        add(
-            Health::Degraded,
-            what,
-            "start it again, or look at its log; its blocks are read from other replicas. If its machine is gone for good, start another one with the \
-             same node id and name",
-        );
+        let (health, hint) = if node.state == NodeState::Draining {
+            (Health::Ok, "it is removed once it is empty: `pohmelfs workers` shows the progress")
+        } else if members.contains(&node.node) || members.is_empty() {
+            (
+                Health::Degraded,
+                "start it again, or look at its log; its blocks are read from other replicas. If it stays away, other data servers \
+                 with room take its place; so does a new one with the same node id and name",
+            )
+        } else {
+            (
+                Health::Ok,
+                "other servers have its blocks: start it again, or take it out with `pohmelfs cluster remove`",
+            )
+        };
+        add(health, format!("data server {} is {}", node.name, word(&node.state)), hint);
     }
     for server in data.iter().filter(|d| d.state == "up") {
         let what = match server.compared {

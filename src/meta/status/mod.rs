@@ -10,6 +10,7 @@ mod lookup;
 mod path_walk;
 mod reports;
 mod survey;
+mod upkeep;
 mod usage;
 
 use std::collections::BTreeMap;
@@ -175,6 +176,7 @@ impl MetaStatusSource {
             heard: service.leader.borrow().as_ref().map_or_else(Vec::new, |l| heard(&l.reports(), &l.kept())),
             disk_reserve: room.reserve,
             elsewhere: service.pulses.elsewhere(runtime::now()).into_iter().map(Into::into).collect(),
+            upkeep: service.upkeep().ok().and_then(|upkeep| upkeep.status()),
             notes: layout.into_iter().collect(),
             troubles: service.leader.borrow().as_ref().map_or_else(Vec::new, |leader| {
                 leader.troubles().into_iter().map(|(node, what)| TroubleStatus::new(node, what)).collect()
@@ -285,6 +287,9 @@ impl MetaStatusSource {
             service.pulses.is_full(),
         ));
         reasons.extend(leads.iter().flat_map(|leader| health::of_troubles(&map, &leader.troubles)));
+        let upkeep = leads.and_then(|leader| leader.upkeep);
+        reasons.extend(upkeep::reasons(&map, upkeep.as_ref()));
+        notes.extend(upkeep::of_domains(&map));
         let superblock = service.state.read(namespace::superblock).ok().flatten();
         notes.extend(superblock.as_ref().and_then(|s| notes::of_times(s.newest, runtime::wall_clock())));
         reasons.extend(superblock.and_then(|s| s.restoring).map(|restoring| {
@@ -325,6 +330,7 @@ impl MetaStatusSource {
             },
             grace,
             notes,
+            upkeep,
         }
     }
 

@@ -6,6 +6,7 @@
 
 use super::super::command::Caller;
 use super::super::extents::{self, Edit, SIZE_MAX};
+use super::super::routes::Routes;
 use super::super::txn::Step;
 use super::super::usable::require_file;
 use super::super::{Txn, access};
@@ -54,9 +55,10 @@ pub(crate) fn clone(txn: &mut Txn<'_>, caller: &Caller<'_>, clone: &CloneRange) 
         })
         .collect();
     let first_group = pieces.iter().find_map(|piece| match piece.source {
-        ExtentSource::Block { block, .. } => Some(block.group),
+        ExtentSource::Block { block, .. } => Some(Routes::new(&txn.records).group(block.id, block.group)),
         _ => None,
     });
+    let first_group = first_group.transpose()?;
     let mut edit = Edit::new(&txn.records, to);
     edit.cut(to_offset, to_offset + done)?;
     for piece in pieces {

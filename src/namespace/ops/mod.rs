@@ -19,6 +19,7 @@ pub(super) mod session;
 pub(super) mod set_attrs;
 pub(super) mod unlink;
 pub(super) mod unnamed;
+pub(super) mod upkeep;
 pub(super) mod xattr;
 
 #[cfg(test)]

@@ -9,12 +9,9 @@ use super::super::txn::Step;
 use super::super::view::scan;
 use super::super::{Txn, View, ViewError, keys};
 use crate::types::{
-    Capacity, DataNode, FsError, Group, GroupId, MetaNode, NodeId, NodeReport, NodeSpec, NodeState,
+    Capacity, DataNode, FsError, Group, GroupId, MetaNode, NodeId, NodeReport, NodeSpec, NodeState, Orders,
     Timestamp, UpdateReply,
 };
-
-/// Most members of a group: nobody has more failure domains than this.
-const MEMBERS_MAX: usize = 16;
 
 fn all<T: Record>(view: &dyn View, range: &keys::Range) -> Result<Vec<T>, ViewError> {
     let mut found = Vec::new();
@@ -40,6 +37,16 @@ pub(crate) fn groups(view: &dyn View) -> Result<Vec<Group>, ViewError> {
     all(view, &keys::all_groups())
 }
 
+/// The orders of operators.
+pub(crate) fn orders(view: &dyn View) -> Result<Orders, ViewError> {
+    Ok(read(view, keys::ORDERS)?.unwrap_or_default())
+}
+
+/// The state of a data server whose heartbeats arrive.
+fn answering(view: &dyn View, node: NodeId) -> Result<NodeState, ViewError> {
+    Ok(if orders(view)?.drains.contains_key(&node) { NodeState::Draining } else { NodeState::Up })
+}
+
 /// Groups whose members are all Up; all groups if there is none, because a lookup names servers even then.
 pub(crate) fn healthy_groups(view: &dyn View) -> Result<Vec<GroupId>, ViewError> {
     let takers: Vec<NodeId> =
@@ -51,7 +58,7 @@ pub(crate) fn healthy_groups(view: &dyn View) -> Result<Vec<GroupId>, ViewError>
 }
 
 /// Raises the epoch after a change of the map, and stores the groups that lookups propose.
-fn map_changed(txn: &mut Txn<'_>) -> Result<(), ViewError> {
+pub(super) fn map_changed(txn: &mut Txn<'_>) -> Result<(), ViewError> {
     let superblock = txn.founded()?;
     superblock.epoch = superblock.epoch.next();
     let healthy = healthy_groups(&txn.records)?;
@@ -102,7 +109,7 @@ pub(crate) fn register(txn: &mut Txn<'_>, at: Timestamp, spec: &NodeSpec) -> Ste
 
     let state = match &old {
         Some(n) if n.state == NodeState::Draining => NodeState::Draining,
-        _ => NodeState::Up,
+        _ => answering(&txn.records, spec.node)?,
     };
     let new = DataNode {
         node: spec.node,
@@ -145,6 +152,7 @@ pub(crate) fn set_state(
 ) -> Step<UpdateReply> {
     let key = keys::data_node(node);
     let old = read::<DataNode>(&txn.records, &key)?.ok_or(FsError::NotFound)?;
+    let state = if state == NodeState::Up { answering(&txn.records, node)? } else { state };
     if old.state == state {
         return Ok(UpdateReply::Done);
     }
@@ -159,8 +167,14 @@ pub(crate) fn set_state(
 /// Stores new groups, and new members of existing ones (repair): all of them or none.
 pub(crate) fn put_groups(txn: &mut Txn<'_>, groups: &[Group]) -> Step<UpdateReply> {
     for group in groups {
-        if !(1..=MEMBERS_MAX).contains(&group.members.len()) {
+        if !(1..=Group::MEMBERS_MAX).contains(&group.members.len()) {
             return Err(FsError::Invalid.into());
+        }
+        // A split has taken this id as a tag, after the leader chose it for a new group.
+        if txn.records.get(&keys::route(group.group))?.is_some()
+            && txn.records.get(&keys::group(group.group))?.is_none()
+        {
+            return Err(FsError::Busy.into());
         }
         for (i, member) in group.members.iter().enumerate() {
             if group.members[..i].contains(member) {

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use super::super::command::Caller;
 use super::super::extents::{self, Edit, SIZE_MAX};
+use super::super::routes::Routes;
 use super::super::txn::Step;
 use super::super::usable::require_file;
 use super::super::{Txn, access};
@@ -29,8 +30,11 @@ pub(crate) fn publish(txn: &mut Txn<'_>, caller: &Caller<'_>, publish: &Publish)
         }
         pieces.push(piece);
     }
-    for block in blocks.values() {
-        extents::admit(&txn.records, caller.session, block)?;
+    let mut routes = Routes::new(&txn.records);
+    for block in blocks.values_mut() {
+        let group = block.group;
+        block.group = routes.tag_to_store(block)?;
+        extents::admit(&txn.records, caller.session, block, group)?;
     }
     let size = pieces.iter().map(Extent::end).chain(publish.grow_to).fold(inode.size, u64::max);
     if size > SIZE_MAX {
@@ -47,7 +51,10 @@ pub(crate) fn publish(txn: &mut Txn<'_>, caller: &Caller<'_>, publish: &Publish)
     };
     let home = first_block(true).or(inode.home).or_else(|| first_block(false));
     let mut edit = Edit::new(&txn.records, id);
-    for piece in pieces {
+    for mut piece in pieces {
+        if let ExtentSource::Block { block, .. } = &mut piece.source {
+            *block = blocks[&block.id];
+        }
         edit.insert(piece)?;
     }
     let used = edit.settle()?;

@@ -4,6 +4,8 @@
 //! the namespace again before they are reported; a block is lost only if no replica can be read. Memory does
 //! not grow with the number of blocks, because they come in pages.
 
+mod files;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::process::ExitCode;
@@ -15,11 +17,12 @@ use futures::stream;
 use indicatif::ProgressBar;
 use serde_json::json;
 
+use self::files::Harm;
 use super::connect::connect;
 use super::text::{self, Out};
 use super::{Failure, Global};
 use crate::client::{Client, ClientError, ClientOptions};
-use crate::types::{BlockId, BlockRef, NodeId};
+use crate::types::{BlockId, BlockRef, ClusterMap, NodeId};
 use crate::wire::message::{BlockFate, DataReply, DataRequest, MetaReply, MetaRequest, ReplicaState};
 
 /// Longest wait for a metadata server that checks the whole namespace, and for a data server that reads
@@ -32,8 +35,12 @@ const PAGE: u32 = 2048;
 const VERIFY_DEEP: usize = 16;
 /// Requests to data servers at the same time.
 const VERIFY_IN_FLIGHT: usize = 8;
+/// How often a page with problems is checked again because groups have moved.
+const REPEATS_MAX: u32 = 3;
 /// Problems that are listed; all are counted.
 const LISTED_MAX: usize = 1000;
+/// Most harmed blocks whose files are looked for: some ten MiB of memory. Half are kept for unreadable ones.
+const HARMED_MAX: usize = 1 << 20;
 
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
@@ -64,6 +71,9 @@ struct Report {
     blocks_lost: u64,
     problem_count: u64,
     problems: Vec<String>,
+    harmed: BTreeMap<BlockId, Harm>,
+    /// Paths of the files that have these blocks.
+    files: BTreeMap<Harm, Vec<Vec<u8>>>,
 }
 
 impl Report {
@@ -72,6 +82,30 @@ impl Report {
         if self.problems.len() < LISTED_MAX {
             self.problems.push(text);
         }
+    }
+
+    /// Adds what was found in one page of blocks.
+    fn add(&mut self, page: Self) {
+        self.block_count += page.block_count;
+        self.replicas_good += page.replicas_good;
+        self.replicas_missing += page.replicas_missing;
+        self.replicas_corrupt += page.replicas_corrupt;
+        self.replicas_untested += page.replicas_untested;
+        self.blocks_lost += page.blocks_lost;
+        self.problem_count += page.problem_count;
+        self.problems.extend(page.problems);
+        self.problems.truncate(LISTED_MAX);
+        page.harmed.into_iter().for_each(|(block, harm)| self.harm(block, harm));
+    }
+
+    fn harm(&mut self, block: BlockId, harm: Harm) {
+        if self.harmed.len() < if harm == Harm::Unreadable { HARMED_MAX } else { HARMED_MAX / 2 } {
+            self.harmed.insert(block, harm);
+        }
+    }
+
+    fn files(&self) -> impl Iterator<Item = (Harm, &[u8])> {
+        self.files.iter().flat_map(|(harm, paths)| paths.iter().map(|path| (*harm, &path[..])))
     }
 }
 
@@ -87,6 +121,11 @@ pub(super) async fn run(global: &Global, args: &CheckArgs) -> Result<ExitCode, F
 fn show(report: &Report, args: &CheckArgs) -> Result<(), Failure> {
     let mut out = Out::new();
     if args.json {
+        let file = |(harm, path)| {
+            let mut file = json!({ "readable": harm != Harm::Unreadable });
+            text::put_path(&mut file, path);
+            file
+        };
         out.json(&json!({
             "inodes": report.inode_count,
             "blocks": report.block_count,
@@ -100,6 +139,7 @@ fn show(report: &Report, args: &CheckArgs) -> Result<(), Failure> {
             "deep": args.deep,
             "problem_count": report.problem_count,
             "problems": report.problems,
+            "files": report.files().map(file).collect::<Vec<_>>(),
         }))?;
         return out.end();
     }
@@ -108,6 +148,10 @@ fn show(report: &Report, args: &CheckArgs) -> Result<(), Failure> {
     }
     if report.problem_count > report.problems.len() as u64 {
         writeln!(out, "... and {} more", report.problem_count - report.problems.len() as u64)?;
+    }
+    for (harm, path) in report.files() {
+        let what = if harm == Harm::Unreadable { "some bytes cannot be read" } else { "a replica is bad" };
+        writeln!(out, "file {}: {what}", text::shown(path))?;
     }
     writeln!(
         out,
@@ -142,36 +186,50 @@ async fn check(client: &Client, deep: bool) -> Result<Report, ClientError> {
         other => return Err(ClientError::Protocol(format!("{other:?} in answer to Check"))),
     };
     let bar = super::progress::things(Some(total), "blocks");
-    let mut after = None;
+    let (mut after, mut repeats) = (None, 0);
     loop {
+        let map = client.refresh_map().await?;
         let request = MetaRequest::Blocks { node: None, after, limit: PAGE };
         let (blocks, next) = match client.request(&request, CHECK_TIMEOUT).await? {
             MetaReply::Blocks { blocks, next } => (blocks, next),
             other => return Err(ClientError::Protocol(format!("{other:?} in answer to Blocks"))),
         };
-        check_page(client, &blocks, deep, &bar, &mut report).await?;
+        let mut page = Report::default();
+        check_page(client, &map, &blocks, deep, &bar, &mut page).await?;
+        // If groups have changed meanwhile, the wrong servers may have been asked.
+        if page.problem_count > 0 && repeats < REPEATS_MAX && client.refresh_map().await?.groups != map.groups
+        {
+            repeats += 1;
+            bar.set_position(report.block_count);
+            continue;
+        }
+        repeats = 0;
+        report.add(page);
         match next {
             Some(next) => after = Some(next),
             None => break,
         }
     }
     bar.finish_and_clear();
+    if !report.harmed.is_empty() {
+        match files::find(client, &report.harmed, LISTED_MAX).await {
+            Ok(files) => report.files = files,
+            Err(error) => report.problem(format!("the files of these blocks cannot be listed: {error}")),
+        }
+    }
     Ok(report)
 }
 
 /// Asks each data server about its blocks in a page.
 async fn check_page(
     client: &Client,
+    map: &ClusterMap,
     blocks: &[BlockRef],
     deep: bool,
     bar: &ProgressBar,
     report: &mut Report,
 ) -> Result<(), ClientError> {
     report.block_count += blocks.len() as u64;
-    let mut map = client.map();
-    if blocks.iter().any(|b| !map.groups.contains_key(&b.group)) {
-        map = client.refresh_map().await?;
-    }
     let mut by_node: BTreeMap<NodeId, Vec<BlockRef>> = BTreeMap::new();
     for block in blocks {
         match map.groups.get(&block.group) {
@@ -216,8 +274,14 @@ async fn check_page(
     }
     drop(answers);
     // A block that was overwritten during the check may be deleted already, which is no problem.
-    let referenced = still_referenced(client, bad.iter().map(|(_, block, _)| block.id).collect()).await?;
-    bad.retain(|(_, block, _)| referenced.contains(&block.id));
+    let unread = || blocks.iter().map(|block| block.id).filter(|id| !good.contains_key(id));
+    let referenced =
+        still_referenced(client, bad.iter().map(|(_, block, _)| block.id).chain(unread()).collect()).await?;
+    bad.retain(|(_, block, state)| {
+        let good_count = good.get(&block.id).copied().unwrap_or(0);
+        referenced.contains(&block.id)
+            && !(*state == ReplicaState::Missing && is_moving(map, block, good_count))
+    });
     if !deep {
         // Without `--deep`, no bytes of these replicas were read yet.
         let doubtful = bad
@@ -255,10 +319,20 @@ async fn check_page(
         if !readable.contains(&id) {
             lost.insert(id);
         }
+        report.harm(id, Harm::Endangered);
         report.problem(format!("block {id}: replica on node {node} is {what}; {left}"));
+    }
+    for id in unread().filter(|id| !readable.contains(id) && referenced.contains(id)) {
+        report.harm(id, Harm::Unreadable);
     }
     report.blocks_lost += lost.len() as u64;
     Ok(())
+}
+
+/// True if the block's group has leavers, and enough of its members have good replicas.
+fn is_moving(map: &ClusterMap, block: &BlockRef, good_count: u32) -> bool {
+    let wanted = map.layout.replica_count;
+    map.members(block.group).count() > wanted.into() && good_count >= wanted.into()
 }
 
 /// The state of each replica of `blocks` on one server, and whether its bytes can be read. On a disk that has

@@ -1,0 +1,136 @@
+//! `pohmelfs cluster` for data servers: lists them, takes them out, and calls that off.
+//!
+//! Holds: the cluster does the work, so it goes on if the command is interrupted.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Args;
+use comfy_table::Cell;
+
+use super::super::status::{known, program, table};
+use super::super::{Failure, text};
+use super::operator::Operator;
+use super::orders::{progress, tell};
+use crate::runtime::{self, Instant};
+use crate::types::{Drain, Job, NodeId};
+use crate::wire::status::{ClusterStatus, DataNodeStatus};
+use crate::wire::upkeep::{Order, Ordered};
+
+/// Pause between two looks at a drain.
+const LOOK: Duration = Duration::from_millis(300);
+/// Shortest time between two lines about its progress.
+const TELL: Duration = Duration::from_secs(3);
+/// How long no metadata server may answer before the command stops waiting.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Copy, Debug, Args)]
+pub(super) struct Waiting {
+    /// For a data server: end at once, while the blocks move in the background
+    #[arg(long, conflicts_with = "timeout")]
+    no_wait: bool,
+    /// Longest wait [default: none for a data server, 600 for a new metadata server]
+    #[arg(long, value_name = "SECONDS", value_parser = text::seconds)]
+    pub(super) timeout: Option<Duration>,
+}
+
+/// The server that an operator means by an id or a name. An id need not be known.
+pub(super) fn node_of(status: &ClusterStatus, word: &str) -> Result<NodeId, Failure> {
+    if let Ok(id) = word.parse() {
+        return Ok(NodeId(id));
+    }
+    // A new server may have the name of a removed one.
+    let data = status.data.iter().filter(|d| d.name == word).min_by_key(|d| d.state == "removed");
+    let meta = status.meta.iter().find(|m| m.name == word);
+    meta.map(|m| m.node).or(data.map(|d| d.node)).ok_or_else(|| {
+        Failure::usage(format!(
+            "no server is called {word:?}: `pohmelfs cluster members` lists names and ids"
+        ))
+    })
+}
+
+/// The data server with this id.
+pub(super) fn find(status: &ClusterStatus, node: NodeId) -> Option<&DataNodeStatus> {
+    status.data.iter().find(|server| server.node == node)
+}
+
+/// Orders a drain, and waits until the server is removed.
+pub(super) async fn take_out(
+    operator: &mut Operator,
+    node: NodeId,
+    drain: Drain,
+    waiting: Waiting,
+    json: bool,
+) -> Result<ExitCode, Failure> {
+    let ordered = operator.order(Order::Drain(node, drain)).await?;
+    if waiting.no_wait || matches!(ordered, Ordered::Refused(_)) {
+        return tell(
+            &ordered,
+            "wipe the machine only when `pohmelfs cluster members` shows it as removed",
+            json,
+        );
+    }
+    let began = runtime::now();
+    let (mut answered, mut told): (Instant, (Instant, String)) = (began, (began, String::new()));
+    let mut unordered_count = 0;
+    loop {
+        match operator.look().await {
+            Ok(status) => {
+                answered = runtime::now();
+                if let Some(server) = find(&status, node).filter(|server| server.state == "removed") {
+                    let end = format!("data server {} is removed, and its machine can be wiped", server.name);
+                    return tell(&ordered, &end, json);
+                }
+                // The leader's part of the status may be newer than the list of servers.
+                let is_unordered =
+                    status.upkeep.as_ref().is_some_and(|upkeep| !upkeep.draining.contains(&node.0));
+                unordered_count = if is_unordered { unordered_count + 1 } else { 0 };
+                if LOOK * unordered_count > TELL {
+                    return Err(Failure::new("the drain was called off: the server stays in the cluster"));
+                }
+                if let Some(line) =
+                    describe(&status, node).filter(|line| *line != told.1 && told.0.elapsed() >= TELL)
+                {
+                    text::note(&format!("{}\n", text::shown(line.as_bytes())));
+                    told = (answered, line);
+                }
+            }
+            Err(failure) if answered.elapsed() > SILENCE_MAX => return Err(failure),
+            Err(_) => {}
+        }
+        if waiting.timeout.is_some_and(|timeout| began.elapsed() >= timeout) {
+            return Err(Failure::new(format!(
+                "the drain has not ended yet, and goes on: see `pohmelfs workers`, or call it off with `pohmelfs cluster drain {node} --cancel`"
+            )));
+        }
+        runtime::sleep(LOOK).await;
+    }
+}
+
+/// One line about the progress of a drain.
+fn describe(status: &ClusterStatus, node: NodeId) -> Option<String> {
+    let (server, upkeep) = (find(status, node)?, status.upkeep.as_ref()?);
+    // The groups of a lost server count as a repair.
+    let repair = upkeep.of(Job::Repair.name()).filter(|work| server.state == "down" && work.state != "idle");
+    let work = repair.or(upkeep.of(Job::Drain.name()))?;
+    Some(format!("{} holds {} blocks; {}", server.name, server.block_count, progress(work)))
+}
+
+/// The table of the data servers; empty if there are none.
+pub(super) fn render(status: &ClusterStatus, width: Option<u16>) -> String {
+    if status.data.is_empty() {
+        return String::new();
+    }
+    let header = ["data", "node", "state", "address", "domain", "program", "blocks", "full"];
+    let rows = status.data.iter().map(|d| {
+        let is_member = d.state != "removed";
+        let full =
+            d.total.saturating_sub(d.free).saturating_mul(100).checked_div(d.total).filter(|_| is_member);
+        let words = [&d.name, &d.node.to_string(), &d.state, &d.address, &d.domain];
+        let mut row = Vec::from(words.map(|word| Cell::new(text::shown(word.as_bytes()))));
+        let blocks = known(is_member.then_some(d.block_count));
+        row.extend([program(&d.version), blocks, known(full.map(|percent| format!("{percent} %")))]);
+        row
+    });
+    table(&header, rows, &["program", "blocks", "domain"], width) + "\n"
+}

@@ -1,0 +1,257 @@
+//! `pohmelfs policy` and `pohmelfs workers`: show and direct the background work on blocks.
+//!
+//! The leader judges each order (`meta/upkeep/orders.rs`). Holds: every command can be repeated.
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use comfy_table::Cell;
+use indicatif::HumanDuration;
+use serde_json::json;
+
+use super::super::status::{known, table, terminal_width};
+use super::super::text::{self, print};
+use super::super::{Failure, Global};
+use super::operator::{Operator, PAUSE};
+use crate::config::units;
+use crate::runtime;
+use crate::types::{Job, Layout};
+use crate::wire::status::{UpkeepStatus, WorkStatus};
+use crate::wire::upkeep::{Order, Ordered};
+
+/// Longest wait for a leader that tells the background work: several elections.
+const LEADERLESS_MAX: Duration = Duration::from_secs(3);
+
+#[derive(Clone, Debug, Args)]
+#[command(after_help = "\
+Examples:
+  pohmelfs policy get
+  pohmelfs policy set --replicas 2 --write-rule 1")]
+pub(in crate::cli) struct PolicyArgs {
+    #[command(subcommand)]
+    command: PolicyCommand,
+    /// Print JSON
+    #[arg(long, global = true)]
+    json: bool,
+}
+
+#[derive(Clone, Debug, Subcommand)]
+enum PolicyCommand {
+    /// Show the number of replicas and the write rule
+    #[command(after_help = "\
+Examples:
+  pohmelfs policy get
+  pohmelfs policy get --json | jq .replicas")]
+    Get {
+        /// Only `/`: one policy holds for all files
+        #[arg(default_value = "/")]
+        path: PathBuf,
+    },
+    /// Change them; existing blocks follow in the background
+    #[command(group = clap::ArgGroup::new("change").required(true).multiple(true), after_help = "\
+Examples:
+  pohmelfs policy set --replicas 3 --write-rule 2
+  pohmelfs policy set --write-rule 1")]
+    Set {
+        /// Only `/`: one policy holds for all files
+        #[arg(default_value = "/")]
+        path: PathBuf,
+        /// Replicas of each block, 1 to 5
+        #[arg(long, group = "change", value_name = "COUNT", value_parser = replicas())]
+        replicas: Option<u8>,
+        /// Replicas that must be durable before a write is acknowledged [default: as before, but at most the
+        /// replicas]
+        #[arg(long, group = "change", value_name = "COUNT", value_parser = replicas())]
+        write_rule: Option<u8>,
+    },
+}
+
+#[derive(Clone, Debug, Args)]
+#[command(after_help = "\
+Examples:
+  pohmelfs workers
+  pohmelfs workers pause repair       before a server is switched off for an hour
+  pohmelfs workers resume repair
+  pohmelfs workers limit 50MiB")]
+pub(in crate::cli) struct WorkersArgs {
+    #[command(subcommand)]
+    command: Option<WorkersCommand>,
+    /// Print JSON
+    #[arg(long, global = true)]
+    json: bool,
+}
+
+#[derive(Clone, Copy, Debug, Subcommand)]
+enum WorkersCommand {
+    /// Let a job begin nothing new; moves that have begun are completed
+    #[command(after_help = "Examples:\n  pohmelfs workers pause rebalance")]
+    Pause {
+        /// repair, drain, rebalance or scrub
+        #[arg(value_parser = job)]
+        job: Job,
+    },
+    /// Let a paused job go on
+    #[command(after_help = "Examples:\n  pohmelfs workers resume rebalance")]
+    Resume {
+        /// repair, drain, rebalance or scrub
+        #[arg(value_parser = job)]
+        job: Job,
+    },
+    /// Set how fast each data server may fetch blocks from others
+    #[command(after_help = "Examples:\n  pohmelfs workers limit 128MiB       the limit of a new cluster")]
+    Limit {
+        /// Bytes per second, such as 50MiB
+        #[arg(value_parser = rate)]
+        rate: u64,
+    },
+}
+
+fn replicas() -> clap::builder::RangedI64ValueParser<u8> {
+    clap::value_parser!(u8).range(1..=i64::from(Layout::REPLICAS_MAX))
+}
+
+fn job(word: &str) -> Result<Job, String> {
+    let job = Job::ALL.into_iter().find(|job| job.name().eq_ignore_ascii_case(word));
+    job.ok_or_else(|| format!("give one of {}", Job::ALL.map(Job::name).join(", ")))
+}
+
+fn rate(word: &str) -> Result<u64, &'static str> {
+    units::bytes(word.to_ascii_lowercase().trim_end_matches("/s"))
+        .ok_or("give bytes per second, such as 50MiB")
+}
+
+pub(in crate::cli) async fn policy(global: &Global, args: &PolicyArgs) -> Result<ExitCode, Failure> {
+    let (PolicyCommand::Get { path } | PolicyCommand::Set { path, .. }) = &args.command;
+    if path != Path::new("/") {
+        return Err(Failure::usage(format!(
+            "{} has no policy of its own: one policy holds for all files, so give / or no path",
+            path.display()
+        )));
+    }
+    let mut operator = Operator::new(&global.servers()?);
+    if let PolicyCommand::Set { replicas, write_rule, .. } = args.command {
+        let ordered =
+            operator.order(Order::Policy { replica_count: replicas, durable_min: write_rule }).await?;
+        let told =
+            tell(&ordered, "existing blocks follow in the background: see `pohmelfs workers`", args.json);
+        if args.json || told.is_err() {
+            return told;
+        }
+    }
+    let UpkeepStatus { replicas, write_rule, .. } = look(&mut operator).await?;
+    print(&if args.json {
+        json!({ "replicas": replicas, "write_rule": write_rule }).to_string() + "\n"
+    } else {
+        format!("replicas    {replicas}\nwrite rule  {write_rule}\n")
+    })?;
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(in crate::cli) async fn workers(global: &Global, args: &WorkersArgs) -> Result<ExitCode, Failure> {
+    let mut operator = Operator::new(&global.servers()?);
+    let (order, effect) = match args.command {
+        Some(WorkersCommand::Pause { job }) => (Order::Pause(job), format!("the {} is paused", job.name())),
+        Some(WorkersCommand::Resume { job }) => (Order::Resume(job), format!("the {} goes on", job.name())),
+        Some(WorkersCommand::Limit { rate }) => (Order::Limit(rate), limit(rate)),
+        None => {
+            let upkeep = look(&mut operator).await?;
+            print(&if args.json {
+                format!("{:#}\n", json!(upkeep))
+            } else {
+                render(&upkeep, terminal_width())
+            })?;
+            return Ok(ExitCode::SUCCESS);
+        }
+    };
+    tell(&operator.order(order).await?, &effect, args.json)
+}
+
+async fn look(operator: &mut Operator) -> Result<UpkeepStatus, Failure> {
+    let began = runtime::now();
+    while began.elapsed() < LEADERLESS_MAX {
+        // A new leader has no line for repairs before its first round.
+        if let Some(upkeep) = operator.look().await?.upkeep.filter(|u| u.of(Job::Repair.name()).is_some()) {
+            return Ok(upkeep);
+        }
+        runtime::sleep(PAUSE).await;
+    }
+    Err(Failure::new(
+        "no metadata leader answers, or metadata servers run an older program: see `pohmelfs status`",
+    ))
+}
+
+/// Prints the answer to an order, with the `effect` that the order has if it was accepted.
+pub(super) fn tell(ordered: &Ordered, effect: &str, json: bool) -> Result<ExitCode, Failure> {
+    let word = match ordered {
+        Ordered::Done => "done",
+        Ordered::Already => "already so",
+        Ordered::Later => {
+            return Err(Failure::new("the leader is still counting blocks: repeat the command"));
+        }
+        Ordered::Refused(reason) => return refuse(reason, json),
+    };
+    let line = if json {
+        json!({ "outcome": word }).to_string()
+    } else {
+        format!("{word}: {}", text::shown(effect.as_bytes()))
+    };
+    print(&(line + "\n"))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Ends a command whose change was refused.
+pub(super) fn refuse(reason: &str, json: bool) -> Result<ExitCode, Failure> {
+    if !json {
+        return Err(Failure::new(reason));
+    }
+    let told = json!({ "outcome": "refused", "reason": reason }).to_string() + "\n";
+    text::end(print(&told), ExitCode::FAILURE)
+}
+
+fn limit(rate: u64) -> String {
+    format!("each data server fetches at most {}/s", text::size(rate, false))
+}
+
+fn time_left(work: &WorkStatus) -> Option<HumanDuration> {
+    work.seconds_left.map(|seconds| HumanDuration(Duration::from_secs(seconds.min(u32::MAX.into()))))
+}
+
+/// The progress of some work, as a part of a sentence.
+pub(super) fn progress(work: &WorkStatus) -> String {
+    let mut line =
+        format!("the {} is {}, {} left to copy", work.name, work.state, text::size(work.bytes_left, false));
+    if let Some(time) = time_left(work) {
+        line += &format!(" at {}/s, about {time}", text::size(work.rate, false));
+    }
+    if !work.waits_for.is_empty() {
+        line += &format!("; it waits for {}", work.waits_for);
+    }
+    line
+}
+
+fn render(upkeep: &UpkeepStatus, width: Option<u16>) -> String {
+    let header = ["work", "state", "blocks left", "bytes left", "rate", "ends in", "errors"];
+    let size = |len: u64, unit| known((len > 0).then(|| text::size(len, false) + unit));
+    let rows = upkeep.work.iter().map(|work| {
+        vec![
+            Cell::new(&work.name),
+            Cell::new(&work.state),
+            known(Some(work.blocks_left)),
+            size(work.bytes_left, ""),
+            size(work.rate, "/s"),
+            known(time_left(work)),
+            known(Some(work.error_count)),
+        ]
+    });
+    let mut out = table(&header, rows, &["blocks left", "errors"], width) + "\n";
+    for work in &upkeep.work {
+        for (what, words) in [(" waits for", &work.waits_for), (", last error:", &work.last_error)] {
+            if !words.is_empty() {
+                out += &format!("{}{what} {}\n", work.name, text::shown(words.as_bytes()));
+            }
+        }
+    }
+    out + &limit(upkeep.rate_max) + "\n"
+}

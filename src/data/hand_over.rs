@@ -1,0 +1,247 @@
+//! The worker that gives up replicas which belong to other servers now.
+//!
+//! ```text
+//! list the stored blocks -> ask where they belong -> mark -> each stayer reads its replica -> delete
+//! ```
+//!
+//! Holds: a replica of a block in use is deleted only after as many other servers as a block has replicas
+//! have read theirs to the last byte. This server denies having a marked replica, so two servers never rely
+//! on each other, however old their maps are (decision 0027). An unpublished block stays, unless the server
+//! is drained: then it is copied to other servers first.
+//! Not here: copying to stayers. A stayer fetches a block when it is asked for a replica that it lacks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::future::join_all;
+
+use super::core::Core;
+use super::meta_servers::unexpected;
+use super::store::StoredBlock;
+use super::worker::Woken;
+use super::{reclaim, search};
+use crate::runtime::{self, StopSignal};
+use crate::types::{BlockId, BlockRef, ClusterId, DataNode, GroupId, NodeId};
+use crate::wire::RpcError;
+use crate::wire::message::{DataReply, DataRequest, MetaReply, MetaRequest, ReplicaState};
+use crate::wire::upkeep::Home;
+
+/// Blocks per question to a metadata server, and the time for its answer.
+const PAGE: usize = 1024;
+const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Blocks that a stayer reads for one request: at most 32 MiB.
+const BATCH: usize = 8;
+/// Time between two passes if nothing calls for one earlier.
+const PERIOD: Duration = Duration::from_secs(600);
+/// The same while blocks wait for their stayers.
+const RETRY_PERIOD: Duration = Duration::from_secs(20);
+
+/// Runs this task until the server stops.
+pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
+    let worker = &core.hand_over;
+    let mut pause = PERIOD;
+    while worker.pause(pause, &stop).await != Woken::Stop {
+        if core.standing.lock().registered_with.is_none() {
+            continue;
+        }
+        let outcome = tokio::select! {
+            () = stop.stopped() => return,
+            // The marks of an interrupted pass stay, because its deletions may still run.
+            outcome = pass(&core) => outcome,
+        };
+        pause = match outcome {
+            Ok(left) => {
+                worker.say(format!("waits; {left} blocks that belong elsewhere are not whole there yet"));
+                if left > 0 { RETRY_PERIOD } else { PERIOD }
+            }
+            Err(RpcError::Refused { .. }) => {
+                worker.say("waits for metadata servers with a newer program");
+                PERIOD
+            }
+            Err(error) => {
+                worker.failed(error);
+                RETRY_PERIOD
+            }
+        };
+    }
+}
+
+/// Looks at every stored block. Returns the number of those that should go and had to stay.
+async fn pass(core: &Core) -> Result<u64, RpcError> {
+    let mut pass = Pass { core, cluster: core.store.cluster(), silent: BTreeSet::new() };
+    let map = core.map();
+    let is_leaving = core.is_closed(&map) && !map.grouped().contains(&core.node);
+    let mut after = None;
+    core.hand_over.begin();
+    loop {
+        let page = core.store.list(after, PAGE);
+        let Some(last) = page.last() else { return Ok(core.hand_over.progress().left_count) };
+        after = Some(last.id);
+        let ask = MetaRequest::Homes { node: core.node, blocks: page.iter().map(|block| block.id).collect() };
+        let homes = match core.meta.ask_within(&ask, PAGE_TIMEOUT).await?.0 {
+            MetaReply::Homes(homes) if homes.len() == page.len() => homes,
+            other => return Err(unexpected(&other)),
+        };
+        let mut by_stayers: BTreeMap<Vec<NodeId>, Vec<BlockRef>> = BTreeMap::new();
+        let mut unused = Vec::new();
+        for (StoredBlock { id, len, checksum }, home) in page.into_iter().zip(homes) {
+            match home {
+                Home::Elsewhere { block, stayers } => {
+                    core.hand_over.found(1);
+                    by_stayers.entry(stayers).or_default().push(block);
+                }
+                Home::Pending if is_leaving => {
+                    core.hand_over.found(1);
+                    // Data servers read and verify a block without its group.
+                    let block = BlockRef { id, group: GroupId::default(), len, checksum };
+                    match lodge(core, block).await {
+                        Ok(holders) => by_stayers.entry(holders).or_default().push(block),
+                        Err(reason) => {
+                            core.hand_over.failed(format_args!("block={id} step=copy reason={reason}"))
+                        }
+                    }
+                }
+                Home::Nowhere => unused.push(id),
+                Home::Here | Home::Pending => {}
+            }
+        }
+        reclaim::delete(core, pass.cluster, unused).await;
+        for (stayers, blocks) in by_stayers {
+            for batch in blocks.chunks(BATCH) {
+                pass.give_up(batch, &stayers).await;
+            }
+        }
+    }
+}
+
+struct Pass<'c> {
+    core: &'c Core,
+    /// The cluster that the answers come from.
+    cluster: Option<ClusterId>,
+    /// Servers that failed to answer: the pass waits for each of them only once.
+    silent: BTreeSet<NodeId>,
+}
+
+impl Pass<'_> {
+    /// Deletes those of `blocks` that are good on all `stayers`.
+    async fn give_up(&mut self, blocks: &[BlockRef], stayers: &[NodeId]) {
+        let core = self.core;
+        let map = core.map();
+        let answers = |server: &&DataNode| server.state.answers() && !self.silent.contains(&server.node);
+        let servers: Option<Vec<&DataNode>> =
+            stayers.iter().map(|node| map.data.get(node).filter(answers)).collect();
+        let Some(servers) = servers.filter(|servers| !servers.is_empty()) else { return };
+        core.hand_over.say("gives up blocks that belong elsewhere");
+        core.marked.lock().extend(blocks.iter().map(|block| block.id));
+        let mut proven = blocks.to_vec();
+        // The first question spares the reads while a stayer lacks a block. The last one finds replicas that
+        // could be read, but lie in a directory that has failed.
+        for deep in [false, true, false] {
+            if proven.is_empty() {
+                break;
+            }
+            let asked = join_all(servers.iter().map(|server| good_on(core, server, &proven, deep))).await;
+            for (server, good) in servers.iter().zip(asked) {
+                if let Err(error) = &good {
+                    core.hand_over.failed(format_args!("replica={} step=verify reason={error}", server.name));
+                    self.silent.insert(server.node);
+                }
+                proven.retain(|block| good.as_ref().is_ok_and(|good| good.contains(&block.id)));
+            }
+        }
+        reclaim::delete(core, self.cluster, proven.iter().map(|block| block.id).collect()).await;
+        core.marked.lock().clear();
+        for block in proven {
+            core.hand_over.done(block.len);
+            runtime::sleep(core.time_for(block.len)).await;
+        }
+    }
+}
+
+/// Those of `blocks` of which `server` has a good replica that it has not marked.
+async fn good_on(
+    core: &Core,
+    server: &DataNode,
+    blocks: &[BlockRef],
+    deep: bool,
+) -> Result<Vec<BlockId>, RpcError> {
+    let request = DataRequest::Verify { blocks: blocks.to_vec(), deep };
+    match search::call(core, server, &request, Bytes::new(), core.timeout()).await?.0 {
+        DataReply::Verified(states) if states.len() == blocks.len() => {
+            let good = blocks.iter().zip(states).filter(|(_, state)| *state == ReplicaState::Good);
+            Ok(good.map(|(block, _)| block.id).collect())
+        }
+        other => Err(search::bad_answer(server, &other)),
+    }
+}
+
+/// Stores an unpublished block on as many other servers as a block has replicas, and returns them. Servers
+/// that have the block already come first; the put mends their replicas if need be.
+async fn lodge(core: &Core, block: BlockRef) -> Result<Vec<NodeId>, String> {
+    let map = core.map();
+    let wanted = usize::from(map.layout.replica_count);
+    let takers = map.data.values().filter(|server| server.state.takes_blocks() && server.node != core.node);
+    let takers: Vec<DataNode> = takers.cloned().collect();
+    let bytes = match core.with_store("get", move |store| store.get(block.id, 0..block.len)).await {
+        Ok(bytes) => bytes,
+        Err(error) => {
+            let found = search::find(core, takers.clone(), block, 0, block.len).await;
+            found.ok().flatten().ok_or_else(|| error.to_string())?
+        }
+    };
+    let mut answers: Vec<_> = search::ask_around(core, takers, block).collect().await;
+    answers.retain(|(_, has_it)| has_it.is_ok());
+    answers.sort_by_key(|(server, has_it)| (matches!(has_it, Ok(true)), server.capacity.free));
+    let put = DataRequest::Put { id: block.id, checksum: block.checksum };
+    let mut holders = Vec::new();
+    let mut reason = format!("fewer than {wanted} other data servers answer");
+    while holders.len() < wanted {
+        let Some((server, _)) = answers.pop() else { return Err(reason) };
+        match search::call(core, &server, &put, bytes.clone(), core.timeout()).await {
+            Ok(_) => holders.push(server.node),
+            Err(error) => reason = format!("{}: {error}", server.name),
+        }
+    }
+    Ok(holders)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::DataServer;
+    use super::super::testing::{Caller, Fake, block, config};
+    use super::*;
+
+    /// Each of two servers believes that the other one keeps the block, as after a move and a move back.
+    #[tokio::test]
+    async fn two_servers_never_rely_on_each_other() {
+        let place = tempfile::tempdir().unwrap();
+        let mut fake = Fake::start(0xc1).await;
+        let one = DataServer::start(config(101, place.path(), &[&fake.address])).await.unwrap();
+        let other = DataServer::start(config(102, place.path(), &[&fake.address])).await.unwrap();
+        while [&one, &other].iter().any(|server| server.core().map().data.len() < 2) {
+            fake.heartbeat().await;
+        }
+        let (block, bytes) = block(1, 1000);
+        fake.refer(block);
+        for server in [&one, &other] {
+            Caller::new(server).put(block, &bytes).await.unwrap();
+        }
+        fake.namespace.lock().is_elsewhere = true;
+        futures::try_join!(pass(one.core()), pass(other.core())).unwrap();
+        while one.stored().len() + other.stored().len() > 1 {
+            pass(one.core()).await.unwrap();
+        }
+        futures::try_join!(pass(one.core()), pass(other.core())).unwrap();
+        assert_eq!([one.stored(), other.stored()].concat(), [block.id]);
+        // The server without the block gets it from the other one for a client.
+        for server in [&one, &other] {
+            assert_eq!(Caller::new(server).get(block, 10, 90).await.unwrap(), bytes[10..100]);
+        }
+        one.stop().await;
+        other.stop().await;
+        fake.tasks.stop().await;
+    }
+}

@@ -1,0 +1,70 @@
+//! Tells the leader how far the background work has come, and takes its duties from the answer.
+//!
+//! Holds: the server calls itself empty only while it refuses new blocks and stores none that it accepted
+//! before. Not here: heartbeats, which metadata servers of every release understand (`membership`).
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::time::Duration;
+
+use super::core::Core;
+use super::meta_servers::unexpected;
+use super::status::spread;
+use super::worker::Worker;
+use crate::runtime::{self, StopSignal};
+use crate::wire::RpcError;
+use crate::wire::message::{MetaReply, MetaRequest};
+use crate::wire::upkeep::Report;
+
+/// Pause after a refusal: the metadata servers run a program that knows no reports.
+const REFUSED_PAUSE: Duration = Duration::from_secs(5);
+
+/// Runs this task until the server stops.
+pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
+    let reports = async {
+        loop {
+            runtime::sleep(Duration::from_millis(core.config.timers.heartbeat_ms)).await;
+            if core.standing.lock().registered_with.is_none() {
+                continue;
+            }
+            match send(&core).await {
+                Ok(()) => {}
+                Err(RpcError::Refused { .. }) => runtime::sleep(REFUSED_PAUSE).await,
+                // Heartbeats fail for the same reason, and `membership` warns of it.
+                Err(error) => tracing::debug!(%error, "the leader did not get the report"),
+            }
+        }
+    };
+    // Nothing is lost: each report is complete.
+    tokio::select! {
+        () = stop.stopped() => {}
+        () = reports => {}
+    }
+}
+
+async fn send(core: &Core) -> Result<(), RpcError> {
+    let map = core.map();
+    // In this order: a put is counted before it looks at the map.
+    let is_closed = core.is_closed(&map) && core.puts.load(SeqCst) == 0;
+    let (capacity, usage) = core.with_store("report", |store| (store.capacity(), store.usage())).await;
+    let copy_count = u64::from(spread(&core.config).copy_count().max(1));
+    let report = Report {
+        node: core.node,
+        capacity,
+        stored: usage.iter().map(|directory| directory.block_bytes).sum::<u64>() / copy_count,
+        compared: core.whole.lock().comparison.clone(),
+        empty_at: (is_closed && capacity.block_count == 0).then_some(map.epoch),
+        workers: core.workers().map(Worker::progress).into(),
+    };
+    let duties = match core.meta.ask(&MetaRequest::Report(report)).await?.0 {
+        MetaReply::Duties(duties) => duties,
+        other => return Err(unexpected(&other)),
+    };
+    core.rate_max.store(duties.rate_max, Relaxed);
+    core.scrubs.store(duties.scrubs, Relaxed);
+    let begun = core.whole.lock().begun;
+    if begun < duties.compare_at && duties.compare_at <= core.map().epoch {
+        core.catch_up.call();
+    }
+    Ok(())
+}

@@ -1,0 +1,136 @@
+//! Reads blocks from other data servers, and finds blocks that are not where the map says.
+//!
+//! Such a block was uploaded under an older map, its reader has an older map, or an older map was restored
+//! from a dump. `catch_up` searches to fetch a block, `service` to answer a client, `hand_over` to count
+//! replicas. Holds: a search causes no further search, because only requests of clients are relayed.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::{Stream, StreamExt, stream};
+
+use super::core::Core;
+use crate::types::{BlockRef, ClusterMap, DataNode, NodeState, codec};
+use crate::wire::RpcError;
+use crate::wire::message::{DataReply, DataRequest, kind};
+
+/// Longest wait for a server to say whether it has a block. It answers from memory.
+const STAT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Servers that are asked at a time.
+const STATS_MAX: usize = 64;
+
+/// Sends a request to another data server.
+pub(super) async fn call(
+    core: &Core,
+    server: &DataNode,
+    request: &DataRequest,
+    payload: Bytes,
+    timeout: Duration,
+) -> Result<(DataReply, Bytes), RpcError> {
+    let meta = codec::encode(request).map_err(|e| RpcError::Refused { reason: e.to_string() })?;
+    let reply = core.peer(server).call(kind::DATA, meta, payload, timeout).await?;
+    Ok((codec::decode(&reply.meta).map_err(|e| bad_answer(server, &e))?, reply.payload))
+}
+
+/// The error for an answer that does not belong to the request.
+pub(super) fn bad_answer(server: &DataNode, answer: &impl std::fmt::Debug) -> RpcError {
+    RpcError::BadFrame { peer: server.address.clone(), reason: format!("unexpected answer {answer:?}") }
+}
+
+/// `len` bytes of the block from `offset`, which `server` has verified.
+pub(super) async fn get(
+    core: &Core,
+    server: &DataNode,
+    block: BlockRef,
+    offset: u32,
+    len: u32,
+) -> Result<Bytes, RpcError> {
+    match call(core, server, &DataRequest::Get { block, offset, len }, Bytes::new(), core.timeout()).await? {
+        (DataReply::Bytes, bytes) if bytes.len() == len as usize => Ok(bytes),
+        (reply, bytes) => {
+            Err(bad_answer(server, &format_args!("{reply:?} with {} of {len} bytes", bytes.len())))
+        }
+    }
+}
+
+/// The other servers that may answer: members of the block's group, and the rest.
+pub(super) fn others(core: &Core, map: &ClusterMap, block: BlockRef) -> (Vec<DataNode>, Vec<DataNode>) {
+    let may_answer = |server: &&DataNode| server.state.answers() || server.state == NodeState::Suspect;
+    let others = map.data.values().filter(may_answer).filter(|server| server.node != core.node);
+    others.cloned().partition(|server| map.members(block.group).any(|member| member.node == server.node))
+}
+
+/// Asks `servers` whether they have the block. The answers come as they arrive.
+pub(super) fn ask_around(
+    core: &Core,
+    servers: Vec<DataNode>,
+    block: BlockRef,
+) -> impl Stream<Item = (DataNode, Result<bool, RpcError>)> {
+    let ask = move |server: DataNode| async move {
+        let answer =
+            call(core, &server, &DataRequest::Stat { id: block.id }, Bytes::new(), STAT_TIMEOUT).await;
+        (server, answer.map(|(reply, _)| reply == DataReply::Stat(Some((block.len, block.checksum)))))
+    };
+    stream::iter(servers).map(ask).buffer_unordered(STATS_MAX)
+}
+
+/// Reads a range of the block from any of `servers` that has it. None: no server has good bytes.
+///
+/// # Errors
+/// A server that may have the block did not answer.
+pub(super) async fn find(
+    core: &Core,
+    servers: Vec<DataNode>,
+    block: BlockRef,
+    offset: u32,
+    len: u32,
+) -> Result<Option<Bytes>, RpcError> {
+    let mut outcome = Ok(None);
+    let mut answers = ask_around(core, servers, block);
+    while let Some((server, has_it)) = answers.next().await {
+        match has_it {
+            Ok(true) => match get(core, &server, block, offset, len).await {
+                Ok(bytes) => return Ok(Some(bytes)),
+                Err(RpcError::BlockNotFound { .. } | RpcError::BlockCorrupt { .. }) => {}
+                Err(error) => outcome = Err(error),
+            },
+            Ok(false) => {}
+            Err(error) => outcome = Err(error),
+        }
+    }
+    outcome
+}
+
+/// Reads a range for a client from other servers, because this one lacks the block. None: nobody has it.
+///
+/// # Errors
+/// The client should ask again: a server that may have the block did not answer.
+pub(super) async fn relay(
+    core: &Core,
+    block: BlockRef,
+    offset: u32,
+    len: u32,
+) -> Result<Option<Bytes>, RpcError> {
+    let map = core.map();
+    let (members, rest) = others(core, &map, block);
+    let mut outcome = Ok(None);
+    // The block may move from the rest to the members while they are asked.
+    let again = if rest.is_empty() { Vec::new() } else { members.clone() };
+    for (servers, is_astray) in [(members, false), (rest, true), (again, false)] {
+        match find(core, servers, block, offset, len).await {
+            Ok(None) => {}
+            Ok(found) => {
+                if is_astray {
+                    core.catch_up.call();
+                }
+                return Ok(found);
+            }
+            Err(error) => {
+                let reason =
+                    format!("block {} is not here, and another server does not answer: {error}", block.id);
+                outcome = Err(RpcError::TooMany { peer: core.address.clone(), reason });
+            }
+        }
+    }
+    outcome
+}

@@ -1,0 +1,74 @@
+//! Samples of the commands and messages of the upkeep: one of each variant.
+
+use crate::types::{
+    BlockId, BlockRef, Capacity, Checksum, Drain, Epoch, Group, GroupId, Job, NodeId, Orders, SessionId,
+    UpkeepStep,
+};
+use crate::wire::message::{MetaReply, MetaRequest};
+use crate::wire::upkeep::{Comparison, Duties, Home, Order, Ordered, Progress, Report};
+
+const NODE: NodeId = NodeId(101);
+const BLOCK: BlockId = BlockId { session: SessionId(7), index: 300 };
+const DRAIN: Drain = Drain { successor: Some(NodeId(104)), gives_up: true };
+
+pub(crate) fn orders() -> Orders {
+    Orders { drains: [(NODE, DRAIN)].into(), paused: Job::ALL.into(), rate_max: 1 << 20 }
+}
+
+pub(super) fn steps() -> [UpkeepStep; 5] {
+    [
+        UpkeepStep::Regroup {
+            epoch: Epoch(4),
+            groups: vec![Group { group: GroupId(2), members: vec![NODE] }],
+        },
+        UpkeepStep::Split { group: GroupId(2), part_count: 3 },
+        UpkeepStep::Remove { epoch: Epoch(4), node: NODE },
+        UpkeepStep::Order(orders()),
+        UpkeepStep::SetPolicy { replica_count: 3, durable_min: 2 },
+    ]
+}
+
+pub(super) fn requests() -> Vec<MetaRequest> {
+    let progress = Progress {
+        name: "scrub".into(),
+        left_count: 1,
+        done_count: 2,
+        done_len: 3,
+        elapsed_ms: 4,
+        error_count: 5,
+        last_error: "no".into(),
+    };
+    let report = Report {
+        node: NODE,
+        capacity: Capacity { total: 9, free: 8, block_count: 7 },
+        stored: 6,
+        compared: Some(Comparison { epoch: Epoch(4), incomplete: vec![GroupId(2)] }),
+        empty_at: Some(Epoch(5)),
+        workers: vec![progress],
+    };
+    let orders = [
+        Order::Drain(NODE, DRAIN),
+        Order::Keep(NODE),
+        Order::Policy { replica_count: Some(2), durable_min: None },
+        Order::Resume(Job::Drain),
+        Order::Limit(1 << 20),
+    ];
+    let mut all = vec![MetaRequest::Report(report), MetaRequest::Homes { node: NODE, blocks: vec![BLOCK] }];
+    all.extend(orders.into_iter().chain(Job::ALL.map(Order::Pause)).map(MetaRequest::Order));
+    all
+}
+
+pub(super) fn replies() -> Vec<MetaReply> {
+    let block = BlockRef { id: BLOCK, group: GroupId(2), len: 1000, checksum: Checksum(5) };
+    let homes =
+        vec![Home::Here, Home::Elsewhere { block, stayers: vec![NODE] }, Home::Pending, Home::Nowhere];
+    let mut all = vec![
+        MetaReply::Duties(Duties { compare_at: Epoch(4), rate_max: 1 << 20, scrubs: true }),
+        MetaReply::Homes(homes),
+    ];
+    all.extend(
+        [Ordered::Done, Ordered::Already, Ordered::Later, Ordered::Refused("no".into())]
+            .map(MetaReply::Ordered),
+    );
+    all
+}

@@ -1,0 +1,75 @@
+//! What the status says about the places of blocks: replicas that are missing, work that waits, and replicas
+//! that share a failure domain.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::placement::domain_count;
+use crate::types::{ClusterMap, Group, Job, NodeId};
+use crate::wire::status::{Health, HealthReason, UpkeepStatus};
+
+/// Names repairs that have not ended, and moves that cannot go on.
+pub(super) fn reasons(map: &ClusterMap, upkeep: Option<&UpkeepStatus>) -> Vec<HealthReason> {
+    let reason = |health, what| HealthReason { health, what, hint: "see `pohmelfs workers`".into() };
+    let replica_count = map.layout.replica_count;
+    let mut reasons = Vec::new();
+    let short = map.groups.values().filter(|group| group.members.len() < replica_count.into()).count();
+    if short > 0 {
+        reasons.push(reason(
+            Health::Degraded,
+            format!("{short} groups have fewer than {replica_count} data servers"),
+        ));
+    }
+    // The new members of such a group answer, but have nobody to fetch from.
+    let is_away = |node: &&NodeId| map.data.get(node).is_some_and(|server| !server.state.answers());
+    let is_deserted = |group: &&Group| {
+        let away = group.members.iter().filter(is_away).count();
+        (usize::from(replica_count)..group.members.len()).contains(&away)
+    };
+    let deserted = map.groups.values().filter(is_deserted).count();
+    if deserted > 0 {
+        reasons.push(HealthReason {
+            health: Health::Down,
+            what: format!("{deserted} groups have lost as many servers as they have replicas"),
+            hint: "start one of these servers again: `pohmelfs check` names the files that cannot be read"
+                .into(),
+        });
+    }
+    for work in upkeep.iter().flat_map(|upkeep| &upkeep.work) {
+        let (name, left) = (&work.name, work.blocks_left);
+        let repairs = name == Job::Repair.name() && (left > 0 || work.state == "running");
+        let what = match work.state.as_str() {
+            "paused" => format!("the {name} is paused"),
+            "waiting" if left > 0 => format!("the {name} of {left} blocks waits for {}", work.waits_for),
+            _ if repairs => format!("the repair has {left} blocks left"),
+            _ => continue,
+        };
+        reasons.push(reason(if repairs { Health::Degraded } else { Health::Ok }, what));
+    }
+    reasons
+}
+
+/// Names the data servers that keep replicas of the same blocks in one failure domain, and the reason.
+pub(super) fn of_domains(map: &ClusterMap) -> Vec<String> {
+    let mut sharing: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for group in map.groups.values() {
+        let stayers = || map.stayers(group).iter().filter_map(|node| map.data.get(node));
+        for server in stayers().filter(|one| stayers().filter(|other| other.domain == one.domain).count() > 1)
+        {
+            sharing.entry(&server.domain.0).or_default().insert(&server.name);
+        }
+    }
+    let up = map.data.values().filter(|server| server.state.takes_blocks());
+    let (count, wanted) = (domain_count(map, up.map(|server| &server.node)), map.layout.replica_count);
+    let why = if count < wanted.into() {
+        format!("{wanted} replicas need {wanted} domains, and the servers that are up have {count}")
+    } else {
+        "the rebalance separates them where another domain has room".to_owned()
+    };
+    let note = |(domain, names): (&str, BTreeSet<&str>)| {
+        format!(
+            "{} keep replicas of the same blocks in the failure domain {domain}: {why}",
+            Vec::from_iter(names).join(", ")
+        )
+    };
+    sharing.into_iter().map(note).collect()
+}

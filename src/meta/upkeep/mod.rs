@@ -1,0 +1,250 @@
+//! The leader's part of the upkeep: it begins and ends moves of groups, and removes drained servers.
+//!
+//! `worker` runs [`Upkeep::run`] while this server leads; `service` passes on reports and orders. `table`
+//! holds what data servers reported, `orders` judges what operators ask for, `progress` makes the status.
+//! Holds: all that must outlive this leader is in the map and in the orders; no decision here deletes a
+//! replica (decision 0027). Not here: the choice of moves (`placement`), and copying (`data`).
+
+mod orders;
+mod progress;
+mod table;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+pub(super) use self::table::Patience;
+use self::table::Table;
+use super::proposer::Proposer;
+use super::reader::StateReader;
+use crate::namespace::{self, Op};
+use crate::placement::{self, Facts, Plan, Size};
+use crate::runtime::{self, Failures, Instant};
+use crate::types::{ClusterMap, Epoch, FsError, Group, GroupId, Job, Level, Orders, UpkeepStep};
+use crate::wire::RpcError;
+use crate::wire::status::{UpkeepStatus, WorkStatus};
+use crate::wire::upkeep::{Duties, Order, Ordered, Report};
+
+/// Pause between two rounds: about as long as between two reports of a server.
+const ROUND_PAUSE: Duration = Duration::from_millis(300);
+/// A round in a large cluster is followed by a pause this many times as long.
+const ROUND_REST: u32 = 10;
+/// Blocks that are counted in one read of the state.
+const PAGE: usize = 1024;
+/// A census is used this many times as long as it took, and at least for [`CENSUS_TTL_MIN`].
+const CENSUS_REST: u32 = 50;
+const CENSUS_TTL_MIN: Duration = Duration::from_secs(1);
+/// Most groups in one command: some ten KiB.
+const GROUPS_MAX: usize = 1024;
+
+/// The sizes of all groups.
+struct Census {
+    sizes: BTreeMap<GroupId, Size>,
+    good_until: Instant,
+}
+
+/// The upkeep during one term of a leader.
+pub(super) struct Upkeep {
+    reader: Arc<StateReader>,
+    proposer: Proposer,
+    table: Mutex<Table>,
+    census: Mutex<Option<Census>>,
+    /// An order waits for a census.
+    wants_census: AtomicBool,
+    /// Held from reading the map until the steps that follow from it are committed.
+    deciding: tokio::sync::Mutex<()>,
+    /// The status of the moves, as of the last round.
+    moves: Mutex<Vec<WorkStatus>>,
+}
+
+impl Upkeep {
+    pub(super) fn new(reader: Arc<StateReader>, proposer: Proposer, patience: Patience) -> Self {
+        Self {
+            reader,
+            proposer,
+            table: Mutex::new(Table::begin(runtime::now(), patience)),
+            census: Mutex::default(),
+            wants_census: AtomicBool::new(false),
+            deciding: tokio::sync::Mutex::default(),
+            moves: Mutex::default(),
+        }
+    }
+
+    /// Runs rounds until the future is dropped.
+    pub(super) async fn run(&self) {
+        let failures = Failures::new();
+        loop {
+            runtime::sleep(ROUND_PAUSE).await;
+            match self.round().await {
+                Ok(took) => runtime::sleep(took * ROUND_REST).await,
+                // The cluster is being restored.
+                Err(RpcError::NotReady { .. }) => {}
+                Err(error) => {
+                    if let Some(failures) = failures.failed(&error) {
+                        tracing::warn!(%error, failures, "a step of the upkeep failed and is decided again");
+                    }
+                }
+            }
+        }
+    }
+
+    /// Notes the report of a data server, and tells it what to do.
+    pub(super) fn report(&self, report: Report) -> Result<Duties, RpcError> {
+        let (map, orders) = self.state()?;
+        let mut table = self.table.lock();
+        let compare_at = table.compare_at(report.node);
+        if map.data.contains_key(&report.node) {
+            table.heard(report, runtime::now());
+        }
+        Ok(Duties { compare_at, rate_max: orders.rate_max, scrubs: !orders.paused.contains(&Job::Scrub) })
+    }
+
+    /// Commits the order of an operator, or says why not.
+    pub(super) async fn order(&self, order: Order) -> Result<Ordered, RpcError> {
+        let _deciding = self.deciding.lock().await;
+        let (map, mut facts) = self.facts()?;
+        if matches!(order, Order::Drain(..) | Order::Policy { .. }) {
+            let Some(sizes) = self.sizes().filter(|_| self.table.lock().knows_all(&map, runtime::now()))
+            else {
+                self.wants_census.store(true, Relaxed);
+                return Ok(Ordered::Later);
+            };
+            facts.sizes = sizes;
+        }
+        let (groups, step) = match orders::judge(order, &map, facts) {
+            Ok(Some(steps)) => steps,
+            Ok(None) => return Ok(Ordered::Already),
+            Err(reason) => return Ok(Ordered::Refused(reason)),
+        };
+        if !(self.regroup(map.epoch, &groups).await? && self.commit(step).await?) {
+            return Ok(Ordered::Later);
+        }
+        tracing::info!(?order, "an operator's order is committed");
+        Ok(Ordered::Done)
+    }
+
+    /// The policy, and all background work; none while the state cannot be read.
+    pub(super) fn status(&self) -> Option<UpkeepStatus> {
+        let (map, orders) = self.state().ok()?;
+        let mut work = self.moves.lock().clone();
+        work.extend(progress::of_workers(&map, &self.table.lock()));
+        for line in work.iter_mut().filter(|line| orders.paused.iter().any(|job| job.name() == line.name)) {
+            (line.state, line.seconds_left) = ("paused".into(), None);
+        }
+        Some(UpkeepStatus {
+            replicas: map.layout.replica_count,
+            write_rule: map.layout.durable_min,
+            rate_max: orders.rate_max,
+            draining: orders.drains.keys().map(|node| node.0).collect(),
+            work,
+        })
+    }
+
+    /// Ends the moves that are complete, and begins the next ones. Returns the time that it took to decide.
+    async fn round(&self) -> Result<Duration, RpcError> {
+        if self.reader.level()? < Level::UPKEEP {
+            *self.moves.lock() = progress::before_upgrade();
+            return Ok(Duration::ZERO);
+        }
+        let (map, facts) = self.facts()?;
+        let has_work = facts.is_uneven() || self.table.lock().has_moves() || !facts.jobs(&map).is_empty();
+        let sizes = match self.sizes() {
+            None if self.wants_census.swap(false, Relaxed) || has_work => Some(self.count().await?),
+            sizes => sizes,
+        };
+        let _deciding = self.deciding.lock().await;
+        let began = runtime::now();
+        let (map, mut facts) = self.facts()?;
+        let may_plan = has_work && self.table.lock().knows_all(&map, began);
+        facts.sizes = sizes.unwrap_or_default();
+        let mut plan = if may_plan { placement::plan(&map, &facts) } else { Plan::default() };
+        let (ended, drained) = {
+            let mut table = self.table.lock();
+            *self.moves.lock() = progress::of_moves(&map, &facts, &plan, &table);
+            table.expect(&plan.moves);
+            (table.ended(&map), table.drained(&map, &facts))
+        };
+        let took = began.elapsed();
+        if let Some(node) = drained {
+            if self.commit(UpkeepStep::Remove { epoch: map.epoch, node }).await? {
+                tracing::info!(%node, "a drained data server is removed");
+            }
+            return Ok(took);
+        }
+        plan.moves.retain(|moved| !ended.iter().any(|group| group.group == moved.group));
+        self.regroup(map.epoch, &[ended, plan.moves].concat()).await?;
+        for (group, part_count) in plan.splits {
+            *self.census.lock() = None;
+            self.commit(UpkeepStep::Split { group, part_count }).await?;
+            tracing::info!(%group, part_count, "a group is split");
+        }
+        Ok(took)
+    }
+
+    fn state(&self) -> Result<(Arc<ClusterMap>, Orders), RpcError> {
+        self.reader.read(|view, epoch| Ok((self.reader.map_of(view, epoch)?, namespace::orders(view)?)))
+    }
+
+    /// The map, and the facts without the sizes of groups.
+    fn facts(&self) -> Result<(Arc<ClusterMap>, Facts), RpcError> {
+        let (map, orders) = self.state()?;
+        let facts = self.table.lock().observe(&map, orders, runtime::now(), runtime::wall_clock());
+        Ok((map, facts))
+    }
+
+    /// The sizes of the groups, if they were counted lately.
+    fn sizes(&self) -> Option<BTreeMap<GroupId, Size>> {
+        let census = self.census.lock();
+        census.as_ref().filter(|census| runtime::now() < census.good_until).map(|census| census.sizes.clone())
+    }
+
+    /// Counts the blocks of all groups. The result only guides choices, so updates may go on meanwhile.
+    async fn count(&self) -> Result<BTreeMap<GroupId, Size>, RpcError> {
+        let began = runtime::now();
+        let (mut sizes, mut after) = (BTreeMap::<GroupId, Size>::new(), None);
+        loop {
+            let page = self.reader.read(|view, _| namespace::blocks(view, after, PAGE))?;
+            for block in &page {
+                let size = sizes.entry(block.group).or_default();
+                size.block_count += 1;
+                size.len += u64::from(block.len);
+            }
+            if page.len() < PAGE {
+                break;
+            }
+            after = page.last().map(|block| block.id);
+            runtime::yield_now().await;
+        }
+        let good_until = runtime::now() + (began.elapsed() * CENSUS_REST).max(CENSUS_TTL_MIN);
+        *self.census.lock() = Some(Census { sizes: sizes.clone(), good_until });
+        Ok(sizes)
+    }
+
+    /// Commits new members of groups. False if something else has changed the map since `epoch`.
+    async fn regroup(&self, mut epoch: Epoch, groups: &[Group]) -> Result<bool, RpcError> {
+        for groups in groups.chunks(GROUPS_MAX) {
+            if !self.commit(UpkeepStep::Regroup { epoch, groups: groups.to_vec() }).await? {
+                return Ok(false);
+            }
+            for Group { group, members } in groups {
+                tracing::info!(%group, ?members, "a group has other members");
+            }
+            epoch = epoch.next();
+        }
+        Ok(true)
+    }
+
+    /// False if the step was decided on an older map.
+    async fn commit(&self, step: UpkeepStep) -> Result<bool, RpcError> {
+        match self.proposer.submit(Op::Upkeep(step)).await? {
+            Ok(_) => Ok(true),
+            Err(FsError::Busy) => Ok(false),
+            Err(error) => {
+                Err(RpcError::Internal { reason: format!("the namespace refuses the step: {error}") })
+            }
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! The table of background work: how much is left, how fast it goes, and what it waits for.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::table::{Table, Wait};
+use crate::placement::{Facts, Plan};
+use crate::types::{ClusterMap, Group, GroupId, Job, NodeId};
+use crate::wire::status::WorkStatus;
+use crate::wire::upkeep::Progress;
+
+/// The jobs that move groups.
+const MOVING: [Job; 3] = [Job::Repair, Job::Drain, Job::Rebalance];
+/// The workers of each data server. The first one copies the blocks of all moves.
+const WORKERS: [&str; 4] = ["catch_up", "hand_over", "reclaim", "scrub"];
+
+fn line(name: &str, state: &str) -> WorkStatus {
+    WorkStatus { name: name.into(), state: state.into(), ..WorkStatus::default() }
+}
+
+/// The lines of the moves while the format level does not allow them.
+pub(super) fn before_upgrade() -> Vec<WorkStatus> {
+    let waits_for = "a newer format level: see `pohmelfs cluster upgrade`";
+    MOVING.map(|job| WorkStatus { waits_for: waits_for.into(), ..line(job.name(), "waiting") }).into()
+}
+
+/// The lines of the jobs that move groups.
+pub(super) fn of_moves(map: &ClusterMap, facts: &Facts, plan: &Plan, table: &Table) -> Vec<WorkStatus> {
+    // A group that moves without a leaver is getting one more replica.
+    let moving = map.groups.values().filter(|group| table.is_moving(group.group));
+    let jobs = moving.map(|group| (group, Job::Repair)).chain(facts.jobs(map));
+    let jobs: BTreeMap<GroupId, (&Group, Job)> =
+        jobs.map(|(group, job)| (group.group, (group, job))).collect();
+    let mut planned =
+        plan.moves.iter().map(|moved| &moved.group).chain(plan.splits.iter().map(|split| &split.0));
+    let begins_rebalance = planned.any(|group| !jobs.contains_key(group));
+    let of_job = |job: Job| {
+        let groups = jobs.values().filter(|(_, of)| *of == job).map(|(group, _)| *group);
+        let drains = facts.orders.drains.keys().filter(|_| job == Job::Drain);
+        let waits = groups.clone().filter_map(|group| table.wait_of(map, group));
+        let wait =
+            waits.chain(drains.clone().filter_map(|node| table.wait_of_drain(map, facts, *node))).max();
+        let waits_for = if groups.clone().any(|group| plan.homeless.contains(&group.group)) {
+            let place = if job == Job::Rebalance { " in another failure domain" } else { "" };
+            format!("another data server with room{place}: add one")
+        } else {
+            wait.map_or_else(String::new, |wait| describe(map, wait))
+        };
+        let copying = groups.clone().filter(|group| facts.copying.contains(&group.group));
+        let fetchers: BTreeSet<&NodeId> = copying.filter_map(|group| map.stayers(group).last()).collect();
+        let is_idle =
+            groups.clone().count() + drains.count() == 0 && !(job == Job::Rebalance && begins_rebalance);
+        if is_idle {
+            return line(job.name(), "idle");
+        }
+        let fetches = fetchers.iter().filter_map(|node| worker(table, **node, WORKERS[0]));
+        let fetches = fetches.filter(|fetch| fetch.left_count > 0);
+        let sizes = groups.map(|group| facts.size(group.group));
+        let uneven_len = if job == Job::Rebalance && facts.is_uneven() { plan.uneven_len } else { 0 };
+        let (len, count) =
+            sizes.fold((uneven_len, 0), |sum, size| (sum.0 + size.len, sum.1 + size.block_count));
+        let bytes_left = len.saturating_sub(sum(fetches.clone().map(|fetch| fetch.done_len)));
+        let rate = sum(fetches.clone().map(rate));
+        let state = if fetchers.is_empty() && !waits_for.is_empty() { "waiting" } else { "running" };
+        WorkStatus {
+            blocks_left: count.saturating_sub(sum(fetches.map(|fetch| fetch.done_count))),
+            bytes_left,
+            rate,
+            seconds_left: bytes_left.checked_div(rate),
+            waits_for,
+            ..line(job.name(), state)
+        }
+    };
+    MOVING.map(of_job).into()
+}
+
+/// The lines of the workers of the data servers.
+pub(super) fn of_workers(map: &ClusterMap, table: &Table) -> [WorkStatus; 4] {
+    WORKERS.map(|name| {
+        let all = map.data.values().filter_map(|server| Some((server, worker(table, server.node, name)?)));
+        let busy = all.clone().map(|(_, progress)| progress).filter(|progress| progress.left_count > 0);
+        // The blocks that are left count like those that are done.
+        let scaled = |progress: &Progress, of_done: u64| {
+            of_done.saturating_mul(progress.left_count).checked_div(progress.done_count)
+        };
+        let worst = all.clone().filter(|(_, p)| p.error_count > 0).max_by_key(|(_, p)| p.error_count);
+        let blocks_left = sum(busy.clone().map(|progress| progress.left_count));
+        WorkStatus {
+            blocks_left,
+            bytes_left: sum(busy.clone().filter_map(|progress| scaled(progress, progress.done_len))),
+            rate: sum(busy.clone().map(rate)),
+            seconds_left: busy
+                .filter_map(|progress| scaled(progress, progress.elapsed_ms))
+                .max()
+                .map(|ms| ms / 1000),
+            error_count: sum(all.map(|(_, progress)| progress.error_count)),
+            last_error: worst
+                .map_or_else(String::new, |(server, p)| format!("{}: {}", server.name, p.last_error)),
+            ..line(name, if blocks_left > 0 { "running" } else { "idle" })
+        }
+    })
+}
+
+fn worker<'t>(table: &'t Table, node: NodeId, name: &str) -> Option<&'t Progress> {
+    table.reports().get(&node)?.workers.iter().find(|progress| progress.name == name)
+}
+
+fn rate(progress: &Progress) -> u64 {
+    progress.done_len.saturating_mul(1000) / progress.elapsed_ms.max(1)
+}
+
+fn sum(reported: impl Iterator<Item = u64>) -> u64 {
+    reported.fold(0, u64::saturating_add)
+}
+
+fn describe(map: &ClusterMap, wait: Wait) -> String {
+    let (node, why) = match wait {
+        Wait::Working => return String::new(),
+        Wait::Unreported(node) => (node, "has sent no report: if it runs an older program, upgrade it"),
+        Wait::Away(node) => (node, "does not answer: start it, or give it up with `pohmelfs cluster remove`"),
+        Wait::Lacks(node) => (node, "cannot fetch some blocks: see `pohmelfs check`"),
+    };
+    let name = map.data.get(&node).map_or_else(|| node.to_string(), |server| server.name.clone());
+    format!("data server {name}, which {why}")
+}

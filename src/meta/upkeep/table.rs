@@ -1,0 +1,327 @@
+//! What data servers have reported to this leader, and the reports that it waits for.
+//!
+//! Holds: a move ends only when each stayer is up and has made a complete comparison under a map that had the
+//! present members. A new leader knows of no such map but the one that it finds. Not here: timers; every
+//! method takes the time.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crate::placement::{Facts, Space};
+use crate::runtime::Instant;
+use crate::types::{ClusterMap, DataNode, Epoch, Group, GroupId, NodeId, NodeState, Orders, Timestamp};
+use crate::wire::upkeep::{Comparison, Report};
+
+/// How long decisions wait for the first report of a server that is up. Older programs never send one.
+const FIRST_REPORT: Duration = Duration::from_secs(3);
+/// Repairs wait this many times as long if several servers are down, and more than a third of all. Then the
+/// network has most likely failed, and the copies would fill the remaining servers for nothing.
+const OUTAGE_FACTOR: u32 = 6;
+
+/// How long a data server may be silent.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::meta) struct Patience {
+    /// After this it is down.
+    pub down_after: Duration,
+    /// After this it is lost: other servers take its place.
+    pub repair_after: Duration,
+}
+
+/// What a move waits for; the more serious reasons come last.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Wait {
+    /// A server compares and fetches.
+    Working,
+    /// This server sends no reports.
+    Unreported(NodeId),
+    /// This server does not answer.
+    Away(NodeId),
+    /// This server could not fetch some blocks.
+    Lacks(NodeId),
+}
+
+/// The members and the number of stayers of a moving group, and the first map in which this leader saw them.
+#[derive(Default)]
+struct Move {
+    members: Vec<NodeId>,
+    stayer_count: usize,
+    since: Epoch,
+}
+
+pub(super) struct Table {
+    began: Instant,
+    patience: Patience,
+    reports: BTreeMap<NodeId, Report>,
+    /// The state of each server, and when this leader first saw it.
+    states: BTreeMap<NodeId, (NodeState, Instant)>,
+    /// Since when each server has lacked blocks and had no room.
+    cramped: BTreeMap<NodeId, Instant>,
+    moves: BTreeMap<GroupId, Move>,
+    /// Servers to be drained that are in no group, and the first map in which this leader saw that.
+    groupless: BTreeMap<NodeId, Epoch>,
+    compare_at: BTreeMap<NodeId, Epoch>,
+}
+
+impl Table {
+    pub(super) fn begin(now: Instant, patience: Patience) -> Self {
+        Self {
+            began: now,
+            patience,
+            reports: BTreeMap::new(),
+            states: BTreeMap::new(),
+            cramped: BTreeMap::new(),
+            moves: BTreeMap::new(),
+            groupless: BTreeMap::new(),
+            compare_at: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn heard(&mut self, report: Report, now: Instant) {
+        if report.capacity.free == 0 && report.compared.as_ref().is_some_and(|c| !c.incomplete.is_empty()) {
+            self.cramped.entry(report.node).or_insert(now);
+        } else {
+            self.cramped.remove(&report.node);
+        }
+        self.reports.insert(report.node, report);
+    }
+
+    /// The last report of each server that answers.
+    pub(super) const fn reports(&self) -> &BTreeMap<NodeId, Report> {
+        &self.reports
+    }
+
+    /// The oldest map under which a comparison of `node` helps all its moves.
+    pub(super) fn compare_at(&self, node: NodeId) -> Epoch {
+        self.compare_at.get(&node).copied().unwrap_or_default()
+    }
+
+    /// True if every server that is up has reported, or has had the time for it.
+    pub(super) fn knows_all(&self, map: &ClusterMap, now: Instant) -> bool {
+        let mut up = map.data.values().filter(|server| server.state == NodeState::Up);
+        up.all(|server| self.reports.contains_key(&server.node) || self.in_state(server, now) > FIRST_REPORT)
+    }
+
+    fn in_state(&self, server: &DataNode, now: Instant) -> Duration {
+        now.saturating_duration_since(self.states.get(&server.node).map_or(self.began, |(_, since)| *since))
+    }
+
+    pub(super) fn has_moves(&self) -> bool {
+        !self.moves.is_empty()
+    }
+
+    pub(super) fn is_moving(&self, group: GroupId) -> bool {
+        self.moves.contains_key(&group)
+    }
+
+    /// Notes that these groups are about to get a stayer. The map does not show that if no member leaves.
+    pub(super) fn expect(&mut self, groups: &[Group]) {
+        for group in groups {
+            self.moves.entry(group.group).or_default();
+        }
+    }
+
+    /// Takes in the map, and returns the facts for a plan, without the sizes of groups.
+    pub(super) fn observe(
+        &mut self,
+        map: &ClusterMap,
+        orders: Orders,
+        now: Instant,
+        clock: Timestamp,
+    ) -> Facts {
+        for server in map.data.values() {
+            if self.states.get(&server.node).is_none_or(|(state, _)| *state != server.state) {
+                self.states.insert(server.node, (server.state, now));
+                self.groupless.remove(&server.node);
+            }
+            if !server.state.answers() {
+                self.reports.remove(&server.node);
+            }
+        }
+        let members = map.grouped();
+        self.groupless.retain(|node, _| orders.drains.contains_key(node) && !members.contains(node));
+        for node in orders.drains.keys().filter(|node| !members.contains(node)) {
+            self.groupless.entry(*node).or_insert(map.epoch);
+        }
+        self.follow_moves(map);
+        let up = map.data.values().filter(|server| server.state.takes_blocks());
+        let space = |r: &Report| Space { total: r.capacity.total, free: r.capacity.free, stored: r.stored };
+        let cramped = self.cramped.iter().filter(|(_, since)| now >= **since + self.patience.repair_after);
+        let cramped = cramped.filter_map(|(node, _)| Some((*node, self.compared(*node, Epoch(0))?)));
+        let copying = map.groups.values().filter(|group| self.wait_of(map, group) == Some(Wait::Working));
+        Facts {
+            orders,
+            takers: up
+                .filter_map(|server| Some((server.node, space(self.reports.get(&server.node)?))))
+                .collect(),
+            lost: self.lost(map, &members, now, clock),
+            cramped: cramped
+                .flat_map(|(node, c)| c.incomplete.iter().map(move |group| (*group, node)))
+                .collect(),
+            copying: copying.map(|group| group.group).collect(),
+            sizes: BTreeMap::new(),
+        }
+    }
+
+    /// Updates the moves, and the comparisons that they and the drains need.
+    fn follow_moves(&mut self, map: &ClusterMap) {
+        let is_down =
+            |node: &NodeId| map.data.get(node).is_some_and(|server| server.state == NodeState::Down);
+        let of_all = self.groupless.iter().filter(|(node, _)| is_down(node)).map(|(_, since)| *since).max();
+        self.compare_at = map.data.keys().map(|node| (*node, of_all.unwrap_or_default())).collect();
+        for group in map.groups.values() {
+            let stayers = map.stayers(group);
+            let has_leavers = stayers.len() < group.members.len();
+            if !has_leavers && !self.is_moving(group.group) {
+                continue;
+            }
+            let known = self.moves.entry(group.group).or_default();
+            if !has_leavers && known.members.len() > stayers.len() {
+                // The leavers are gone.
+                self.moves.remove(&group.group);
+                continue;
+            }
+            if known.members != group.members || known.stayer_count != stayers.len() {
+                *known =
+                    Move { members: group.members.clone(), stayer_count: stayers.len(), since: map.epoch };
+            }
+            for node in stayers {
+                let at = self.compare_at.entry(*node).or_default();
+                *at = known.since.max(*at);
+            }
+            if !has_leavers && self.wait_of(map, group).is_none() {
+                self.moves.remove(&group.group);
+            }
+        }
+    }
+
+    fn lost(
+        &self,
+        map: &ClusterMap,
+        members: &BTreeSet<NodeId>,
+        now: Instant,
+        clock: Timestamp,
+    ) -> BTreeSet<NodeId> {
+        let away = map.data.values().filter(|server| !server.state.answers());
+        let away_count = away.clone().filter(|server| members.contains(&server.node)).count();
+        let is_outage = away_count > 1 && 3 * away_count > members.len();
+        let limit = self.patience.repair_after * if is_outage { OUTAGE_FACTOR } else { 1 };
+        // The time in the map outlasts leaders. The leader's own count goes on if a clock was set back.
+        let is_lost = |server: &&DataNode| {
+            let by_map = u64::try_from(clock.0.saturating_sub(server.since.0)).unwrap_or(0);
+            let down_for = Duration::from_nanos(by_map).max(self.in_state(server, now));
+            server.state == NodeState::Down && self.patience.down_after + down_for >= limit
+        };
+        away.filter(is_lost).map(|server| server.node).collect()
+    }
+
+    /// The last comparison of `node`, unless it began before the map `since`.
+    fn compared(&self, node: NodeId, since: Epoch) -> Option<&Comparison> {
+        self.reports.get(&node)?.compared.as_ref().filter(|compared| compared.epoch >= since)
+    }
+
+    /// Why `server` has no comparison since the map `since` that `is_good`; none if it has one.
+    fn wait_for(
+        &self,
+        server: &DataNode,
+        since: Epoch,
+        is_good: impl Fn(&Comparison) -> bool,
+    ) -> Option<Wait> {
+        match self.compared(server.node, since) {
+            _ if !server.state.answers() => Some(Wait::Away(server.node)),
+            Some(compared) => (!is_good(compared)).then_some(Wait::Lacks(server.node)),
+            None if self.reports.contains_key(&server.node) => Some(Wait::Working),
+            None => Some(Wait::Unreported(server.node)),
+        }
+    }
+
+    /// What the move of a group waits for; none if it is complete, or the group does not move.
+    pub(super) fn wait_of(&self, map: &ClusterMap, group: &Group) -> Option<Wait> {
+        let since = self.moves.get(&group.group)?.since;
+        let stayers = map.stayers(group).iter().filter_map(|node| map.data.get(node));
+        stayers
+            .filter_map(|stayer| self.wait_for(stayer, since, |c| !c.incomplete.contains(&group.group)))
+            .max()
+    }
+
+    /// The groups whose moves are complete, without their leavers.
+    pub(super) fn ended(&self, map: &ClusterMap) -> Vec<Group> {
+        let moving = self.moves.keys().filter_map(|group| map.groups.get(group));
+        let ended =
+            moving.filter(|g| map.stayers(g).len() < g.members.len() && self.wait_of(map, g).is_none());
+        ended.map(|group| Group { group: group.group, members: map.stayers(group).to_vec() }).collect()
+    }
+
+    /// What the removal of a server with a drain order waits for; none if it may be removed.
+    pub(super) fn wait_of_drain(&self, map: &ClusterMap, facts: &Facts, node: NodeId) -> Option<Wait> {
+        let (Some(&since), Some(server)) = (self.groupless.get(&node), map.data.get(&node)) else {
+            return Some(Wait::Working);
+        };
+        if server.state.answers() {
+            let Some(report) = self.reports.get(&node) else { return Some(Wait::Unreported(node)) };
+            return (report.empty_at < Some(since)).then_some(Wait::Working);
+        }
+        let gives_up = facts.orders.drains.get(&node).is_some_and(|drain| drain.gives_up);
+        if !(facts.lost.contains(&node) || (gives_up && server.state == NodeState::Down)) {
+            return Some(Wait::Away(node));
+        }
+        // A block that was published after its group had moved may be on this server alone.
+        let others = map.grouped().into_iter().filter_map(|other| map.data.get(&other));
+        others.filter_map(|other| self.wait_for(other, since, |c| c.incomplete.is_empty())).max()
+    }
+
+    /// A server that may be removed now.
+    pub(super) fn drained(&self, map: &ClusterMap, facts: &Facts) -> Option<NodeId> {
+        self.groupless.keys().copied().find(|node| self.wait_of_drain(map, facts, *node).is_none())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::placement::testing::{map_of, set_state};
+    use crate::runtime;
+
+    const MINUTE: Duration = Duration::from_secs(60);
+
+    /// A table, and a map of epoch 7 in which a group moves from server 101 to 104.
+    fn moving() -> (Table, ClusterMap) {
+        let mut map = ClusterMap { epoch: Epoch(7), ..map_of(&["a", "b", "c", "d"]) };
+        map.groups.insert(
+            GroupId(1),
+            Group { group: GroupId(1), members: [102, 103, 104, 101].map(NodeId).into() },
+        );
+        (Table::begin(runtime::now(), Patience { down_after: MINUTE, repair_after: 10 * MINUTE }), map)
+    }
+
+    #[test]
+    fn a_move_ends_when_all_stayers_are_up_and_complete_under_its_map() {
+        let (mut table, mut map) = moving();
+        let mut ends = |map: &ClusterMap, id, epoch, incomplete: &[GroupId]| {
+            let compared = Some(Comparison { epoch: Epoch(epoch), incomplete: incomplete.into() });
+            table.heard(Report { node: NodeId(id), compared, ..Report::default() }, table.began);
+            table.observe(map, Orders::default(), table.began, Timestamp(0));
+            !table.ended(map).is_empty()
+        };
+        assert!(!ends(&map, 102, 7, &[]) && !ends(&map, 103, 7, &[]));
+        assert!(!ends(&map, 104, 6, &[]), "the comparison began before the move");
+        assert!(!ends(&map, 104, 7, &[GroupId(1)]));
+        assert!(ends(&map, 104, 7, &[GroupId(2)]));
+        set_state(&mut map, NodeId(102), NodeState::Suspect);
+        assert!(!ends(&map, 104, 7, &[]));
+    }
+
+    #[test]
+    fn many_servers_that_are_down_at_once_are_lost_later() {
+        let (mut table, mut map) = moving();
+        let mut lost = |map: &ClusterMap, minutes: u64| {
+            table
+                .observe(map, Orders::default(), table.began, Timestamp(0).plus_millis(minutes * 60_000))
+                .lost
+                .len()
+        };
+        set_state(&mut map, NodeId(101), NodeState::Down);
+        assert_eq!((lost(&map, 8), lost(&map, 9)), (0, 1));
+        set_state(&mut map, NodeId(102), NodeState::Down);
+        assert_eq!((lost(&map, 58), lost(&map, 59)), (0, 2));
+    }
+}

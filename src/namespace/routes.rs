@@ -1,0 +1,102 @@
+//! Routes lead from the group that was stored with a block to the group that holds the block today.
+//!
+//! Extents, block records and the reclaim queue store a *tag*. A tag without a route is the id of a group.
+//!
+//! ```text
+//! group 1 is split in three:   1 -> Parts[2, 3, 4]    a hash of the block id selects the part
+//!                              2 -> Group(1)          the new tag of group 1; 3 and 4 are new groups
+//! ```
+//!
+//! `ops/publish` turns groups into tags; `query` and `inspect` turn tags into groups. Holds: no tag leaves
+//! this folder; a split does not affect blocks that are published after it.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::records::{Block, Record, read};
+use super::view::corrupt;
+use super::{View, ViewError, keys};
+use crate::types::{BlockId, BlockRef, Extent, ExtentSource, GroupId};
+
+/// Where the blocks with one tag are.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Route {
+    /// Divided between these higher tags. The first one leads to the group that was split.
+    Parts(Vec<GroupId>),
+    /// In this group.
+    Group(GroupId),
+}
+
+impl Record for Route {
+    const NAME: &'static str = "route";
+}
+
+/// Follows routes, and reads each of them once.
+pub(super) struct Routes<'v> {
+    view: &'v dyn View,
+    known: BTreeMap<GroupId, Option<Route>>,
+}
+
+impl<'v> Routes<'v> {
+    pub(super) fn new(view: &'v dyn View) -> Self {
+        Self { view, known: BTreeMap::new() }
+    }
+
+    /// The group of the block `id`, which was stored with `tag`.
+    pub(super) fn group(&mut self, id: BlockId, tag: GroupId) -> Result<GroupId, ViewError> {
+        let hash = |tag: GroupId| xxh3_64_with_seed(&keys::block(id), tag.0.into());
+        Ok(self.follow(tag, hash)?.1)
+    }
+
+    /// Replaces the tags in stored extents by groups.
+    pub(super) fn resolve(&mut self, extents: &mut [Extent]) -> Result<(), ViewError> {
+        for extent in extents {
+            if let ExtentSource::Block { block, .. } = &mut extent.source {
+                block.group = self.group(block.id, block.group)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The tag for new blocks of `group`.
+    pub(super) fn newest_tag(&mut self, group: GroupId) -> Result<GroupId, ViewError> {
+        Ok(self.follow(group, |_| 0)?.0)
+    }
+
+    /// The tag to store with a block that a client publishes. A block that is published again keeps its tag:
+    /// the client may name the group from before a split or from after it.
+    pub(super) fn tag_to_store(&mut self, block: &BlockRef) -> Result<GroupId, ViewError> {
+        match read::<Block>(self.view, &keys::block(block.id))? {
+            Some(known) if self.route(known.group)?.is_some() => Ok(known.group),
+            _ => self.newest_tag(block.group),
+        }
+    }
+
+    /// The last tag on the way from `tag`, and its group. At each split, `draw` selects the part.
+    fn follow(
+        &mut self,
+        mut tag: GroupId,
+        draw: impl Fn(GroupId) -> u64,
+    ) -> Result<(GroupId, GroupId), ViewError> {
+        loop {
+            let parts = match self.route(tag)? {
+                None => return Ok((tag, tag)),
+                Some(Route::Group(group)) => return Ok((tag, *group)),
+                Some(Route::Parts(parts)) => parts,
+            };
+            let index = draw(tag).checked_rem(parts.len() as u64).and_then(|i| usize::try_from(i).ok());
+            let next = index.map(|index| parts[index]).filter(|next| *next > tag);
+            tag = next.ok_or_else(|| corrupt(format!("the route of tag {tag} leads to no higher tag")))?;
+        }
+    }
+
+    fn route(&mut self, tag: GroupId) -> Result<&Option<Route>, ViewError> {
+        Ok(match self.known.entry(tag) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(free) => free.insert(read(self.view, &keys::route(tag))?),
+        })
+    }
+}

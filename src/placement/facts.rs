@@ -1,0 +1,125 @@
+//! What the leader knows beside the map when it plans moves, and what follows from it without a choice: the
+//! job that a group needs, and how much the servers can hold.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::types::{ClusterMap, Group, GroupId, Job, NodeId, Orders, Place, fitting};
+
+/// The fullness of a server without free space.
+const FULL: u64 = 1_000_000;
+/// Servers whose fullness differs by more than this, 4 %, are rebalanced.
+pub(super) const GAP_MAX: u64 = FULL / 25;
+
+/// The space of a data server, in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Space {
+    /// All space.
+    pub total: u64,
+    /// Room for new blocks.
+    pub free: u64,
+    /// Bytes of the stored blocks.
+    pub stored: u64,
+}
+
+impl Space {
+    /// The space that blocks can have: other programs may use the same disks.
+    #[must_use]
+    pub fn usable(self) -> u64 {
+        self.free.saturating_add(self.stored).min(self.total)
+    }
+
+    /// The part of all space that `len` bytes take, in millionths.
+    pub(super) fn share(self, len: u64) -> u64 {
+        u64::try_from(u128::from(len) * u128::from(FULL) / u128::from(self.total.max(1))).unwrap_or(u64::MAX)
+    }
+
+    /// The fullness with blocks of `len` bytes in all, in millionths.
+    pub(super) fn fullness(self, len: u64) -> u64 {
+        self.share((self.total - self.usable()).saturating_add(len))
+    }
+}
+
+/// The blocks of a group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Size {
+    /// Their number.
+    pub block_count: u64,
+    /// Their bytes.
+    pub len: u64,
+}
+
+/// What a plan is made from, beside the map.
+#[derive(Clone, Debug, Default)]
+pub struct Facts {
+    /// What operators have ordered.
+    pub orders: Orders,
+    /// The servers that can be given groups: they are up, and report their progress.
+    pub takers: BTreeMap<NodeId, Space>,
+    /// Servers that have been away for too long.
+    pub lost: BTreeSet<NodeId>,
+    /// Stayers that have lacked blocks of a group for too long, because they have no room.
+    pub cramped: BTreeSet<(GroupId, NodeId)>,
+    /// Groups whose last stayer is fetching their blocks.
+    pub copying: BTreeSet<GroupId>,
+    /// The sizes of the groups that have blocks.
+    pub sizes: BTreeMap<GroupId, Size>,
+}
+
+impl Facts {
+    /// The size of a group.
+    #[must_use]
+    pub fn size(&self, group: GroupId) -> Size {
+        self.sizes.get(&group).copied().unwrap_or_default()
+    }
+
+    /// The job that takes `node` out of `group`; none if the server may stay.
+    pub(super) fn evicts(&self, group: GroupId, node: NodeId) -> Option<Job> {
+        if self.lost.contains(&node) || self.cramped.contains(&(group, node)) {
+            return Some(Job::Repair);
+        }
+        self.orders.drains.contains_key(&node).then_some(Job::Drain)
+    }
+
+    /// The groups that are not as they should be, each with its most urgent job.
+    #[must_use]
+    pub fn jobs<'m>(&self, map: &'m ClusterMap) -> Vec<(&'m Group, Job)> {
+        let replica_count = usize::from(map.layout.replica_count);
+        let domains_possible = domain_count(map, self.takers.keys()).min(replica_count);
+        let job = |group: &Group| {
+            if group.members.len() < replica_count {
+                return Some(Job::Repair);
+            }
+            let is_untidy =
+                group.members.len() > replica_count || domain_count(map, &group.members) < domains_possible;
+            let evicts = group.members.iter().filter_map(|node| self.evicts(group.group, *node)).min();
+            evicts.or(is_untidy.then_some(Job::Rebalance))
+        };
+        map.groups.values().filter_map(|group| Some((group, job(group)?))).collect()
+    }
+
+    /// True if the servers are filled so unevenly that moves may help. Needs no sizes.
+    #[must_use]
+    pub fn is_uneven(&self) -> bool {
+        let all = || self.takers.values().map(|space| space.fullness(space.stored));
+        all().max().zip(all().min()).is_some_and(|(most, least)| most - least > GAP_MAX)
+    }
+
+    /// The bytes of all blocks, each block counted once.
+    #[must_use]
+    pub fn total_len(&self) -> u64 {
+        self.sizes.values().map(|size| size.len).sum()
+    }
+
+    /// The bytes that the takers can hold with `replica_count` replicas.
+    #[must_use]
+    pub fn room(&self, replica_count: u8) -> u64 {
+        let places = self.takers.values().map(|space| Place { room: space.usable(), each_max: 1 });
+        fitting(&places.collect::<Vec<_>>(), replica_count.into())
+    }
+}
+
+/// The number of different failure domains of `nodes`.
+pub fn domain_count<'n>(map: &ClusterMap, nodes: impl IntoIterator<Item = &'n NodeId>) -> usize {
+    let domains = nodes.into_iter().filter_map(|node| Some(&map.data.get(node)?.domain));
+    domains.collect::<BTreeSet<_>>().len()
+}

@@ -1,0 +1,330 @@
+//! Choosing the next moves: which group gets which server as a stayer, and which stayer becomes a leaver.
+//!
+//! `meta/upkeep` commits a [`Plan`] and asks again. Holds: a plan takes no member out of a group; a server
+//! counts with the bytes that it will keep when all moves have ended, so a plan does not depend on their
+//! progress. Not here: when a move has ended (`meta/upkeep`).
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::facts::{Facts, GAP_MAX, Size, domain_count};
+use crate::types::{BLOCK_LEN_MAX, ClusterMap, Group, GroupId, Job, NodeId, UpkeepStep};
+
+/// Most moves in one plan, so that its command stays small.
+const MOVES_MAX: usize = 256;
+/// Most splits in one plan: each is a command that reads all groups.
+const SPLITS_MAX: usize = 16;
+/// Most groups that one server fetches at a time. More endangered groups wait for no more than these.
+const INCOMING_MAX: usize = 8;
+/// The same for a rebalance, which leaves places free for repairs.
+const INCOMING_REBALANCED_MAX: usize = 4;
+/// A move takes at most a fiftieth of a member's space: half of the gap that a rebalance leaves.
+const STEPS_PER_SERVER: u64 = 50;
+/// Most bytes of a move away from a full server, for which writers wait: half a second at the default rate.
+const URGENT_LEN_MAX: u64 = 64 << 20;
+const BLOCK: u64 = BLOCK_LEN_MAX as u64;
+
+/// The next steps.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Plan {
+    /// Groups with a new stayer.
+    pub moves: Vec<Group>,
+    /// Groups that are too large for one move, each with its number of parts.
+    pub splits: Vec<(GroupId, u8)>,
+    /// Groups that need another stayer, for which no server has room.
+    pub homeless: BTreeSet<GroupId>,
+    /// Bytes that had to move, before this plan, for all servers to be equally full.
+    pub uneven_len: u64,
+}
+
+/// Plans repairs and drains, for the groups with the fewest running members first; and then a rebalance.
+#[must_use]
+pub fn plan(map: &ClusterMap, facts: &Facts) -> Plan {
+    let mut planner = Planner::new(map, facts);
+    planner.plan.uneven_len = planner.uneven_len();
+    let mut jobs = facts.jobs(map);
+    jobs.sort_by_cached_key(|(group, job)| {
+        (map.members(group.group).filter(|m| m.state.answers()).count(), *job)
+    });
+    for (group, _) in jobs {
+        if !planner.is_complete() {
+            planner.mend(group);
+        }
+    }
+    let is_idle = planner.plan.moves.is_empty() && planner.plan.splits.is_empty();
+    if is_idle && !facts.orders.paused.contains(&Job::Rebalance) {
+        planner.rebalance();
+    }
+    planner.plan
+}
+
+/// The groups that `node` is leaving, with it as a stayer again in place of the newest one.
+#[must_use]
+pub fn call_back(map: &ClusterMap, node: NodeId) -> Vec<Group> {
+    let back = |group: &Group| {
+        let stayers = map.stayers(group);
+        let is_leaver = group.members.contains(&node) && !stayers.contains(&node);
+        is_leaver.then(|| with_stayer(map, group, node, stayers.last().copied()))
+    };
+    map.groups.values().filter_map(back).collect()
+}
+
+/// The groups with their best `replica_count` stayers first: to be committed before the number of replicas
+/// is lowered. Otherwise the same servers would leave all their groups.
+#[must_use]
+pub fn thin_out(map: &ClusterMap, facts: &Facts, replica_count: u8) -> Vec<Group> {
+    let mut planner = Planner::new(map, facts);
+    let mut changed = Vec::new();
+    for old in map.groups.values() {
+        let mut group = old.clone();
+        for last in (usize::from(replica_count)..map.stayers(old).len()).rev() {
+            let stayers = &mut group.members[..=last];
+            let worst = (0..=last).max_by_key(|index| {
+                let node = stayers[*index];
+                let domains_left = domain_count(map, stayers.iter().filter(|other| **other != node));
+                (!facts.takers.contains_key(&node), domains_left, planner.fullness(node, 0))
+            });
+            stayers.swap(worst.unwrap_or(last), last);
+            *planner.kept.entry(stayers[last]).or_default() -= facts.size(old.group).len;
+        }
+        if group != *old {
+            changed.push(group);
+        }
+    }
+    changed
+}
+
+/// `group` with `new` as its last stayer, and `old` as a leaver.
+fn with_stayer(map: &ClusterMap, group: &Group, new: NodeId, old: Option<NodeId>) -> Group {
+    let (stayers, leavers) = group.members.split_at(map.stayers(group).len());
+    let stayers = stayers.iter().copied().filter(|node| Some(*node) != old);
+    let leavers = leavers.iter().copied().filter(|node| *node != new);
+    Group { group: group.group, members: stayers.chain([new]).chain(leavers).chain(old).collect() }
+}
+
+struct Planner<'a> {
+    map: &'a ClusterMap,
+    facts: &'a Facts,
+    /// Bytes of the groups that each server keeps, the planned moves included.
+    kept: BTreeMap<NodeId, u64>,
+    /// Number of groups that each server fetches.
+    incoming: BTreeMap<NodeId, usize>,
+    /// Groups that the plan moves or splits.
+    planned: BTreeSet<GroupId>,
+    plan: Plan,
+}
+
+impl<'a> Planner<'a> {
+    fn new(map: &'a ClusterMap, facts: &'a Facts) -> Self {
+        let (mut kept, mut incoming) = (BTreeMap::new(), BTreeMap::new());
+        for group in map.groups.values() {
+            let (stayers, len) = (map.stayers(group), facts.size(group.group).len);
+            for node in stayers {
+                *kept.entry(*node).or_default() += len;
+            }
+            if let Some(node) = stayers.last().filter(|_| len > 0 && facts.copying.contains(&group.group)) {
+                *incoming.entry(*node).or_default() += 1;
+            }
+        }
+        Self { map, facts, kept, incoming, planned: BTreeSet::new(), plan: Plan::default() }
+    }
+
+    fn is_complete(&self) -> bool {
+        self.plan.moves.len() >= MOVES_MAX || self.plan.splits.len() >= SPLITS_MAX
+    }
+
+    fn kept(&self, node: NodeId) -> u64 {
+        self.kept.get(&node).copied().unwrap_or(0)
+    }
+
+    fn incoming(&self, node: NodeId) -> usize {
+        self.incoming.get(&node).copied().unwrap_or(0)
+    }
+
+    /// The fullness of a server with `more` bytes.
+    fn fullness(&self, node: NodeId, more: u64) -> u64 {
+        self.facts.takers.get(&node).map_or(u64::MAX, |space| space.fullness(self.kept(node) + more))
+    }
+
+    fn has_room(&self, node: NodeId, len: u64) -> bool {
+        let space = self.facts.takers.get(&node);
+        space.is_some_and(|space| len == 0 || (space.free > 0 && self.kept(node) + len <= space.usable()))
+    }
+
+    fn is_full(&self, node: NodeId) -> bool {
+        self.facts.takers.get(&node).is_some_and(|space| space.free == 0)
+    }
+
+    /// True if `node` shares its failure domain with a stayer of `group` other than `except`.
+    fn shares_domain(&self, group: &Group, node: NodeId, except: Option<NodeId>) -> bool {
+        let domain = |node: &NodeId| self.map.data.get(node).map(|server| &server.domain);
+        self.map.stayers(group).iter().any(|other| Some(*other) != except && domain(other) == domain(&node))
+    }
+
+    /// The job that needs a new stayer in `group` and is not paused, and the stayer to be replaced.
+    fn vacancy(&self, group: &Group) -> Option<(Job, Option<NodeId>)> {
+        let stayers = self.map.stayers(group);
+        let is_short = stayers.len() < usize::from(self.map.layout.replica_count);
+        let evicted = stayers.iter().filter_map(|n| Some((self.facts.evicts(group.group, *n)?, Some(*n))));
+        let crowded =
+            stayers.iter().filter(|n| self.is_at_rest(group) && self.shares_domain(group, **n, Some(**n)));
+        let crowded = crowded.max_by_key(|n| self.fullness(**n, 0)).map(|n| (Job::Rebalance, Some(*n)));
+        let all = is_short.then_some((Job::Repair, None)).into_iter().chain(evicted).chain(crowded);
+        all.filter(|(job, _)| !self.facts.orders.paused.contains(job)).min()
+    }
+
+    /// True if the group has just its stayers, and all of them can take part in a move.
+    fn is_at_rest(&self, group: &Group) -> bool {
+        group.members.len() == usize::from(self.map.layout.replica_count)
+            && !self.facts.copying.contains(&group.group)
+            && group.members.iter().all(|node| self.facts.takers.contains_key(node))
+    }
+
+    /// Gives a group one of the stayers that it needs.
+    fn mend(&mut self, group: &Group) {
+        let Some((job, old)) = self.vacancy(group) else { return };
+        let len = self.facts.size(group.group).len;
+        let is_leaver = |node: NodeId| group.members.contains(&node);
+        // A replica in a shared domain is better than none, so only a rebalance insists on another domain.
+        let may_join = |node: &NodeId| {
+            !self.map.stayers(group).contains(node)
+                && (is_leaver(*node) || group.members.len() < Group::MEMBERS_MAX)
+                && (job != Job::Rebalance || !self.shares_domain(group, *node, old))
+        };
+        let candidates: Vec<NodeId> = self.facts.takers.keys().copied().filter(may_join).collect();
+        let step = self.step(group);
+        if candidates.iter().any(|node| self.has_room(*node, step)) && self.split(group, step) {
+            return;
+        }
+        // A leaver has the blocks already. But two full servers must not take turns.
+        let needs_room = |node: NodeId| !is_leaver(node) || old.is_some_and(|old| self.is_full(old));
+        let successor = old.and_then(|old| self.facts.orders.drains.get(&old)?.successor);
+        let fitting =
+            candidates.iter().copied().filter(|node| !needs_room(*node) || self.has_room(*node, len));
+        let best = fitting.min_by_key(|&node| {
+            let shares = self.shares_domain(group, node, old);
+            (shares, !is_leaver(node), Some(node) != successor, self.fullness(node, len), self.kept(node))
+        });
+        match best {
+            Some(new) if len == 0 || self.incoming(new) < INCOMING_MAX => self.assign(group, new, old),
+            Some(_) => {}
+            None => {
+                // Smaller parts may fit where the whole group does not.
+                let half = (len / 2).max(BLOCK);
+                if !(candidates.iter().any(|node| self.has_room(*node, half)) && self.split(group, half)) {
+                    self.plan.homeless.insert(group.group);
+                }
+            }
+        }
+    }
+
+    /// Most bytes of one move of `group`.
+    fn step(&self, group: &Group) -> u64 {
+        let totals = self.map.members(group.group).map(|member| member.capacity.total);
+        (totals.filter(|total| *total > 0).min().unwrap_or(u64::MAX) / STEPS_PER_SERVER).max(BLOCK)
+    }
+
+    /// Splits a group of more than `step` bytes. False if it needs no split.
+    fn split(&mut self, group: &Group, step: u64) -> bool {
+        let Size { block_count, len } = self.facts.size(group.group);
+        if len <= step || block_count < 2 {
+            return false;
+        }
+        // Parts differ in size, so they aim at half a step.
+        let wanted = u8::try_from((2 * len).div_ceil(step).min(block_count)).unwrap_or(u8::MAX);
+        self.plan.splits.push((group.group, wanted.min(UpkeepStep::PARTS_MAX)));
+        self.planned.insert(group.group);
+        true
+    }
+
+    fn assign(&mut self, group: &Group, new: NodeId, old: Option<NodeId>) {
+        let len = self.facts.size(group.group).len;
+        *self.kept.entry(new).or_default() += len;
+        *self.incoming.entry(new).or_default() += usize::from(len > 0);
+        if let Some(old) = old {
+            *self.kept.entry(old).or_default() -= len;
+        }
+        self.planned.insert(group.group);
+        self.plan.moves.push(with_stayer(self.map, group, new, old));
+    }
+
+    fn uneven_len(&self) -> u64 {
+        let takers = self.facts.takers.iter();
+        let used = takers.map(|(node, space)| {
+            let kept = u128::from(self.kept(*node));
+            (u128::from(space.total - space.usable()) + kept, u128::from(space.total), kept)
+        });
+        let (all_used, all) =
+            used.clone().fold((0, 1), |sum, (used, total, _)| (sum.0 + used, sum.1 + total));
+        let above = used
+            .map(|(used, total, kept)| used.saturating_sub(total.saturating_mul(all_used) / all).min(kept));
+        u64::try_from(above.sum::<u128>()).unwrap_or(u64::MAX)
+    }
+
+    /// Moves groups from the fullest servers to the emptiest ones.
+    fn rebalance(&mut self) {
+        let mut movable: BTreeMap<NodeId, Vec<&Group>> = BTreeMap::new();
+        for group in self.map.groups.values() {
+            if self.facts.size(group.group).len > 0 && self.is_at_rest(group) {
+                group.members.iter().for_each(|node| movable.entry(*node).or_default().push(group));
+            }
+        }
+        let mut targets = self.emptiest_first();
+        // After a split the groups are counted again, and its parts move first.
+        while !self.is_complete() && self.plan.splits.is_empty() {
+            let Some(&from) = targets.iter().rfind(|node| movable.contains_key(node)) else { return };
+            if self.fullness(from, 0) <= self.fullness(targets[0], 0).saturating_add(GAP_MAX) {
+                return;
+            }
+            // The emptiest server may be in all groups of this one: then a server in between takes a group.
+            let emptier =
+                targets.iter().take_while(|to| self.fullness(**to, 0) + GAP_MAX / 2 < self.fullness(from, 0));
+            let mut offers = emptier.filter_map(|&to| Some((self.offer(&movable[&from], from, to)?, to)));
+            let Some(((group, step), to)) = offers.next() else {
+                movable.remove(&from);
+                continue;
+            };
+            // Bytes that went to the second best server would have to move again.
+            if self.incoming(to) >= INCOMING_REBALANCED_MAX {
+                return;
+            }
+            if !self.split(group, step) {
+                self.assign(group, to, Some(from));
+                targets = self.emptiest_first();
+            }
+        }
+    }
+
+    fn emptiest_first(&self) -> Vec<NodeId> {
+        let mut nodes: Vec<NodeId> = self.facts.takers.keys().copied().collect();
+        nodes.sort_by_cached_key(|node| self.fullness(*node, 0));
+        nodes
+    }
+
+    /// The best of `groups` to move between two servers, and the most bytes of that move: the largest group
+    /// that needs no split, or else the smallest one.
+    fn offer(&self, groups: &[&'a Group], from: NodeId, to: NodeId) -> Option<(&'a Group, u64)> {
+        let (source, target) = (self.facts.takers.get(&from)?, self.facts.takers.get(&to)?);
+        let step = (source.total.min(target.total) / STEPS_PER_SERVER).max(BLOCK);
+        // Free space is reported in whole blocks. Without a margin, that rounding would move blocks back.
+        let (step, margin) = if self.is_full(from) {
+            (step.min(URGENT_LEN_MAX), target.share(BLOCK))
+        } else {
+            (step, source.share(BLOCK).max(target.share(BLOCK)))
+        };
+        let len = |group: &Group| self.facts.size(group.group).len;
+        let helps = |group: &&Group| {
+            let moved = len(group).min(step);
+            !self.planned.contains(&group.group)
+                && !group.members.contains(&to)
+                && self.has_room(to, moved)
+                && self.fullness(to, moved).saturating_add(margin) <= self.fullness(from, 0)
+                && (!self.shares_domain(group, to, Some(from)) || self.shares_domain(group, from, Some(from)))
+        };
+        let best = groups.iter().copied().filter(helps).min_by_key(|g| (len(g).max(step), Reverse(len(g))));
+        best.map(|group| (group, step))
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,244 @@
+//! Clusters without I/O: plans are carried out at once, until nothing is left to do.
+
+use super::super::testing::{map_of, set_state};
+use super::super::{Space, form_groups};
+use super::*;
+use crate::types::{DomainLabel, Drain, NodeState, codec};
+
+/// Space of each server of `map_of`.
+const TOTAL: u64 = 1 << 40;
+
+struct World {
+    map: ClusterMap,
+    facts: Facts,
+    /// Bytes copied so far.
+    moved: u64,
+}
+
+impl World {
+    /// The first `old` servers have all groups, and are `percent` full; the others have just joined.
+    fn new(domains: &[&str], old: usize, percent: u64) -> Self {
+        let groups = form_groups(&map_of(&domains[..old]));
+        let len = TOTAL / 100 * percent * old as u64 / 3 / groups.len() as u64;
+        Self::of(map_of(domains), groups, len)
+    }
+
+    fn of(map: ClusterMap, groups: Vec<Group>, len: u64) -> Self {
+        let mut world = Self { map, facts: Facts::default(), moved: 0 };
+        world.facts.sizes =
+            groups.iter().map(|g| (g.group, Size { block_count: len / BLOCK, len })).collect();
+        world.put(groups);
+        world.report();
+        world
+    }
+
+    fn put(&mut self, groups: Vec<Group>) {
+        self.map.groups.extend(groups.into_iter().map(|group| (group.group, group)));
+    }
+
+    fn report(&mut self) {
+        let planner = Planner::new(&self.map, &self.facts);
+        let up = self.map.data.values().filter(|server| server.state.takes_blocks());
+        let space = |total, stored| Space { total, free: (total - stored) / BLOCK * BLOCK, stored };
+        self.facts.takers = up.map(|s| (s.node, space(s.capacity.total, planner.kept(s.node)))).collect();
+    }
+
+    fn lose(&mut self, id: u64) {
+        set_state(&mut self.map, NodeId(id), NodeState::Down);
+        self.facts.lost.insert(NodeId(id));
+        self.report();
+    }
+
+    fn drain(&mut self, id: u64, successor: Option<u64>) {
+        set_state(&mut self.map, NodeId(id), NodeState::Draining);
+        self.facts
+            .orders
+            .drains
+            .insert(NodeId(id), Drain { successor: successor.map(NodeId), gives_up: false });
+        self.report();
+    }
+
+    /// Returns the last plan, which has no steps.
+    fn settle(&mut self) -> Plan {
+        for _ in 0..1000 {
+            let replica_count = self.map.layout.replica_count.into();
+            self.map.groups.values_mut().for_each(|group| group.members.truncate(replica_count));
+            self.report();
+            let plan = plan(&self.map, &self.facts);
+            if plan.moves.is_empty() && plan.splits.is_empty() {
+                return plan;
+            }
+            for group in &plan.moves {
+                assert!(self.map.groups[&group.group].members.iter().all(|m| group.members.contains(m)));
+                assert_eq!(BTreeSet::from_iter(&group.members).len(), group.members.len(), "{group:?}");
+                self.moved += self.facts.size(group.group).len;
+            }
+            self.put(plan.moves);
+            plan.splits.into_iter().for_each(|(group, count)| self.split(group, count.into()));
+        }
+        panic!("the moves do not end");
+    }
+
+    fn split(&mut self, old: GroupId, count: u64) {
+        let Size { block_count, len } = self.facts.size(old);
+        let part = Size { block_count: block_count / count, len: len / count };
+        self.facts.sizes.insert(old, part);
+        for _ in 1..count {
+            let group = self.map.groups.keys().next_back().unwrap().next();
+            self.facts.sizes.insert(group, part);
+            self.put(vec![Group { group, ..self.map.groups[&old].clone() }]);
+        }
+    }
+
+    fn stored(&self, id: u64) -> u64 {
+        self.facts.takers[&NodeId(id)].stored
+    }
+
+    /// The difference between the fullest and the emptiest server, in millionths.
+    fn gap(&self) -> u64 {
+        let all = || self.facts.takers.values().map(|space| space.fullness(space.stored));
+        all().max().unwrap() - all().min().unwrap()
+    }
+}
+
+fn group(id: u32, members: &[u64]) -> Group {
+    Group { group: GroupId(id), members: members.iter().copied().map(NodeId).collect() }
+}
+
+#[test]
+fn a_new_server_gets_its_share_and_no_byte_moves_twice() {
+    for percent in [20, 80, 100] {
+        let mut world = World::new(&["a", "b", "c", "d"], 3, percent);
+        world.settle();
+        let least = TOTAL / 100 * percent * 3 / 4;
+        println!(
+            "{percent} %: gap {}, moved {} of {least}, {} groups",
+            world.gap(),
+            world.moved,
+            world.map.groups.len()
+        );
+        assert!(world.gap() <= GAP_MAX, "{}", world.gap());
+        assert_eq!(world.moved, world.stored(104));
+        assert!(world.moved <= least + least / 20);
+    }
+}
+
+#[test]
+fn servers_of_different_sizes_become_equally_full() {
+    let mut world = World::new(&["a", "b", "c", "d", "e", "f"], 4, 70);
+    world.map.data.get_mut(&NodeId(105)).unwrap().capacity.total = 2 * TOTAL;
+    world.map.data.get_mut(&NodeId(106)).unwrap().capacity.total = TOTAL / 4;
+    world.settle();
+    assert!(world.gap() <= GAP_MAX, "{}", world.gap());
+}
+
+#[test]
+fn a_lost_server_costs_its_own_bytes() {
+    let mut world = World::new(&["a", "b", "c", "d", "e"], 5, 50);
+    world.facts.orders.paused.insert(Job::Rebalance);
+    let stored = world.stored(102);
+    world.lose(102);
+    world.settle();
+    assert!(!world.map.grouped().contains(&NodeId(102)));
+    assert!(world.moved.abs_diff(stored) < BLOCK);
+}
+
+#[test]
+fn the_most_endangered_group_is_repaired_first() {
+    let mut groups: Vec<Group> = (1..=40).map(|id| group(id, &[101, 103, 104])).collect();
+    groups.push(group(41, &[101, 102, 103]));
+    let mut world = World::of(map_of(&["a", "b", "c", "d", "e"]), groups, BLOCK);
+    world.lose(101);
+    world.lose(102);
+    let moves = plan(&world.map, &world.facts).moves;
+    assert_eq!(moves[..2], [group(41, &[102, 103, 105, 101]), group(1, &[103, 104, 105, 101])]);
+    assert_eq!(moves.len(), INCOMING_MAX);
+    world.facts.orders.paused.insert(Job::Repair);
+    assert_eq!(plan(&world.map, &world.facts).moves, []);
+}
+
+#[test]
+fn without_room_a_lost_server_stays_in_its_groups() {
+    let mut world = World::new(&["a", "b", "c"], 3, 50);
+    world.lose(101);
+    assert_eq!(world.settle().homeless, [GroupId(1)].into());
+    let mut world = World::new(&["a", "b", "c", "d"], 4, 90);
+    world.lose(101);
+    assert!(!world.settle().homeless.is_empty() && world.moved > 0);
+    assert!(world.map.groups.len() < 1000, "{}", world.map.groups.len());
+}
+
+#[test]
+fn a_drain_goes_to_the_successor_and_can_be_called_back() {
+    let mut world = World::of(map_of(&["a", "b", "c", "d", "e"]), vec![group(1, &[101, 102, 103])], BLOCK);
+    world.drain(101, Some(105));
+    world.put(plan(&world.map, &world.facts).moves);
+    assert_eq!(world.map.groups[&GroupId(1)], group(1, &[102, 103, 105, 101]));
+    assert_eq!(call_back(&world.map, NodeId(101)), [group(1, &[102, 103, 101, 105])]);
+}
+
+#[test]
+fn a_leaver_stays_if_the_new_stayer_is_lost_or_has_no_room() {
+    let mut world =
+        World::of(map_of(&["a", "b", "c", "d", "e"]), vec![group(1, &[102, 103, 104, 101])], BLOCK);
+    let back = [group(1, &[102, 103, 101, 104])];
+    let cramped = Facts { cramped: [(GroupId(1), NodeId(104))].into(), ..world.facts.clone() };
+    assert_eq!(plan(&world.map, &cramped).moves, back);
+    world.lose(104);
+    assert_eq!(plan(&world.map, &world.facts).moves, back);
+}
+
+#[test]
+fn blocks_follow_a_change_of_failure_domains() {
+    let mut world = World::new(&["a", "b", "c", "d", "e"], 5, 30);
+    world.map.data.get_mut(&NodeId(102)).unwrap().domain = DomainLabel("a".into());
+    world.settle();
+    assert!(world.map.groups.values().all(|group| domain_count(&world.map, &group.members) == 3));
+}
+
+#[test]
+fn fewer_replicas_copy_nothing_and_more_copy_each_block_once() {
+    let groups = (1..=60).map(|id| group(id, &[101, 102, 103])).collect();
+    let mut world = World::of(map_of(&["a", "b", "c"]), groups, TOTAL / 100);
+    world.put(thin_out(&world.map, &world.facts, 2));
+    world.map.layout.replica_count = 2;
+    world.settle();
+    assert_eq!((world.moved, world.gap()), (0, 0));
+    world.map.layout.replica_count = 3;
+    world.settle();
+    assert_eq!(world.moved, world.facts.total_len());
+}
+
+/// The figures of `docs/data-servers.md`.
+#[test]
+#[ignore = "measures: run it with --no-capture"]
+fn a_thousand_servers() {
+    let domains: Vec<String> = (0..1000).map(|i| format!("rack-{}", i % 50)).collect();
+    let mut map = map_of(&domains.iter().map(String::as_str).collect::<Vec<_>>());
+    map.data.values_mut().for_each(|server| server.capacity.total = 200 << 30);
+    let members = |i: u64| [i, i + 1 + i / 1000 % 20, i + 21 + i / 1000 % 23].map(|n| 101 + n % 1000);
+    let mut world =
+        World::of(map, (0..100_000).map(|i| group(i + 1, &members(i.into()))).collect(), 100 * BLOCK);
+    println!(
+        "map: {} bytes; a server: {} MiB",
+        codec::encode(&world.map).unwrap().len(),
+        world.stored(101) >> 20
+    );
+    let measure = |what: &str, world: &mut World| {
+        world.report();
+        let began = std::time::Instant::now();
+        let count = plan(&world.map, &world.facts).moves.len();
+        println!("{what}: a plan of {count} moves takes {:?}", began.elapsed());
+        world.settle();
+        println!("{what}: {} MiB moved, gap {}", std::mem::take(&mut world.moved) >> 20, world.gap());
+        assert!(world.gap() <= GAP_MAX);
+    };
+    world.lose(101);
+    measure("lost", &mut world);
+    world.facts.lost.clear();
+    set_state(&mut world.map, NodeId(101), NodeState::Up);
+    measure("joined", &mut world);
+    let began = std::time::Instant::now();
+    assert!(super::super::choose(&world.map, 1, 7, &[]).is_some());
+    println!("the choice of a group takes {:?}", began.elapsed());
+}

@@ -1,0 +1,111 @@
+//! Upkeep: the background work that keeps every block on the right data servers. Here are the orders of
+//! operators for it, and the steps that the leader commits (decision 0027).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::{Epoch, Group, GroupId, NodeId};
+
+/// Background work that operators can pause. New variants go to the end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Job {
+    /// Gives blocks the replicas that they lack.
+    Repair,
+    /// Empties servers that an operator takes out.
+    Drain,
+    /// Fills servers evenly, separates replicas by failure domain, and drops surplus replicas.
+    Rebalance,
+    /// Reads stored blocks again.
+    Scrub,
+}
+
+impl Job {
+    /// All jobs.
+    pub const ALL: [Self; 4] = [Self::Repair, Self::Drain, Self::Rebalance, Self::Scrub];
+
+    /// The job's name in commands and in the status.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Repair => "repair",
+            Self::Drain => "drain",
+            Self::Rebalance => "rebalance",
+            Self::Scrub => "scrub",
+        }
+    }
+}
+
+/// How a data server is taken out.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Drain {
+    /// The server that gets the blocks, as far as it can take them.
+    pub successor: Option<NodeId>,
+    /// If the server is down, the cluster does not wait for its return.
+    pub gives_up: bool,
+}
+
+/// What operators have ordered.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Orders {
+    /// Data servers that are being taken out, at most [`Orders::DRAINS_MAX`].
+    pub drains: BTreeMap<NodeId, Drain>,
+    /// Jobs that begin nothing new.
+    pub paused: BTreeSet<Job>,
+    /// Most bytes per second that one data server fetches from others.
+    pub rate_max: u64,
+}
+
+impl Orders {
+    /// Most drains at a time: their record stays below 4 KiB.
+    pub const DRAINS_MAX: usize = 128;
+    /// Lowest limit of the rate. A block takes some seconds then, so a higher limit takes effect soon.
+    pub const RATE_MIN: u64 = 1 << 20;
+}
+
+impl Default for Orders {
+    fn default() -> Self {
+        // A quarter of a disk's sequential rate, a tenth of a 10 Gbit link.
+        Self { drains: BTreeMap::new(), paused: BTreeSet::new(), rate_max: 128 << 20 }
+    }
+}
+
+/// A change that the leader has decided. New variants go to the end.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum UpkeepStep {
+    /// Groups get other members.
+    Regroup {
+        /// The map on which this was decided. Under any other map the step is refused.
+        epoch: Epoch,
+        /// The groups with their new members.
+        groups: Vec<Group>,
+    },
+    /// The blocks of a group are divided between this group and new ones with the same members.
+    Split {
+        /// The group.
+        group: GroupId,
+        /// Number of parts, 2 to [`UpkeepStep::PARTS_MAX`].
+        part_count: u8,
+    },
+    /// A drained server becomes `Removed`.
+    Remove {
+        /// As in `Regroup`.
+        epoch: Epoch,
+        /// The server.
+        node: NodeId,
+    },
+    /// These orders hold from now on.
+    Order(Orders),
+    /// The cluster gets another number of replicas or another write rule.
+    SetPolicy {
+        /// Replicas of each block.
+        replica_count: u8,
+        /// The write rule.
+        durable_min: u8,
+    },
+}
+
+impl UpkeepStep {
+    /// Most parts of one split. Only parts that have to move are split again, which keeps the map small.
+    pub const PARTS_MAX: u8 = 16;
+}

@@ -1,0 +1,118 @@
+//! Messages of the upkeep: reports of data servers, their questions about stored blocks, and orders of
+//! operators (decision 0027).
+//!
+//! `MetaRequest` and `MetaReply` carry these types. Holds: new variants go to the end; every request may be
+//! sent twice.
+
+use serde::{Deserialize, Serialize};
+
+use crate::types::{BlockRef, Capacity, Drain, Epoch, GroupId, Job, NodeId};
+
+/// What a data server tells the leader about its background work.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Report {
+    /// The data server.
+    pub node: NodeId,
+    /// Its space.
+    pub capacity: Capacity,
+    /// Bytes of its blocks; mirrored copies count once.
+    pub stored: u64,
+    /// The last comparison since the server was away, if one has ended.
+    pub compared: Option<Comparison>,
+    /// Under this map the server holds no block and accepts none.
+    pub empty_at: Option<Epoch>,
+    /// Its workers.
+    pub workers: Vec<Progress>,
+}
+
+/// A data server has compared its blocks with the namespace, and has fetched what it could.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Comparison {
+    /// The server's map when it began.
+    pub epoch: Epoch,
+    /// The groups of which it still lacks blocks.
+    pub incomplete: Vec<GroupId>,
+}
+
+/// How far a worker of a data server has come in its pass.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Progress {
+    /// The worker.
+    pub name: String,
+    /// Blocks that are known to be left.
+    pub left_count: u64,
+    /// Blocks that are done.
+    pub done_count: u64,
+    /// Their bytes.
+    pub done_len: u64,
+    /// Time since the pass began, in milliseconds.
+    pub elapsed_ms: u64,
+    /// Errors since the server started.
+    pub error_count: u64,
+    /// The last of them; empty: none.
+    pub last_error: String,
+}
+
+/// The leader's answer to a report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Duties {
+    /// The leader waits for a comparison that begins under this map or a newer one.
+    pub compare_at: Epoch,
+    /// Most bytes per second to fetch.
+    pub rate_max: u64,
+    /// False while the scrub is paused.
+    pub scrubs: bool,
+}
+
+/// Where a block belongs that a data server has stored.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Home {
+    /// The server keeps it: it is a member of the block's group, or that group has too few members.
+    Here,
+    /// Other servers keep it.
+    Elsewhere {
+        /// The block.
+        block: BlockRef,
+        /// The stayers of its group.
+        stayers: Vec<NodeId>,
+    },
+    /// The block has no group yet, and may still be published.
+    Pending,
+    /// Nothing refers to the block, and nothing ever will.
+    Nowhere,
+}
+
+/// What an operator wants.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Order {
+    /// Move all blocks away from a data server, and then remove it.
+    Drain(NodeId, Drain),
+    /// Call off the drain of a data server.
+    Keep(NodeId),
+    /// Change the policy of the cluster. A value that is not given stays, as far as it can.
+    Policy {
+        /// Replicas of each block.
+        replica_count: Option<u8>,
+        /// The write rule.
+        durable_min: Option<u8>,
+    },
+    /// A job begins nothing new.
+    Pause(Job),
+    /// A paused job goes on.
+    Resume(Job),
+    /// Each data server fetches at most this many bytes per second.
+    Limit(u64),
+}
+
+/// The leader's answer to an order.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Ordered {
+    /// The order is committed; the work goes on in the background.
+    Done,
+    /// There was nothing to change.
+    Already,
+    /// The leader gathers the figures that it needs: send the order again in a moment.
+    Later,
+    /// Nothing was changed. The text says why, and what to do.
+    Refused(String),
+}

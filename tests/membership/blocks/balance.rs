@@ -1,0 +1,83 @@
+//! Blocks spread over servers and failure domains.
+
+use std::time::Instant;
+
+use super::*;
+use crate::common::rounds;
+use crate::common::small_disk::SmallDisk;
+
+/// The only group is split on the way. `POHMELFS_ROUNDS` multiplies the size of the disks.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_server_takes_its_share_of_a_cluster_that_is_nearly_full() {
+    let mib = 100 * rounds(1);
+    let Some(disks) = (0..4).map(|_| SmallDisk::mount(mib)).collect::<Option<Vec<_>>>() else { return };
+    let mut cluster = Cluster::prepare(shape(1, 3)).await;
+    let new = cluster.prepare_data();
+    for (index, disk) in cluster.data_indexes().zip(&disks) {
+        cluster.nodes[index].dir = disk.path();
+    }
+    cluster.write_configs();
+    cluster.nodes[..new].iter_mut().for_each(|node| node.start());
+    cluster.ready().await;
+    let files = Files(mib * 8 / 10, 1 << 20).write(&cluster).await;
+    let replica_count = whole(&cluster, 3).await;
+    let with_old_map = cluster.client().await;
+    let began = Instant::now();
+    cluster.nodes[new].start();
+    let counts = until("even fullness", async || {
+        let counts: Vec<usize> = cluster.data().iter().map(|node| block_files(&node.dir).len()).collect();
+        let gap = counts.iter().max().unwrap() - counts.iter().min().unwrap();
+        // Space is reported in blocks of 4 MiB, which shows on small disks.
+        let is_even = gap <= (mib / 20).max(12) && counts.iter().sum::<usize>() as u64 == replica_count;
+        if is_even { Ok(counts) } else { Err(format!("{counts:?}")) }
+    })
+    .await;
+    work(&cluster, "rebalance", |work| work.state == "idle").await;
+    let mut written = 0;
+    for node in cluster.data() {
+        written += node.status().await.unwrap().data.unwrap().counters.writes;
+    }
+    let (moved, least) = (written - replica_count, replica_count / 4);
+    println!(
+        "{counts:?} of {mib} MiB after {:.1?}; {moved} MiB moved, {least} for equal shares",
+        began.elapsed()
+    );
+    assert!(moved * 10 <= least * 12);
+    files.compare(&with_old_map).await;
+    whole(&cluster, 3).await;
+
+    // Another program takes a part of one disk.
+    run(&cluster, "workers pause rebalance").unwrap();
+    std::fs::write(disks[1].path().join("other"), vec![0; (mib / 4) << 20]).unwrap();
+    run(&cluster, "workers pause drain").unwrap();
+    let said = until("the leader to know of it", async || {
+        run(&cluster, "cluster drain data-1 --cancel").unwrap();
+        run(&cluster, "cluster drain data-1 --no-wait").err().ok_or("the drain is accepted".into())
+    })
+    .await;
+    assert!(said.contains("3 data servers have room for only"), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replicas_in_one_failure_domain_are_named_and_then_separated() {
+    let mut cluster = start(1, 3).await;
+    Files(3, 50_000).write(&cluster).await;
+    let moved = cluster.data_indexes().start;
+    cluster.nodes[moved].kill();
+    cluster.nodes[moved].place.variables.push(("POHMELFS_DOMAIN".into(), "data-2".into()));
+    cluster.nodes[moved].start();
+    let noted = async |cluster: &Cluster, wanted| {
+        let notes = cluster.cluster_status().await?.notes.concat();
+        if notes.contains("data-1, data-2 keep replicas of the same blocks") == wanted {
+            Ok(())
+        } else {
+            Err(notes)
+        }
+    };
+    until("a note", async || noted(&cluster, true).await).await;
+    let new = join(&mut cluster).await;
+    until("no note", async || noted(&cluster, false).await).await;
+    work(&cluster, "rebalance", |work| work.state == "idle").await;
+    stored(&cluster, whole(&cluster, 3).await).await;
+    assert_eq!(block_files(&cluster.nodes[new].dir).len(), 3);
+}

@@ -1,0 +1,91 @@
+//! A drained server can be wiped, whatever happened during the drain, and however old the maps of others are.
+
+use std::io::Write;
+use std::process::{Command, Stdio};
+
+use super::*;
+use crate::common::node::program;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_drain_under_load_is_called_off_and_then_outlasts_the_leader_and_a_restart() {
+    let mut cluster = start(3, 3).await;
+    let files = Files(40, 500_000).write(&cluster).await;
+    let load = steady_load(&cluster).await;
+    refused(&cluster, "cluster drain data-1", "but there are 2 (of 3)");
+    refused(&cluster, "cluster drain meta-1", "is no data server");
+    refused(&cluster, "cluster drain data-9", "no server is called");
+    refused(&cluster, "workers limit 5", "at least 1.00 MiB");
+    let (old, new) = (cluster.data_indexes().start, join(&mut cluster).await);
+    run(&cluster, "workers limit 1MiB/s").unwrap();
+    run(&cluster, "cluster drain data-1 --no-wait").unwrap();
+    work(&cluster, "drain", |work| work.rate > 0 && work.seconds_left.is_some()).await;
+    run(&cluster, "cluster drain data-1 --cancel").unwrap();
+    cluster.ready_data(old).await;
+
+    run(&cluster, "workers pause drain").unwrap();
+    run(&cluster, "cluster replace data-1 data-4 --no-wait").unwrap();
+    work(&cluster, "drain", |work| work.state == "paused" && work.blocks_left > 0).await;
+    run(&cluster, "workers resume drain").unwrap();
+    work(&cluster, "drain", |work| work.rate > 0).await;
+    for index in [cluster.leader().await, new, old] {
+        cluster.nodes[index].kill();
+        cluster.nodes[index].start();
+    }
+    run(&cluster, "workers limit 128MiB").unwrap();
+    let said = run(&cluster, "cluster replace 101 104 --timeout 90").unwrap();
+    assert!(said.contains("data-1 is removed"), "{said}");
+    assert_eq!(block_files(&cluster.nodes[old].dir).len(), 0);
+    destroy(&mut cluster, old);
+    refused(&cluster, "cluster drain data-1 --cancel", "removed already");
+    load.finish(&cluster).await.assert_clean("load during a drain");
+    files.compare(&cluster.client().await).await;
+    whole(&cluster, 3).await;
+}
+
+/// The only server that the writer has uploaded to is wiped before the publish. With `POHMELFS_BEFORE`, the
+/// writer and a reader are that older program.
+#[tokio::test(flavor = "multi_thread")]
+async fn blocks_that_are_published_after_their_server_has_gone_can_be_read() {
+    let mut cluster = start(1, 1).await;
+    let files = Files(1, 50_000).write(&cluster).await;
+    let with_old_map = cluster.client().await;
+    let address = cluster.meta()[0].address.clone();
+    let fs = |words: &[&str]| {
+        let mut command = std::env::var_os("POHMELFS_BEFORE").map_or_else(program, Command::new);
+        command.args(["--cluster", &address, "fs"]).args(words);
+        command
+    };
+    let content = content_of("late", 9 << 20);
+    let mut writer = fs(&["put", "-", "/late"]).stdin(Stdio::piped()).spawn().unwrap();
+    writer.stdin.as_ref().unwrap().write_all(&content).unwrap();
+    stored(&cluster, 3).await;
+    // The group moves to the successor, and the unpublished blocks may go to another server.
+    join(&mut cluster).await;
+    join(&mut cluster).await;
+    run(&cluster, "cluster replace data-1 data-2 --timeout 90").unwrap();
+    let first = cluster.data_indexes().start;
+    destroy(&mut cluster, first);
+    assert_eq!(whole(&cluster, 1).await, 1, "nothing more is published yet");
+    assert!(writer.wait().unwrap().success());
+    assert!(fs(&["cat", "/late"]).output().unwrap().stdout == content);
+    files.compare(&with_old_map).await;
+    assert_eq!(whole(&cluster, 1).await, 4);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dump_from_before_a_drain_finds_its_blocks() {
+    let mut cluster = start(1, 1).await;
+    let files = Files(3, 50_000).write(&cluster).await;
+    let dump = cluster.root().join("dump").display().to_string();
+    run(&cluster, &format!("dump {dump}")).unwrap();
+    join(&mut cluster).await;
+    run(&cluster, "cluster drain data-1 --timeout 90").unwrap();
+    let first = cluster.data_indexes().start;
+    destroy(&mut cluster, first);
+    destroy(&mut cluster, 0);
+    cluster.nodes[0].start();
+    cluster.at_level(Level::NEWEST.0).await;
+    run(&cluster, &format!("restore {dump}")).unwrap();
+    repaired(&cluster, first).await;
+    files.compare(&cluster.client().await).await;
+}

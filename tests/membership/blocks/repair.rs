@@ -1,0 +1,91 @@
+//! Blocks get back the replicas that they have lost.
+
+use std::time::Instant;
+
+use super::*;
+use crate::common::rounds;
+
+/// With `POHMELFS_ROUNDS=5`, none of the first five servers is left at the end.
+#[tokio::test(flavor = "multi_thread")]
+async fn servers_are_lost_one_after_the_other_under_load() {
+    let mut cluster = start(3, 5).await;
+    let round_count = rounds(2).min(5);
+    let files = Files(4 * round_count * round_count, 1 << 20).write(&cluster).await;
+    let load = steady_load(&cluster).await;
+    for victim in cluster.data_indexes().take(round_count) {
+        let len: u64 =
+            block_files(&cluster.nodes[victim].dir).iter().flat_map(|f| f.metadata()).map(|m| m.len()).sum();
+        load.begin_round();
+        destroy(&mut cluster, victim);
+        let began = Instant::now();
+        files.compare(&cluster.client().await).await;
+        repaired(&cluster, victim).await;
+        let name = cluster.nodes[victim].name.clone();
+        println!(
+            "{name}: {} MiB, healthy after {:.1?}, longest write {:.2?}",
+            len >> 20,
+            began.elapsed(),
+            load.longest()
+        );
+        run(&cluster, &format!("cluster remove {name} --timeout 90")).unwrap();
+        join(&mut cluster).await;
+    }
+    load.finish(&cluster).await.assert_clean("load while servers were lost");
+    whole(&cluster, 3).await;
+    cluster.same_state().await;
+}
+
+/// While the server is away, all other replicas rot, and nobody knows. It must not rely on them.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_that_returns_late_gives_up_only_what_is_whole_elsewhere() {
+    let mut cluster = start(1, 3).await;
+    let files = Files(4, 50_000).write(&cluster).await;
+    whole(&cluster, 3).await;
+    join(&mut cluster).await;
+    let late = cluster.data_indexes().start;
+    cluster.nodes[late].kill();
+    repaired(&cluster, late).await;
+    cluster.data()[1..].iter().for_each(|node| rot(&node.dir));
+    cluster.nodes[late].start();
+    stored(&cluster, 12).await;
+    assert_eq!(block_files(&cluster.nodes[late].dir).len(), 0);
+    run(&cluster, "check --deep").unwrap();
+    files.compare(&cluster.client().await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dead_server_with_the_only_replica_is_not_removed_and_the_check_names_the_file() {
+    let mut cluster = start(1, 1).await;
+    let files = Files(1, 50_000).write(&cluster).await;
+    join(&mut cluster).await;
+    let only = cluster.data_indexes().start;
+    cluster.nodes[only].kill();
+    run(&cluster, "cluster remove data-1 --no-wait").unwrap();
+    work(&cluster, "repair", |work| work.waits_for.contains("cannot fetch some blocks")).await;
+    assert_eq!(cluster.cluster_status().await.unwrap().health, Health::Down);
+    refused(&cluster, "check", "file /0: some bytes cannot be read");
+    cluster.nodes[only].start();
+    run(&cluster, "cluster remove data-1 --timeout 90").unwrap();
+    destroy(&mut cluster, only);
+    files.compare(&cluster.client().await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_number_of_replicas_changes_under_load() {
+    let cluster = start(1, 3).await;
+    let files = Files(8, 50_000).write(&cluster).await;
+    refused(&cluster, "policy set --replicas 4", "4 replicas need 4 data servers");
+    refused(&cluster, "policy set --replicas 2 --write-rule 3", "choose 1 to 2");
+    refused(&cluster, "policy set /dir --replicas 2", "one policy holds for all files");
+    run(&cluster, "policy set --replicas 1").unwrap();
+    assert_eq!(run(&cluster, "policy get").unwrap(), "replicas    1\nwrite rule  1\n");
+    stored(&cluster, whole(&cluster, 1).await).await;
+    let load = steady_load(&cluster).await;
+    for count in [3, 2, 3] {
+        run(&cluster, &format!("policy set / --replicas {count} --write-rule 2")).unwrap();
+        load.progress(3).await;
+        whole(&cluster, count).await;
+    }
+    load.finish(&cluster).await.assert_clean("load while the policy changed");
+    files.compare(&cluster.client().await).await;
+}

@@ -1,0 +1,88 @@
+//! Blocks move while the other faults strike: data servers join, are drained and are lost for good, and the
+//! number of replicas changes.
+//!
+//! Holds: at most one data server loses replicas, so two durable ones are enough. When all faults have ended,
+//! all moves must end, and the files are judged without the servers that were removed.
+
+use std::time::Duration;
+
+use pohmelfs::cli::Operator;
+use pohmelfs::net::simulated::HostId;
+use pohmelfs::types::{Drain, NodeId, NodeState};
+use pohmelfs::wire::upkeep::Order;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
+use super::cluster::{Cluster, DATA, META, meta_addresses};
+use super::workload;
+
+/// Separates the draws for moves from the others.
+const STREAM: u64 = 0x6d6f_7665_7300_0000;
+/// Looks at the map, one a second, until the moves must have ended.
+const LOOKS_MAX: usize = 100;
+
+#[derive(Clone, Copy, Debug)]
+pub enum Event {
+    /// The data server with this index, from 0, starts for the first time.
+    Join(usize),
+    Lose(HostId),
+    Order(Order),
+}
+
+pub fn node_of(host: HostId) -> NodeId {
+    NodeId((host - META) as u64 + 101)
+}
+
+/// The events of every third run. `rotten` is the data server on which bits flip, if any.
+pub fn plan(seed: u64, rotten: Option<HostId>, from: Duration, to: Duration) -> Vec<(Duration, Event)> {
+    if !seed.is_multiple_of(3) {
+        return Vec::new();
+    }
+    let mut dice = StdRng::seed_from_u64(seed ^ STREAM);
+    let mut events = vec![(from, Event::Join(DATA)), (dice.random_range(from..to), Event::Join(DATA + 1))];
+    let [drained, lost] = [(); 2].map(|()| dice.random_range(META..META + DATA));
+    let policy = |count| Event::Order(Order::Policy { replica_count: Some(count), durable_min: None });
+    for (chance, event) in [
+        (0.8, Event::Order(Order::Drain(node_of(drained), Drain::default()))),
+        (0.3, Event::Order(Order::Keep(node_of(drained)))),
+        (0.6, Event::Lose(rotten.unwrap_or(lost))),
+        (0.3, policy(2)),
+        (0.3, policy(3)),
+    ] {
+        if dice.random_bool(chance) {
+            events.push((dice.random_range(from..to), event));
+        }
+    }
+    events
+}
+
+pub fn strike(cluster: &mut Cluster, event: Event) {
+    match event {
+        Event::Join(index) => cluster.add_data(index),
+        Event::Lose(host) => cluster.lose(host),
+        Event::Order(order) => {
+            // The files must be whole, whether or not the order is accepted.
+            let give = move || async move { drop(Operator::new(&meta_addresses()).order(order).await) };
+            cluster.add("operator", Box::new(move |_disk| Box::pin(give())));
+        }
+    }
+}
+
+/// Waits until each group has just its stayers, all up and none of them `lost`, and no server is draining.
+/// Returns the servers that were removed.
+pub async fn ended(lost: &[NodeId]) -> Result<Vec<NodeId>, String> {
+    let client = workload::connect("judge", &meta_addresses()).await;
+    for _ in 0..LOOKS_MAX {
+        pohmelfs::runtime::sleep(Duration::from_secs(1)).await;
+        let Ok(map) = client.refresh_map().await else { continue };
+        let with =
+            |state| map.data.values().filter(move |server| server.state == state).map(|server| server.node);
+        if map.groups.values().all(|group| group.members.len() == usize::from(map.layout.replica_count))
+            && map.grouped().iter().all(|node| map.data[node].state == NodeState::Up && !lost.contains(node))
+            && with(NodeState::Draining).count() == 0
+        {
+            return Ok(with(NodeState::Removed).collect());
+        }
+    }
+    Err(format!("all is mended, and the moves do not end: {:?}", client.map()))
+}
