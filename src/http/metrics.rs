@@ -6,7 +6,9 @@ use std::io;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 
 use crate::wire::metric::{self, Kind};
-use crate::wire::status::{ClusterStatus, DataStatus, Health, MetaStatus, ServerRole, ServerStatus};
+use crate::wire::status::{
+    ClusterStatus, DataStatus, Health, MetaStatus, ServerRole, ServerStatus, UpkeepStatus,
+};
 use crate::wire::traffic::{BUCKET_MICROS, RequestKind, Traffic};
 
 /// Starts recording metrics in this process; returns the handle that reads them. Call it once, before
@@ -190,6 +192,31 @@ fn of_cluster(out: &mut Out, cluster: &ClusterStatus) {
     out.value(metric::CLUSTER_FREE, &[], totals.free);
     out.value(metric::CLUSTER_USED, &[], totals.used);
     out.value(metric::CLUSTER_KEPT, &[], cluster.grace.map_or(0, |grace| grace.kept.bytes));
+    if let Some(upkeep) = &cluster.upkeep {
+        of_upkeep(out, upkeep);
+    }
+}
+
+fn of_upkeep(out: &mut Out, upkeep: &UpkeepStatus) {
+    for work in &upkeep.work {
+        out.value(metric::CLUSTER_WORK_BLOCKS, &[("work", &work.name)], work.blocks_left);
+    }
+    for work in &upkeep.work {
+        out.value(metric::CLUSTER_WORK_BYTES, &[("work", &work.name)], work.bytes_left);
+    }
+    for work in &upkeep.work {
+        out.value(metric::CLUSTER_WORK_RATE, &[("work", &work.name)], work.rate);
+    }
+    for work in &upkeep.work {
+        for state in ["idle", "running", "waiting", "paused"] {
+            out.value(
+                metric::CLUSTER_WORK_STATE,
+                &[("work", &work.name), ("state", state)],
+                u64::from(work.state == state),
+            );
+        }
+    }
+    out.value(metric::CLUSTER_REPLICAS, &[], upkeep.replicas);
 }
 
 /// Prometheus's text format. Each metric has one HELP and one TYPE line, before its first value.

@@ -96,6 +96,11 @@ metrics! {
     CLUSTER_FREE = "pohmelfs_cluster_free_bytes", Gauge, "Bytes that are still free; replicas count once.";
     CLUSTER_USED = "pohmelfs_cluster_used_bytes", Gauge, "Bytes that extents cover.";
     CLUSTER_KEPT = "pohmelfs_cluster_grace_kept_bytes", Gauge, "Bytes that are kept only for the grace after a restore.";
+    CLUSTER_WORK_BLOCKS = "pohmelfs_cluster_work_left_blocks", Gauge, "Blocks that background work has left; label: work.";
+    CLUSTER_WORK_BYTES = "pohmelfs_cluster_work_left_bytes", Gauge, "Estimate of the bytes that background work has left; label: work.";
+    CLUSTER_WORK_RATE = "pohmelfs_cluster_work_bytes_per_second", Gauge, "Rate of background work; label: work.";
+    CLUSTER_WORK_STATE = "pohmelfs_cluster_work_state", Gauge, "1 for the state that background work is in, else 0; labels: work, state.";
+    CLUSTER_REPLICAS = "pohmelfs_cluster_policy_replicas", Gauge, "Replicas that each block should have.";
 }
 
 #[cfg(test)]

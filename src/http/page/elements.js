@@ -34,12 +34,13 @@ const bytes = ifKnown((n) => {
 });
 const speed = ifKnown((n) => `${bytes(n)}/s`);
 const micros = ifKnown((n) => (n < 1e6 ? `${Number((n / 1e3).toPrecision(2))} ms` : `${number(n / 1e6)} s`));
+const timeLeft = ifKnown((s) => (s < 120 ? `${s} s` : s < 7200 ? `${number(s / 60)} min` : `${number(s / 3600)} h`));
 const date = (seconds) => new Date(seconds * 1000).toLocaleString([], { dateStyle: "medium", timeStyle: "short" });
 const clock = (seconds, timeStyle = "medium") => new Date(seconds * 1000).toLocaleTimeString([], { timeStyle });
 
 const COLOR_OF = {
-  ok: "ok", up: "ok", leader: "ok",
-  degraded: "warn", suspect: "warn", draining: "warn",
+  ok: "ok", up: "ok", leader: "ok", running: "ok",
+  degraded: "warn", suspect: "warn", draining: "warn", waiting: "warn", paused: "warn",
   down: "bad", unreachable: "bad",
 };
 const pill = (state, text = state) => el("span", `pill ${COLOR_OF[state] ?? ""}`, text);

@@ -90,7 +90,8 @@ fn views() -> Markup {
         }
         section #view-work hidden {
             h2 { "Missing replicas" } div #missing {} div #lacking {}
-            h2 { "Background work" } div #workers {}
+            h2 { "Background work" } div #upkeep {}
+            h2 { "Workers of each server" } div #workers {}
         }
     }
 }

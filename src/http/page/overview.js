@@ -76,9 +76,23 @@ function showMissing({ data, groups, leader }) {
   $("lacking").hidden = groups.whole === groups.count;
 }
 
+function showUpkeep({ upkeep }) {
+  const remarks = (w) => [w.waits_for && `Waits for ${w.waits_for}.`, w.last_error && `Last error: ${w.last_error}`];
+  update($("upkeep"), table(upkeep?.work ?? [], "No leader has told the work of the cluster.", [
+    ["work", "", (w) => w.name],
+    ["state", "", (w) => pill(w.state)],
+    ["blocks left", "n", (w) => number(w.blocks_left)],
+    ["bytes left", "n", (w) => bytes(w.bytes_left || null)],
+    ["rate", "n", (w) => speed(w.rate || null)],
+    ["ends in", "n", (w) => timeLeft(w.seconds_left)],
+    ["errors", "n", (w) => number(w.error_count)],
+    ["remarks", "text", (w) => el("span", "", ...withCode(remarks(w).join(" ").trim() || UNKNOWN))],
+  ]));
+}
+
 function showCluster() {
   showHealth(cluster.health);
   update($("cluster"), new Text([cluster.label, cluster.cluster].filter(Boolean).join(" · ")));
   $("by").textContent = cluster.answered_by;
-  for (const show of [showAlerts, showCards, showServers, showMissing]) show(cluster);
+  for (const show of [showAlerts, showCards, showServers, showMissing, showUpkeep]) show(cluster);
 }
