@@ -35,6 +35,9 @@ use super::records::KeptRecords;
 /// Pause before an update is sent again after the cluster had no room for more replies of the session.
 const NO_ROOM_PAUSE: Duration = Duration::from_millis(20);
 
+/// Pause between two questions to a new cluster, whose first leader needs a few fsyncs to found it.
+const FOUNDING_PAUSE: Duration = Duration::from_millis(100);
+
 /// Pause between two rounds of attempts of an update without a deadline.
 const UNSETTLED_PAUSE: Duration = Duration::from_millis(500);
 
@@ -436,6 +439,31 @@ impl Core {
     /// True if files are open but there is no session in which the cluster could ask about them.
     pub(in crate::client) fn lacks_session(&self) -> bool {
         self.session.read().as_ref().is_some_and(|last| last.is_gone() && last.is_holding())
+    }
+
+    /// Fetches the first map. Waits while the servers of a new cluster have not founded it yet: they answer
+    /// ESTALE until then.
+    ///
+    /// # Errors
+    /// When no server has a map before `deadline`.
+    pub(super) async fn first_map(&self, deadline: Instant) -> Result<(), ClientError> {
+        let (began, mut attempts) = (runtime::now(), 0);
+        loop {
+            match self.refresh_map(deadline).await {
+                Err(ClientError::Fs(FsError::Stale)) => attempts += 1,
+                fetched => return fetched.map(drop),
+            }
+            if runtime::now() + FOUNDING_PAUSE >= deadline {
+                let last = Box::new(RpcError::NotReady { reason: "the cluster is being founded".into() });
+                return Err(ClientError::Rpc {
+                    last,
+                    attempts,
+                    after: began.elapsed(),
+                    applied: Applied::No,
+                });
+            }
+            runtime::sleep(FOUNDING_PAUSE).await;
+        }
     }
 
     /// Fetches the map if the cluster has a newer one.

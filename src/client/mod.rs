@@ -102,7 +102,7 @@ impl Client {
         let cred = Arc::new(options.cred.clone());
         let deadline = runtime::now() + options.connect_timeout;
         let core = Arc::new(Core::new(MetaServers::new(addresses, &options), options, settle));
-        core.refresh_map(deadline).await?;
+        core.first_map(deadline).await?;
         core.session(deadline).await?;
         workers::start(&core, settling);
         Ok(Self { _owner: Arc::new(Owner(core.clone())), core, cred, umask: 0 })

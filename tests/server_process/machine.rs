@@ -5,6 +5,8 @@ use std::path::Path;
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
+use pohmelfs::client::{Client, ClientOptions};
+use pohmelfs::types::NodeAddress;
 use rand::RngExt;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -162,6 +164,20 @@ fn each_server_of_a_machine_fails_alone_and_none_outlives_serve() {
     assert_eq!(folder.read("out").matches("server starts role=meta").count(), 1);
     drop(service);
     folder.wait_until(|| folder.read("out").matches("server stopped role=").count() == 2);
+}
+
+/// A new cluster answers for a moment before it is founded. Of many clients, some ask in that moment.
+#[tokio::test]
+async fn clients_that_wait_for_the_first_start_are_served() {
+    let folder = Folder::new();
+    let cluster = [NodeAddress(at(folder.init_one()))];
+    let service = folder.start("serve --config one.toml");
+    let options = ClientOptions { connect_timeout: PATIENCE, ..ClientOptions::default() };
+    let clients = (0..64).map(|_| Client::connect(&cluster, options.clone()));
+    for connected in futures::future::join_all(clients).await {
+        assert_eq!(connected.unwrap().map().layout.replica_count, 1);
+    }
+    service.stop(Signal::TERM);
 }
 
 #[test]
