@@ -11,15 +11,23 @@ const home = { name: document.body.dataset.server, base: "" };
 let current = home;
 // The last status of the cluster.
 let cluster = null;
+// Requests on their way. They end when the page gives up a server, so that no view waits with old figures.
+const pending = new Set();
 
 async function ask(target, server = current, patience = REPORT_PATIENCE) {
   let answer, body;
+  const request = new AbortController();
+  const timer = setTimeout(() => request.abort(), patience);
+  pending.add(request);
   try {
-    answer = await fetch(server.base + target, { signal: AbortSignal.timeout(patience) });
+    answer = await fetch(server.base + target, { signal: request.signal });
     body = await answer.json();
   } catch (cause) {
     const hint = "The server does not run, hangs, or cannot be reached.";
     throw Object.assign(new Error(`No answer from ${server.name}`, { cause }), { hint });
+  } finally {
+    clearTimeout(timer);
+    pending.delete(request);
   }
   if (!answer.ok) throw Object.assign(new Error(`${server.name} reports: ${body.error}`), { hint: body.hint });
   return body;
@@ -46,6 +54,7 @@ async function refreshStatus() {
   } catch (error) {
     const others = [home, ...otherServers()].filter((server) => server.base !== current.base);
     [current, cluster] = await Promise.any(others.map(statusFrom)).catch(() => Promise.reject(error));
+    pending.forEach((request) => request.abort());
   }
 }
 

@@ -38,13 +38,13 @@ impl StatusError {
     /// A metadata server was asked for a report, and the exchange failed.
     #[must_use]
     pub fn no_report(error: &RpcError) -> Self {
-        let hint = match error {
-            RpcError::Refused { .. } => {
-                "a metadata server with an older program makes no reports: upgrade it"
+        match error {
+            RpcError::Refused { reason } if reason.starts_with("cannot decode") => {
+                let what = "the metadata server runs an older program, which does not have these figures";
+                Self::unavailable(error.code(), what, "upgrade the metadata servers")
             }
-            _ => "see `pohmelfs status`",
-        };
-        Self::unavailable(error.code(), error.to_string(), hint)
+            _ => Self::unavailable(error.code(), error.to_string(), "see `pohmelfs status`"),
+        }
     }
 
     /// The request itself is wrong (HTTP 400).

@@ -162,8 +162,10 @@ async fn a_dead_data_server_has_no_rates_and_its_replicas_are_missed(
 
 async fn another_server_is_asked_while_the_own_one_is_dead(browser: &mut Browser, cluster: &mut Cluster) {
     let killed_at = http::get_json::<History>(&cluster.meta()[0].http, "/history").await.unwrap().at;
-    cluster.nodes[0].kill();
+    // The server hangs before it dies: a request to it gets no refusal.
+    cluster.nodes[0].pause();
     browser.shows("#moved", "meta-1 does not answer").await;
+    cluster.nodes[0].kill();
     browser.click("Overview").await;
     browser.has_column("#meta tr:first-child", "state", &["unreachable"]).await;
     browser.has_column("#meta tr:first-child", "requests/s", &["–"]).await;
