@@ -155,3 +155,12 @@ tests:
       - expr: count(ALERTS{alertname="PohmelfsRequestsFail", alertstate="firing", instance="a", kind="write"})
         eval_time: 40m
         exp_samples: [{labels: '{}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'pohmelfs_cluster_work_state{job="pohmelfs", work="drain", state="running"}', values: 1+0x20 0+0x20}
+      - {series: 'pohmelfs_cluster_work_state{job="pohmelfs", work="drain", state="waiting"}', values: 0+0x20 1+0x20}
+    alert_rule_test: [{eval_time: 20m, alertname: PohmelfsWorkStalled, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="PohmelfsWorkStalled", alertstate="firing", work="drain"})
+        eval_time: 40m
+        exp_samples: [{labels: '{}', value: 1}]

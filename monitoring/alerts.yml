@@ -81,6 +81,13 @@ groups:
         annotations:
           summary: "Blocks have fewer replicas than they should."
           description: "Start silent data servers, and give full ones space. The page shows the progress, under Work."
+      - alert: PohmelfsWorkStalled
+        expr: max by (job, work) (pohmelfs_cluster_work_state{work=~"repair|drain", state=~"waiting|paused"}) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The {{ $labels.work }} is paused, or cannot go on."
+          description: "`pohmelfs workers` says what it waits for."
       - alert: PohmelfsSpaceLow
         expr: min by (job) (pohmelfs_cluster_free_bytes / pohmelfs_cluster_size_bytes and on (job, instance) pohmelfs_meta_is_leader == 1) < 0.1
         for: 10m

@@ -8,8 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::namespace::ViewError;
 use crate::types::{
-    Attr, ClusterMap, Cookie, ExtentSource, FileKind, FsResult, GroupId, InodeId, Listed, NodeState, Query,
-    QueryReply,
+    Attr, ClusterMap, Cookie, ExtentSource, FileKind, FsResult, GroupId, InodeId, Listed, Query, QueryReply,
 };
 use crate::wire::status::{LackingFile, Share, Usage, percent_encode};
 
@@ -36,7 +35,7 @@ struct Pending {
 
 struct Walk<'a> {
     ask: Ask<'a>,
-    /// Groups with silent members, and how many of their members answer.
+    /// Groups with silent members, and how many replicas each has left at least.
     short_groups: BTreeMap<GroupId, u64>,
     /// Directories take turns page by page, so that a walk that ends early has seen a part of each.
     pending: VecDeque<Pending>,
@@ -78,9 +77,9 @@ fn share(name: String) -> Share {
 
 fn short_groups(map: &ClusterMap) -> BTreeMap<GroupId, u64> {
     let short = map.groups.values().filter_map(|group| {
-        let states = map.members(group.group).map(|server| server.state);
-        let count = states.filter(|state| matches!(state, NodeState::Up | NodeState::Draining)).count();
-        (count < group.members.len()).then_some((group.group, count as u64))
+        let silent = group.members.len() - map.members(group.group).filter(|s| s.state.answers()).count();
+        // During a move a group has more members than replicas: the new ones may have no block yet.
+        (silent > 0).then(|| (group.group, map.stayers(group).len().saturating_sub(silent) as u64))
     });
     short.collect()
 }

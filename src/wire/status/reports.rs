@@ -131,7 +131,7 @@ pub struct Share {
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct LackingFile {
-    /// Data servers that answer, for the block that has the fewest. 0: a part cannot be read now.
+    /// Replicas left of the block that has the fewest. Those that a running move has made do not count.
     pub replica_count: u64,
     /// Its path, percent-encoded where it is not plain text.
     pub path: String,

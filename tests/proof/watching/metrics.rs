@@ -37,7 +37,13 @@ async fn metrics_follow_the_cluster_and_have_all_that_rules_and_board_use() {
     let _writer = writer(&cluster, "writer").await;
     let leader = cluster.leader().await;
     let address = cluster.nodes[leader].http.clone();
-    let healthy = ["cluster_health 0", "cluster_spare_voters 1", "cluster_missing_replicas 0", "clients 1"];
+    let healthy = [
+        "cluster_health 0",
+        "cluster_spare_voters 1",
+        "cluster_missing_replicas 0",
+        "clients 1",
+        "cluster_policy_replicas 1",
+    ];
     let written = [r#"request_seconds_bucket{kind="write",le="+Inf"} 1"#];
     let texts = [scrape(&address, &healthy).await, scrape(&cluster.data()[0].http, &written).await];
     for text in &texts {
