@@ -37,7 +37,7 @@ const PAGE: u32 = 1024;
 /// Timeout for one page: the metadata server has to scan the extents of [`PAGE`] blocks.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Parallel fetches: enough to hide the latency of the other server, and at most 16 MiB of memory.
-const FETCHES_MAX: u32 = 4;
+const FETCHES_MAX: usize = 4;
 /// Time between two passes if nothing calls for one earlier.
 const PERIOD: Duration = Duration::from_secs(600);
 /// Pause after a pass that failed or left blocks missing. Doubles, up to [`PERIOD`], while no block can be
@@ -136,7 +136,7 @@ pub(super) async fn pass(core: &Core) -> Result<Pass, RpcError> {
         core.whole.lock().found(absences, lacking, false);
         let fetches =
             futures::stream::iter(wanted).map(|block| async move { (block, fetch(core, block).await) });
-        let mut fetches = fetches.buffer_unordered(FETCHES_MAX as usize);
+        let mut fetches = fetches.buffer_unordered(FETCHES_MAX);
         while let Some((block, result)) = fetches.next().await {
             match result {
                 Ok(()) => {
@@ -234,8 +234,12 @@ async fn fetch(core: &Core, block: BlockRef) -> Result<(), String> {
 
 /// Stores a block that was fetched.
 async fn store(core: &Core, block: BlockRef, data: Bytes, from: &str) -> Result<(), String> {
-    // The throttle: a fetch keeps its slot for at least as long as its bytes take at the allowed rate.
-    let cost = core.time_for(block.len) * FETCHES_MAX;
+    // The throttle: a fetch keeps its slot until its bytes and all earlier ones have had their time.
+    let due = {
+        let mut due = core.fetches_due.lock();
+        *due = runtime::now().max(*due) + core.time_for(block.len);
+        *due
+    };
     let stored = core.with_store("catch-up", move |store| match store.put(block.id, block.checksum, &data) {
         Err(StoreError::Conflict { .. }) => {
             // The block stored under this id is not the one that the namespace refers to, and good bytes are
@@ -245,7 +249,7 @@ async fn store(core: &Core, block: BlockRef, data: Bytes, from: &str) -> Result<
         }
         other => other,
     });
-    match futures::join!(stored, runtime::sleep(cost)).0 {
+    match futures::join!(stored, runtime::sleep_until(due)).0 {
         Ok(_) => {
             tracing::info!(block = %block.id, replica = %from, step = "catch_up", "block fetched");
             Ok(())

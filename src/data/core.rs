@@ -57,6 +57,8 @@ pub(super) struct Core {
     pub puts: AtomicU64,
     /// Most bytes per second to fetch, as the leader last said.
     pub rate_max: AtomicU64,
+    /// When the bytes fetched so far have had their time at that rate.
+    pub fetches_due: Mutex<Instant>,
     /// False while the scrub is paused.
     pub scrubs: AtomicBool,
     pub reclaimed: AtomicU64,
@@ -173,6 +175,7 @@ impl Core {
             marked: Mutex::default(),
             puts: AtomicU64::new(0),
             rate_max: AtomicU64::new(Orders::default().rate_max),
+            fetches_due: Mutex::new(at),
             scrubs: AtomicBool::new(true),
             reclaimed: AtomicU64::new(0),
             kept: Mutex::new(None),
