@@ -62,7 +62,7 @@ pub(crate) struct MountArgs {
     timeout: Option<Duration>,
     /// Without effect since format level 3: names and attributes are kept for as long as nobody else changes
     /// them
-    #[arg(long, hide = true, value_name = "MS", value_parser = options::milliseconds)]
+    #[arg(long, hide_short_help = true, value_name = "MS", value_parser = options::milliseconds)]
     list_attr_ttl: Option<Duration>,
     /// The log file [default: standard error in the foreground, otherwise a file under /var/log/pohmelfs]
     #[arg(long, value_name = "FILE")]
