@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::TryStreamExt;
 use pohmelfs::client::PutOptions;
 use pohmelfs::types::{Attr, RenameMode, SetAttr, SetTime, Timestamp};
 use pohmelfs::{Client, OpenOptions};
@@ -79,9 +80,9 @@ impl Connection {
 
     fn entries(&self, py: Python<'_>, path: PathBuf) -> PyResult<Vec<(OsString, Info)>> {
         self.run(py, |client| async move {
-            let mut dir = client.readdir(&path, true).await?;
+            let mut dir = client.read_dir(path).await?;
             let mut entries = Vec::new();
-            while let Some((name, attr)) = dir.next_with_attr().await.map_err(|e| e.at(&path))? {
+            while let Some((name, attr)) = dir.try_next().await? {
                 entries.push((OsStr::from_bytes(name.as_bytes()).to_owned(), attr.into()));
             }
             Ok(entries)

@@ -8,7 +8,7 @@ use std::path::Path;
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 
 use crate::runtime;
-use crate::types::{Attr, Name, NodeAddress};
+use crate::types::{Access, Attr, Name, NodeAddress};
 
 use super::error::At;
 use super::{Client, ClientError, ClientOptions, FileCursor, OpenOptions, PutOptions};
@@ -121,13 +121,15 @@ impl Client {
     /// The names in a directory with their attributes, unsorted, as a `Stream`. It ends after an error.
     ///
     /// # Errors
-    /// Those of [`Client::readdir`].
+    /// Those of `opendir(3)`.
     pub async fn read_dir(
         &self,
         path: impl AsRef<Path>,
     ) -> Result<BoxStream<'static, Result<(Name, Attr), ClientError>>, ClientError> {
         let path = path.as_ref().to_owned();
-        let entries = stream::try_unfold(self.readdir(&path, true).await?, |mut dir| async move {
+        let dir = self.readdir(&path, true).await?;
+        self.access(dir.inode, Access::READ).await.at(&path)?;
+        let entries = stream::try_unfold(dir, |mut dir| async move {
             Ok(dir.next_with_attr().await?.map(|entry| (entry, dir)))
         });
         Ok(entries.map_err(move |e: ClientError| e.at(&path)).boxed())

@@ -210,7 +210,7 @@ async fn remove_tree(client: &Client, path: &Path) -> Result<(), ClientError> {
     if progress::is_watched() {
         // Refuses the root before everything is counted.
         client.spot(path).await?;
-        // The removal reports a directory that may not be listed.
+        // The removal reports a directory that cannot be listed.
         let failed = |e: ClientError| if e.fs().is_some() { Ok(()) } else { Err(e) };
         tree::visit(client, path, client.lstat(path).await?, |_| count += 1, failed).await?;
     }

@@ -26,7 +26,7 @@ const REMOVALS_IN_FLIGHT: usize = 16;
 #[derive(Debug)]
 pub struct DirStream {
     client: Client,
-    inode: InodeId,
+    pub(in crate::client) inode: InodeId,
     with_attrs: bool,
     after: Cookie,
     page: VecDeque<DirEntry>,

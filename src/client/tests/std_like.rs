@@ -56,6 +56,8 @@ async fn errors_have_the_kinds_of_std_and_keep_their_cause() {
     assert_eq!(kind(client.copy("/f", "/./f").await), ErrorKind::InvalidInput);
     let nobody = client.with_cred(Cred { uid: 7, gid: 7, groups: Vec::new() });
     assert_eq!(kind(nobody.create("/f").await), ErrorKind::PermissionDenied);
+    client.mkdir("/private", 0o700).await.unwrap();
+    assert_eq!(kind(nobody.read_dir("/private").await), ErrorKind::PermissionDenied);
     let mut reading = client.open_read("/f").await.unwrap();
     assert_eq!(kind(reading.write(b"x").await), ErrorKind::InvalidInput);
     assert_eq!(kind(reading.seek(SeekFrom::End(-2)).await), ErrorKind::InvalidInput);
