@@ -6,7 +6,8 @@ import errno
 import io
 import posixpath
 import uuid
-from typing import TYPE_CHECKING
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
 
 from ._native import Connection, OpenFile
 
@@ -24,10 +25,10 @@ class RawFile(io.RawIOBase):
 
     _open_file: OpenFile | None = None
 
-    def __init__(self, connection: Connection, path: str, mode: str) -> None:
+    def __init__(self, connection: Connection, path: str, mode: str, private: bool = False) -> None:
         self.name = path
         self.mode = mode
-        self._open_file = connection.open(path, mode)
+        self._open_file = connection.open(path, mode, private)
         self._position = self.size if "a" in mode else 0
 
     @property
@@ -135,10 +136,26 @@ class StagedWriter(Writer):
     def __init__(self, connection: Connection, path: str, replace: bool) -> None:
         self._connection, self._target, self._replace = connection, path, replace
         self._temporary = posixpath.join(posixpath.dirname(path), f".pohmelfs-{uuid.uuid4().hex}")
-        super().__init__(RawFile(connection, self._temporary, "xb"), BUFFER_LEN)
+        self._replaced = self._stat_target()
+        super().__init__(RawFile(connection, self._temporary, "xb", private=bool(self._replaced)), BUFFER_LEN)
+
+    def _stat_target(self) -> dict[str, Any] | None:
+        try:
+            return self._connection.stat(self._target, follow=True)
+        except FileNotFoundError:
+            return None
+
+    def _keep_rights(self) -> None:
+        """Takes the permissions of the replaced file, and its group and owner if this user may."""
+        if old := self._stat_target() or self._replaced:
+            with suppress(PermissionError):
+                self._connection.chown(self._temporary, None, old["gid"])
+                self._connection.chown(self._temporary, old["uid"], None)
+            self._connection.chmod(self._temporary, old["mode"] & 0o777)
 
     def commit(self) -> None:
         self.close()
+        self._keep_rights()
         try:
             self._connection.rename(self._temporary, self._target, self._replace)
         except (FileExistsError, IsADirectoryError):

@@ -17,6 +17,7 @@ from fsspec import AbstractFileSystem
 from fsspec.utils import stringify_path
 
 from ._file import open_file
+from ._moves import Moves, check_moves, moves_into
 from ._native import Connection
 
 Info = dict[str, Any]
@@ -41,9 +42,36 @@ def split_url(url: str) -> tuple[str, str]:
     return cluster, "/" + path.strip("/")
 
 
+def servers_of(cluster: str) -> set[str]:
+    return set(cluster.lower().replace(",", " ").split())
+
+
+def path_in(cluster: str | None, url: Any) -> Any:
+    """The path of a URL, or of each in a list. Refuses a URL that shares no server with ``cluster``."""
+    if isinstance(url, list):
+        return [path_in(cluster, each) for each in url]
+    named, path = split_url(stringify_path(url))
+    if cluster and named and servers_of(named).isdisjoint(servers_of(cluster)):
+        raise ValueError(
+            f"{url} names no server of this filesystem ({cluster}): give a path, or use fsspec.url_to_fs"
+        )
+    return path
+
+
+class StripProtocol:
+    """fsspec calls ``_strip_protocol`` on the class too, but only an instance has a cluster to compare."""
+
+    def __get__(self, fs: PohmelFileSystem | None, owner: type | None = None) -> Callable[[Any], Any]:
+        return partial(path_in, None if fs is None else fs.cluster)
+
+
 def info_of(path: str, attr: Info) -> Info:
     kind = TYPES.get(stat.S_IFMT(attr["mode"]), "other")
     return {**attr, "name": path, "type": kind, "size": 0 if kind == "directory" else attr["size"]}
+
+
+def is_one_path(paths: Any) -> bool:
+    return isinstance(paths, (str, os.PathLike))
 
 
 def raise_unless_absent(error: OSError) -> None:
@@ -91,11 +119,10 @@ class PohmelFileSystem(AbstractFileSystem):
         # A worker on another machine may lack POHMELFS_CLUSTER.
         return type(self), (self.cluster, self.timeout)
 
-    @classmethod
-    def _strip_protocol(cls, path: Any) -> Any:
-        if isinstance(path, list):
-            return [cls._strip_protocol(each) for each in path]
-        return split_url(stringify_path(path))[1]
+    _strip_protocol = StripProtocol()
+
+    def _parent(self, path: str) -> str:
+        return str(posixpath.dirname(self._strip_protocol(path)))
 
     @staticmethod
     def _get_kwargs_from_urls(path: str) -> dict[str, str]:
@@ -178,14 +205,17 @@ class PohmelFileSystem(AbstractFileSystem):
     def _is_pattern(self, path: str) -> bool:
         return has_magic(self._strip_protocol(path)) and not self.lexists(path)
 
+    def _expand(self, paths: Any) -> set[str]:
+        found: set[str] = set()
+        for each in self._strip_protocol([paths] if is_one_path(paths) else list(paths)):
+            found.update(self.expand_path(each) if self._is_pattern(each) else [each])
+        return found
+
     def rm(self, path: str | list[str], recursive: bool = False, maxdepth: int | None = None) -> None:
         if maxdepth is not None:
             raise NotImplementedError("rm removes whole trees: give a pattern instead of maxdepth")
-        found: set[str] = set()
-        for each in self._strip_protocol([path] if isinstance(path, (str, os.PathLike)) else list(path)):
-            found.update(self.expand_path(each) if self._is_pattern(each) else [each])
         remove = self._connection.remove_tree if recursive else self._connection.unlink
-        for each in sorted(found, reverse=True):
+        for each in sorted(self._expand(path), reverse=True):
             remove(each)
 
     def cp_file(self, path1: str, path2: str, **kwargs: Any) -> None:
@@ -198,17 +228,38 @@ class PohmelFileSystem(AbstractFileSystem):
     def mv(
         self, path1: Any, path2: Any, recursive: bool = False, maxdepth: int | None = None, **kwargs: Any
     ) -> None:
-        """Renames one file or tree in one step. fsspec moves lists and patterns by copying."""
+        """Renames files and whole trees, each in one step. It never copies or removes."""
         if maxdepth is not None:
             raise NotImplementedError("mv moves whole trees: give a pattern instead of maxdepth")
-        if isinstance(path1, list) or self._is_pattern(path1):
-            super().mv(path1, path2, recursive, **kwargs)
-            return
-        source, target = self._strip_protocol([path1, path2])
+        moves = self._moves(path1, path2)
+        check_moves(moves)
+        inodes = {self._inode(source) for source, _ in moves}
+        for source, target in moves:
+            # Through symlinks, paths that differ can still lead to one file.
+            if source != target and self.lexists(target) and self._inode(target) in inodes:
+                raise FileExistsError(errno.EEXIST, "the target is one of the moved files", target)
+            self.makedirs(self._parent(target), exist_ok=True)
+            self._connection.rename(source, target, replace=True)
+
+    def _inode(self, path: str) -> int:
+        return int(self._connection.stat(path, follow=False)["ino"])
+
+    def _moves(self, path1: Any, path2: Any) -> Moves:
+        if not is_one_path(path2):
+            sources = sorted(self._expand(path1)) if is_one_path(path1) else self._strip_protocol(list(path1))
+            targets = self._strip_protocol(list(path2))
+            if len(sources) != len(targets):
+                raise ValueError(
+                    f"mv needs one target for each source, not {len(targets)} for {len(sources)}"
+                )
+            return list(zip(sources, targets, strict=True))
+        target = self._strip_protocol(path2)
+        if not is_one_path(path1) or self._is_pattern(path1):
+            return moves_into(target, self._expand(path1))
+        source = self._strip_protocol(path1)
         if source != target and (stringify_path(path2).endswith("/") or self.isdir(target)):
-            target = posixpath.join(target, posixpath.basename(source))
-        self.makedirs(self._parent(target), exist_ok=True)
-        self._connection.rename(source, target, replace=True)
+            return moves_into(target, {source})
+        return [(source, target)]
 
     def touch(self, path: str, truncate: bool = True, **kwargs: Any) -> None:
         self.open(path, "wb" if truncate else "ab").close()

@@ -18,6 +18,7 @@ use crate::session::{Call, OfProcess, Session};
 
 /// Modes of new files and directories, before the umask.
 const FILE_MODE: u32 = 0o666;
+const PRIVATE_MODE: u32 = 0o600;
 const DIR_MODE: u32 = 0o777;
 
 /// Attributes, as a dictionary with the keys that fsspec uses for local files.
@@ -123,13 +124,23 @@ impl Connection {
         self.run(py, |client| async move { client.setattr(path, set, true).await.map(drop) })
     }
 
+    fn chmod(&self, py: Python<'_>, path: PathBuf, mode: u32) -> PyResult<()> {
+        let set = SetAttr { mode: Some(mode), ..SetAttr::default() };
+        self.run(py, |client| async move { client.setattr(path, set, false).await.map(drop) })
+    }
+
+    fn chown(&self, py: Python<'_>, path: PathBuf, uid: Option<u32>, gid: Option<u32>) -> PyResult<()> {
+        let set = SetAttr { uid, gid, ..SetAttr::default() };
+        self.run(py, |client| async move { client.setattr(path, set, false).await.map(drop) })
+    }
+
     fn put(&self, py: Python<'_>, path: PathBuf, data: PyBackedBytes, exclusive: bool) -> PyResult<()> {
         let options = PutOptions { mode: FILE_MODE, exclusive, mtime: None };
         self.run(py, |client| async move { client.put(&data[..], path, options).await.map(drop) })
     }
 
-    /// `mode` is a valid mode of Python's `open`.
-    fn open(&self, py: Python<'_>, path: PathBuf, mode: &str) -> PyResult<OpenFile> {
+    /// `mode` is a valid mode of Python's `open`. If `private`, only its owner can open a new file.
+    fn open(&self, py: Python<'_>, path: PathBuf, mode: &str, private: bool) -> PyResult<OpenFile> {
         let options = OpenOptions {
             read: mode.contains(['r', '+']),
             write: mode.contains(['w', 'x', 'a', '+']),
@@ -137,7 +148,7 @@ impl Connection {
             create_new: mode.contains('x'),
             truncate: mode.contains('w'),
             execute: false,
-            mode: FILE_MODE,
+            mode: if private { PRIVATE_MODE } else { FILE_MODE },
         };
         let name = path.clone();
         let file = self.run(py, |client| async move { client.open(path, options).await })?;

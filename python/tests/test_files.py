@@ -102,6 +102,72 @@ def test_rm_and_mv_touch_only_what_they_were_given(fs, home):
     assert fs.ls(home, detail=False) == [f"{home}/a1", f"{home}/{odd}"]
 
 
+@pytest.mark.parametrize("mode", [0o600, 0o775])
+def test_a_transaction_keeps_the_mode_and_shows_nothing_to_others(fs, home, mode):
+    fs.pipe(f"{home}/f", b"old")
+    fs._connection.chmod(f"{home}/f", mode)
+    with fs.transaction:
+        fs.pipe(f"{home}/f", b"new")
+        assert [info["mode"] & 0o777 for info in fs.ls(home)] == [0o600, mode]
+    assert (fs.cat(f"{home}/f"), fs.info(f"{home}/f")["mode"] & 0o777) == (b"new", mode)
+
+
+@pytest.mark.parametrize(
+    ("source", "target", "outcome"),
+    [
+        (["a"], ["c"], "c/f b/f g"),
+        (["a", "g"], "c", "c/a/f b/f c/g"),
+        (["a", "a/f"], "c", "c/a/f b/f g"),
+        ("*", "b/", "b/a/f b/f b/g"),
+        ("*", "old/", "old/a/f old/b/f old/g"),
+        ("a/*", "a/", "a/f b/f g"),
+        ("*/f", "c/", ValueError),
+        ("*", "b/below/", ValueError),
+        (["a/f", "g"], ["c"], ValueError),
+        (["a/f", "g"], ["g", "a/f"], ValueError),
+        (["a/f", "g"], ["a/../g", "c"], FileExistsError),
+        (["a", "none"], "c", FileNotFoundError),
+    ],
+)
+def test_mv_of_lists_and_patterns_renames_or_refuses(fs, home, source, target, outcome):
+    def at(names):
+        return f"{home}/{names}" if isinstance(names, str) else [at(name) for name in names]
+
+    paths = at(["a/f", "b/f", "g"])
+    fs.pipe(dict.fromkeys(paths, b"x"))
+    inodes = [fs.info(path)["ino"] for path in paths]
+    if isinstance(outcome, str):
+        fs.mv(at(source), at(target), recursive=True)
+        paths = at(outcome.split())
+    else:
+        with pytest.raises(outcome):
+            fs.mv(at(source), at(target), recursive=True)
+    assert fs.find(home) == sorted(paths)
+    assert [fs.info(path)["ino"] for path in paths] == inodes
+
+
+def test_a_url_of_another_cluster_is_refused(fs, home):
+    path = f"{home}/f"
+    fs.pipe(path, b"kept")
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        other = f"127.0.0.1:{server.getsockname()[1]}"
+        url, new = f"pohmelfs://{other}{path}", f"pohmelfs://{other}{home}/new/f"
+        for call in [
+            lambda: fs.rm([path, url]),
+            lambda: fs.cat(url),
+            lambda: fs.exists(url),
+            lambda: fs.open(url, "wb"),
+            lambda: fs.mkdir(new),
+            lambda: fs.mv(path, new),
+            lambda: fs.cp(path, new),
+            lambda: fs.put([__file__], [new]),
+        ]:
+            with pytest.raises(ValueError, match="names no server"):
+                call()
+        assert fs.cat(f"pohmelfs://{other},{fs.cluster}{path}") == b"kept"
+    assert fs.ls(home, detail=False) == [path]
+
+
 def test_mistakes_raise_the_usual_errors_and_lose_nothing(fs, home):
     path = f"{home}/f"
     fs.pipe(path, b"kept")
