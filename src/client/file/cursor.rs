@@ -21,7 +21,7 @@ use crate::types::{FsError, SECTOR_LEN};
 
 use super::super::ClientError;
 use super::reader::Reader;
-use super::{File, SIZE_MAX};
+use super::{File, SIZE_MAX, Told};
 
 /// The first read after a seek fetches a sector: a data server reads that much anyway.
 const READ_MIN: usize = SECTOR_LEN as usize;
@@ -31,12 +31,16 @@ const PART_MAX: usize = 1 << 20;
 /// An open file with a position: `AsyncRead`, `AsyncBufRead`, `AsyncWrite` and `AsyncSeek` of tokio.
 ///
 /// **Flush or close it after writing.** Only then are the bytes durable and visible to other clients. As with
-/// tokio's `BufWriter`, a drop loses what was not flushed. After an error, a flush may be repeated.
+/// tokio's `BufWriter`, a drop loses what was not flushed. After an error, a flush may be repeated. But
+/// once bytes of the file are lost with a session, every flush fails, and once a lock on it is lost, every
+/// write: make a new cursor and write again.
 ///
 /// Reads are buffered, by up to 1 MiB. A seek empties the buffer, so the next read sees everything that other
 /// clients have published.
 pub struct FileCursor {
     file: File,
+    /// Never advances, so that a repeated flush does not hide a loss.
+    told: Told,
     reader: Arc<Reader>,
     position: u64,
     /// Bytes of the file from `position` on.
@@ -90,7 +94,9 @@ impl File {
     pub fn into_cursor(self) -> FileCursor {
         FileCursor {
             reader: Arc::new(Reader::new(self.clone())),
-            file: self,
+            told: self.told(),
+            // A write that failed is tried again, which must not succeed without the lock.
+            file: self.on_lock(self.1.or_else(|| Some(self.locks_lost()))),
             position: 0,
             buffered: VecDeque::new(),
             read_len: READ_MIN,
@@ -114,7 +120,7 @@ impl FileCursor {
     /// Flushes and closes the file.
     ///
     /// # Errors
-    /// Those of [`File::flush`].
+    /// Those of [`File::flush_and_report`].
     pub async fn close(mut self) -> io::Result<()> {
         self.flush().await
     }
@@ -166,7 +172,8 @@ impl FileCursor {
     }
 
     fn poll_flushed(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.flushing.poll(cx, &self.file, |file| async move { file.flush().await })
+        let told = self.told.copy();
+        self.flushing.poll(cx, &self.file, |file| async move { file.flush_and_report(&told).await })
     }
 
     /// Fills the buffer if it is empty. It stays empty at the end of the file.

@@ -58,6 +58,13 @@ pub struct Told {
     before: u64,
 }
 
+impl Told {
+    /// A copy: what is reported through it stays unreported for the original.
+    pub(super) fn copy(&self) -> Self {
+        Self { count: AtomicU64::new(self.count.load(Ordering::Relaxed)), before: self.before }
+    }
+}
+
 /// A loss that was not reported to any opener, with its session.
 #[derive(Clone, Copy, Debug)]
 pub struct Untold(SessionId);

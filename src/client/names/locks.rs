@@ -363,6 +363,23 @@ mod tests {
         }
     }
 
+    #[tokio::test]
+    async fn a_cursor_writes_nothing_after_its_lock_is_lost() {
+        use tokio::io::AsyncWriteExt;
+
+        let fake = Fake::start(1, 0).await;
+        let client = fake.client().await;
+        let inode = file(&client).await;
+        let mut cursor = client.share(inode).await.unwrap().into_cursor();
+        client.lock(write(inode, false)).await.unwrap();
+        fake.expire_sessions();
+        while client.mkdir_all("/in-a-new-session", 0o755).await.is_err() {}
+        cursor.write_all(b"late").await.unwrap();
+        cursor.flush().await.unwrap_err();
+        cursor.close().await.unwrap_err();
+        assert_eq!(client.getattr(inode).await.unwrap().size, 0);
+    }
+
     /// Bytes that were written under a lock are dropped if the lock is lost with its session: the next holder
     /// may have written since.
     #[tokio::test]

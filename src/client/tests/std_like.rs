@@ -129,6 +129,23 @@ async fn a_flush_fails_until_every_accepted_byte_is_durable() {
 }
 
 #[tokio::test]
+async fn every_flush_of_a_cursor_reports_bytes_that_were_lost_with_the_session() {
+    let fake = Fake::start(1, 3).await;
+    let client = fake.connect(ClientOptions { blocks_in_flight: 1, ..ClientOptions::default() }).await;
+    client.write("/f", b"").await.unwrap();
+    let file = client.share(client.stat("/f").await.unwrap().inode).await.unwrap();
+    let mut cursor = file.clone().into_cursor();
+    cursor.write_all(&pattern(300_000, 0)).await.unwrap();
+    // This waits until the file has taken the write, and has stored its first blocks.
+    cursor.stream_position().await.unwrap();
+    fake.expire_sessions();
+    file.flush().await.unwrap();
+    cursor.flush().await.unwrap_err();
+    cursor.close().await.unwrap_err();
+    file.into_cursor().close().await.unwrap();
+}
+
+#[tokio::test]
 async fn a_cursor_that_nobody_polls_keeps_no_memory_from_others() {
     let fake = Fake::start(1, 3).await;
     let client = fake.connect(ClientOptions { memory_max: 1, ..ClientOptions::default() }).await;
