@@ -29,7 +29,7 @@ const WORKERS: usize = 32;
 const THREADS_MAX: usize = 256;
 
 /// Why a removed server does not work.
-pub(super) const REMOVED: &str = "this data server was removed from the cluster, and its machine can be wiped. To use it again, start it with a new node id and empty directories";
+pub(crate) const REMOVED: &str = "this data server was removed from the cluster, and its machine can be wiped. To use it again, start it with a new node id and empty directories";
 
 /// State that all parts of the data server share.
 #[derive(Debug)]

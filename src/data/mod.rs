@@ -31,4 +31,5 @@ mod tests;
 mod troubles;
 mod worker;
 
+pub(crate) use self::core::REMOVED;
 pub use server::{DataServer, StartError};

@@ -139,6 +139,23 @@ fn try_with_three_servers_survives_two_kills_and_keeps_its_files() {
 }
 
 #[test]
+fn try_starts_again_after_a_drain_with_or_without_the_removed_server() {
+    let folder = Folder::new();
+    let trial = folder.start("try dir --servers 4");
+    let cluster = folder.printed("export POHMELFS_CLUSTER=");
+    folder.done(&format!("--cluster {cluster} cluster drain data-2"));
+    trial.stop(Signal::TERM);
+    let starts = || {
+        let trial = folder.start("try dir");
+        folder.printed("  data-4  ");
+        trial.stop(Signal::TERM);
+    };
+    starts();
+    fs::remove_file(folder.0.path().join("dir/data-2.toml")).unwrap();
+    starts();
+}
+
+#[test]
 fn try_without_a_directory_leaves_nothing_behind() {
     let folder = Folder::new();
     let trial = folder.start("try");

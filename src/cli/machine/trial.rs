@@ -19,6 +19,7 @@ use crate::cli::serve::Stop;
 use crate::cli::{Failure, Global, text};
 use crate::client::{Client, ClientOptions};
 use crate::config::Part;
+use crate::data::REMOVED;
 use crate::mount::table;
 use crate::runtime;
 use crate::types::{Cred, NodeAddress, SetAttr};
@@ -133,6 +134,8 @@ impl Trial {
                 if waiting.is_none() {
                     let why =
                         why_not_ready(&process.server).await.unwrap_or_else(|failure| Some(failure.message));
+                    // A data server that was drained never becomes ready, and the cluster does not need it.
+                    let why = why.filter(|why| why != REMOVED);
                     waiting = why.map(|why| format!("{name} is not ready after {READY_TIMEOUT:?}: {why}"));
                 }
             }
@@ -149,8 +152,8 @@ impl Trial {
         servers.filter(|server| server.part == Part::Meta).map(|server| server.address.clone()).collect()
     }
 
-    /// Gives the top directory to the caller, who need not be root, and waits until blocks can be stored.
-    /// Returns the number of replicas.
+    /// Gives the top directory of a new cluster to the caller, who need not be root, and waits until blocks
+    /// can be stored. Returns the number of replicas.
     async fn prepare(&self) -> Result<u8, Failure> {
         let options = ClientOptions {
             label: "pohmelfs try".to_owned(),
@@ -159,9 +162,14 @@ impl Trial {
         };
         let client = Client::connect(&self.cluster(), options).await?;
         let (user, group) = (rustix::process::geteuid(), rustix::process::getegid());
-        if !user.is_root() {
-            let owner = SetAttr { uid: Some(user.as_raw()), gid: Some(group.as_raw()), ..SetAttr::default() };
-            client.setattr("/", owner, false).await?;
+        let mark = self.dir.new_mark();
+        if mark.exists() {
+            if !user.is_root() {
+                let owner =
+                    SetAttr { uid: Some(user.as_raw()), gid: Some(group.as_raw()), ..SetAttr::default() };
+                client.setattr("/", owner, false).await?;
+            }
+            fs::remove_file(&mark).map_err(cannot("delete", &mark))?;
         }
         let deadline = runtime::now() + READY_TIMEOUT;
         while client.refresh_map().await?.groups.is_empty() {

@@ -3,6 +3,7 @@
 //! ```text
 //! meta-1/  meta-1.toml  meta-1.log  meta-1.pid     the same for each server
 //! mnt/                                             a place to mount on
+//! try.new                                          there until the first start has succeeded
 //! try.pid                                          locked while the cluster runs
 //! ```
 //!
@@ -74,15 +75,25 @@ impl TrialDir {
         self.path.join("mnt")
     }
 
+    /// The file that says that the cluster is new. It outlasts a first start that is interrupted.
+    pub(super) fn new_mark(&self) -> PathBuf {
+        self.file("try", "new")
+    }
+
+    /// The configuration files of one kind of server, in the order of their numbers, which may have gaps.
+    fn configurations(&self, part: Part) -> Vec<PathBuf> {
+        let paths = (1..=u8::MAX).map(|number| self.file(&format!("{}-{number}", part.name()), "toml"));
+        paths.filter(|file| file.exists()).collect()
+    }
+
     /// The servers that are configured here, the metadata servers first. Without any, it configures new ones.
     pub(super) fn servers(&self, count: Option<u8>, port: Option<u16>) -> Result<Vec<Server>, Failure> {
-        if !self.file("meta-1", "toml").exists() {
+        if self.configurations(Part::Meta).is_empty() {
             self.configure(count.unwrap_or(1), port)?;
         }
         let mut servers = Vec::new();
         for part in [Part::Meta, Part::Data] {
-            let paths = (1..).map(|number| self.file(&format!("{}-{number}", part.name()), "toml"));
-            for file in paths.take_while(|file| file.exists()) {
+            for file in self.configurations(part) {
                 for server in files::load(&file, &[])?.servers() {
                     self.check(&file, &server)?;
                     servers.push(server);
@@ -119,7 +130,9 @@ impl TrialDir {
     }
 
     fn configure(&self, count: u8, port: Option<u16>) -> Result<(), Failure> {
-        for Machine { meta, data } in self.plan(count, port)? {
+        let machines = self.plan(count, port)?;
+        fs::write(self.new_mark(), "").map_err(cannot("write", &self.new_mark()))?;
+        for Machine { meta, data } in machines {
             for single in [Machine { meta, data: None }, Machine { meta: None, data }] {
                 single
                     .servers()
