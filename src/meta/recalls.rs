@@ -82,9 +82,9 @@ impl Recalls {
     }
 
     /// Notes what a client says about itself, and returns the life of its leases (see `table`).
-    fn heard(&self, holder: &Holder, now: Instant) -> u64 {
+    fn heard(&self, holder: &Holder, term: u64, now: Instant) -> u64 {
         let fresh = runtime::random_u64() | 1;
-        let (life, has_seen) = self.table.lock().heard(holder, fresh, now);
+        let (life, has_seen) = self.table.lock().heard(holder, fresh, term, now);
         if has_seen {
             self.seen.notify_waiters();
         }
@@ -105,13 +105,20 @@ impl Service {
         Ok(())
     }
 
+    /// The raft term of the current leader; 0 while there is none.
+    fn term(&self) -> u64 {
+        self.consensus.leader().map_or(0, |leader| leader.term)
+    }
+
     /// Prolongs the leases of a client to [`Consensus::promise_max`](super::raft::Consensus::promise_max)
     /// from now, if no other server can lead before that. Otherwise the leases keep their end.
     fn terms(&self, client: u64, life: u64, began: Instant) -> Terms {
         let until = runtime::now() + self.consensus.promise_max();
-        let is_sure = self.consensus.leads_until(until);
+        let (leads, term) = (self.consensus.leads_until(until), self.term());
+        let mut table = self.recalls.table.lock();
+        let is_sure = leads && table.is_current(client, life, term);
         let span = if is_sure { until.saturating_duration_since(began) } else { Duration::ZERO };
-        let recalls = self.recalls.table.lock().prolong(client, is_sure.then_some(until));
+        let recalls = table.prolong(client, is_sure.then_some(until));
         Terms { life, span_ms: u32::try_from(span.as_millis()).unwrap_or(0), recalls }
     }
 
@@ -132,11 +139,15 @@ impl Service {
         epoch: Epoch,
     ) -> Result<RecordsReply, RpcError> {
         let began = runtime::now();
-        // While no other server can lead, this one has applied all that was ever acknowledged.
-        if !self.consensus.leads_until(began) {
-            self.linearize(began + self.bounds.request_max).await?;
+        let deadline = began + self.bounds.request_max;
+        if self.consensus.leads_until(began) {
+            // No other server leads, so this one has applied all that was ever acknowledged. But a follower may
+            // apply an entry first, and show it to another reader.
+            self.consensus.wait_applied(self.consensus.announced(), deadline).await?;
+        } else {
+            self.linearize(deadline).await?;
         }
-        let life = self.recalls.heard(holder, began);
+        let life = self.recalls.heard(holder, self.term(), began);
         let read = || {
             self.read_at(|at, view, now| {
                 let recorder = Recorder::new(view);
@@ -179,7 +190,7 @@ impl Service {
     ) -> Result<MetaReply, RpcError> {
         self.allow_records(&holder)?;
         let began = runtime::now();
-        let life = self.recalls.heard(&holder, began);
+        let life = self.recalls.heard(&holder, self.term(), began);
         let news = if life == holder.life { self.recalls.table.lock().news(&holder) } else { None };
         if let Some(news) = news {
             // If the wait ends first, nothing is lost: recalls stay in a queue.

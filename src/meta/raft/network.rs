@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -68,6 +69,8 @@ pub(super) struct Network {
     machine: Arc<dyn Machine>,
     /// Snapshots on their way to peers.
     pub(super) transfers: Transfers,
+    /// The highest index that this node has told a peer to be committed.
+    pub(super) announced: Arc<AtomicU64>,
     /// The cluster, once it is known; until then the one in the hello of `peers`, if any.
     cluster: Arc<Mutex<Option<ClusterId>>>,
     channels: Arc<Mutex<BTreeMap<(u64, Lane), Channel>>>,
@@ -82,8 +85,8 @@ impl Network {
         disk: Arc<dyn Disk>,
     ) -> Self {
         let cluster = Arc::new(Mutex::new(peers.hello.cluster));
-        let (transfers, channels) = (Transfers::default(), Arc::default());
-        Self { peers: Arc::new(peers), timers, log, disk, machine, transfers, cluster, channels }
+        let (transfers, announced, channels) = (Transfers::default(), Arc::default(), Arc::default());
+        Self { peers: Arc::new(peers), timers, log, disk, machine, transfers, announced, cluster, channels }
     }
 
     /// The address of `node`: as configured, else as in the membership.
@@ -133,6 +136,7 @@ impl Network {
         let address = self.address(target, Some(&node.addr));
         Client {
             append: self.channel(target, &address, lane),
+            announced: self.announced.clone(),
             ask: self.channel(target, &address, Lane::Beat),
             bulk: self.channel(target, &address, Lane::Bulk),
             kind: if lane == Lane::Beat { kind::HEARTBEAT } else { kind::APPEND },
@@ -159,6 +163,8 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 
 /// One peer as openraft calls it.
 pub(super) struct Client {
+    /// See [`Network::announced`].
+    announced: Arc<AtomicU64>,
     append: Channel,
     ask: Channel,
     bulk: Channel,
@@ -233,6 +239,11 @@ impl Client {
     }
 }
 
+/// Notes what a request that is about to leave says is committed.
+fn announce(announced: &AtomicU64, request: &AppendEntriesRequest<TypeConfig>) {
+    announced.fetch_max(super::types::log_index_of(request.leader_commit.as_ref()).0, Ordering::SeqCst);
+}
+
 impl RaftNetworkV2<TypeConfig> for Client {
     type SnapshotData = SnapshotFileRef;
 
@@ -241,6 +252,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         request: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+        announce(&self.announced, &request);
         Ok(append(self.append.clone(), self.kind, request, self.timers.append).await?.into())
     }
 
@@ -262,8 +274,10 @@ impl RaftNetworkV2<TypeConfig> for Client {
     {
         let (channel, kind, deadline) = (self.append.clone(), self.kind, self.timers.append);
         let mut stuck = StuckStream { log: self.log.clone(), said_nothing: false };
+        let announced = self.announced.clone();
         let answers = with_next_entries(input)
             .map(move |request| {
+                announce(&announced, &request);
                 let goes_on = stuck.check(&request);
                 let channel = channel.clone();
                 async move {

@@ -10,6 +10,7 @@
 //! - A vote of this node for another one waits as well.
 //! - A voter that was restarted has forgotten whom it followed, so it votes only after `election_max`.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::Instant as _;
@@ -18,6 +19,7 @@ use parking_lot::Mutex;
 
 use super::{Consensus, Timers, leader_of};
 use crate::runtime::{self, Instant};
+use crate::types::LogIndex;
 
 impl Timers {
     /// How long the voters elect nobody else after they have acknowledged this node, by this node's clock.
@@ -132,6 +134,12 @@ impl Consensus {
             && voters().any(|voter| voter == me.0)
             && (voters().count() == 1
                 || metrics.last_quorum_acked.is_some_and(|at| at.elapsed() + left < covered))
+    }
+
+    /// While this node leads: no other node has applied an entry of this term beyond the returned index.
+    #[must_use]
+    pub fn announced(&self) -> LogIndex {
+        LogIndex(self.shared.network.announced.load(Ordering::SeqCst))
     }
 
     /// Returns once all promises that this node made before its restart are over. A node that is the only

@@ -35,6 +35,9 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 struct Holder {
     /// A random number that distinguishes these leases from earlier ones of the same client.
     life: u64,
+    /// The raft term in which this life began. Another server may lead between two terms of this one, and its
+    /// updates recall nothing here. So the client must forget its records in each new term.
+    term: u64,
     /// When these leases end, unless they are prolonged.
     until: Instant,
     /// When the client last sent a request.
@@ -88,16 +91,26 @@ pub(super) struct Table {
     /// updates take turns without need.
     names: HashSet<u64>,
     hasher: RandomState,
+    /// Recalls that clients may not have confirmed yet, by inode. Every update of the inode waits for them, not
+    /// only the update that caused them.
+    unconfirmed: HashMap<InodeId, Vec<Wait>>,
     /// See [`COOLING`].
     cooling: HashMap<InodeId, Instant>,
 }
 
 impl Table {
     /// Notes what a client says about itself. Returns the life of its leases (`fresh` if the client was not
-    /// known), and whether the client has carried out a recall.
-    pub(super) fn heard(&mut self, told: &message::Holder, fresh: u64, now: Instant) -> (u64, bool) {
+    /// known in this `term`), and whether the client has carried out a recall.
+    pub(super) fn heard(
+        &mut self,
+        told: &message::Holder,
+        fresh: u64,
+        term: u64,
+        now: Instant,
+    ) -> (u64, bool) {
         let holder = self.holders.entry(told.client).or_insert_with(|| Holder {
             life: fresh,
+            term,
             until: now,
             heard: now,
             inodes: HashSet::new(),
@@ -106,6 +119,9 @@ impl Table {
             news: Arc::default(),
         });
         holder.heard = now;
+        if holder.term != term {
+            (holder.life, holder.term) = (fresh, term);
+        }
         let before = holder.recalls.len();
         // Numbers of another life say nothing here.
         while holder.life == told.life
@@ -114,6 +130,11 @@ impl Table {
             holder.recalls.pop_front();
         }
         (holder.life, holder.recalls.len() < before)
+    }
+
+    /// True if the leases of a client are of this life and this term, so that they may be prolonged.
+    pub(super) fn is_current(&self, client: u64, life: u64, term: u64) -> bool {
+        self.holders.get(&client).is_some_and(|holder| (holder.life, holder.term) == (life, term))
     }
 
     /// Notes that a client relies on the records of `inodes`. Returns the inodes on which it may not rely.
@@ -215,6 +236,11 @@ impl Table {
     pub(super) fn recall(&mut self, marks: &Marks, own: Own<'_>, now: Instant) -> Vec<Wait> {
         let mut waits = Vec::new();
         for inode in &marks.inodes {
+            if let Some(mut earlier) = self.unconfirmed.remove(inode) {
+                earlier.retain(|wait| !self.is_over(wait, now));
+                waits.extend(&earlier);
+                self.unconfirmed.insert(*inode, earlier);
+            }
             let Some(clients) = self.leases.remove(inode) else { continue };
             let spared = own.filter(|(_, cares)| cares.contains(inode)).map(|(client, _)| client);
             let before = waits.len();
@@ -236,6 +262,7 @@ impl Table {
             }
             if waits.len() > before {
                 self.cooling.insert(*inode, now + COOLING);
+                self.unconfirmed.entry(*inode).or_default().extend(&waits[before..]);
             }
         }
         waits
@@ -252,6 +279,7 @@ impl Table {
     /// ended. Such a client begins anew when it comes back.
     pub(super) fn forget_silent(&mut self, now: Instant) {
         self.cooling.retain(|_, until| *until > now);
+        self.unconfirmed.retain(|_, waits| waits.iter().any(|wait| wait.until > now));
         let is_gone = |holder: &Holder| {
             let is_silent = now.saturating_duration_since(holder.heard) > SILENCE_MAX;
             holder.until <= now && (is_silent || holder.recalls.len() > RECALLS_MAX)
@@ -285,6 +313,7 @@ mod tests {
 
     const A: u64 = 10;
     const B: u64 = 20;
+    const TERM: u64 = 1;
     const FILE: InodeId = InodeId(7);
 
     fn told(client: u64, life: u64, seen: u64) -> message::Holder {
@@ -304,7 +333,7 @@ mod tests {
     fn shared(now: Instant) -> Table {
         let mut table = Table::default();
         for client in [A, B] {
-            table.heard(&told(client, 0, 0), client + 1, now);
+            table.heard(&told(client, 0, 0), client + 1, TERM, now);
             assert_eq!(table.grant(client, [FILE], now), []);
             table.prolong(client, Some(after(now, 300)));
         }
@@ -331,10 +360,35 @@ mod tests {
             "nobody goes on without having heard of it"
         );
         assert!(!table.is_over(&waits[0], now));
-        assert!(!table.heard(&told(B, 99, 1), 1, now).1, "a number from another life says nothing");
-        assert_eq!(table.heard(&told(B, B + 1, 1), 1, now), (B + 1, true));
+        assert!(!table.heard(&told(B, 99, 1), 1, TERM, now).1, "a number from another life says nothing");
+        assert_eq!(table.heard(&told(B, B + 1, 1), 1, TERM, now), (B + 1, true));
         assert!(table.is_over(&waits[0], now));
         assert_eq!(table.counts(), (1, 1));
+    }
+
+    #[test]
+    fn a_second_update_waits_for_the_recalls_of_the_first() {
+        let now = crate::runtime::now();
+        let mut table = shared(now);
+        let mut first = table.mark(&chmod(FILE), None).unwrap();
+        let waits = table.recall(&first, None, now);
+        assert_eq!(waits.len(), 2);
+        // The caller of the first update gives up.
+        table.unmark(&mut first);
+        let second = table.mark(&chmod(FILE), None).unwrap();
+        assert_eq!(table.recall(&second, None, now), waits);
+        table.heard(&told(A, A + 1, 1), 1, TERM, now);
+        assert_eq!(table.recall(&second, None, now), waits[1..]);
+        assert_eq!(table.recall(&second, None, after(now, 300)), []);
+    }
+
+    #[test]
+    fn leases_of_an_earlier_term_are_not_prolonged() {
+        let now = crate::runtime::now();
+        let mut table = shared(now);
+        assert!(table.is_current(A, A + 1, TERM) && !table.is_current(A, A + 1, TERM + 2));
+        assert_eq!(table.heard(&told(A, A + 1, 0), 77, TERM + 2, now).0, 77);
+        assert!(table.is_current(A, 77, TERM + 2) && !table.is_current(A, A + 1, TERM + 2));
     }
 
     #[test]
@@ -390,6 +444,6 @@ mod tests {
         table.forget_silent(later);
         assert_eq!(table.counts(), (0, 0));
         assert!(table.leases.is_empty());
-        assert_eq!(table.heard(&told(A, A + 1, 0), 5, later), (5, false), "it hears of another life");
+        assert_eq!(table.heard(&told(A, A + 1, 0), 5, TERM, later), (5, false), "it hears of another life");
     }
 }
