@@ -161,7 +161,7 @@ const LONG_FUNCTIONS: &[(&str, &str)] = &[
     ("src/namespace/golden.rs", "of_files_and_servers"),
     ("src/namespace/ops/rename.rs", "rename"),
     ("src/namespace/query.rs", "answer"),
-    ("src/namespace/records.rs", "record_bytes_are_frozen"),
+    ("src/namespace/records/tests.rs", "record_bytes_are_frozen"),
     ("tests/backup/disaster.rs", "new_metadata_servers_take_over_the_data_servers_with_all_their_blocks"),
     ("tests/backup/refusals.rs", "a_cluster_that_is_not_empty_stays_as_it_is"),
     ("tests/fuse/memory.rs", "call"),

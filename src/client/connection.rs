@@ -5,6 +5,7 @@
 //! opens a new one for all callers.
 //! Not here: the background workers (`workers`), what the calls mean (`names`).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -17,14 +18,16 @@ use crate::types::{
     ClusterMap, Cred, Epoch, FsError, LogIndex, OpenSession, Query, QueryReply, RequestId, SessionId, Update,
     UpdateReply, codec,
 };
+use crate::wire::claims::ClaimsRequest;
 use crate::wire::message::{MetaReply, MetaRequest, Reading, UpdateRequest};
 use crate::wire::{Applied, RpcError};
 
 use super::blocks::budget::FailedLen;
 use super::blocks::data_servers::DataServers;
 use super::blocks::sector_cache::SectorCache;
+use super::claims::Claims;
 use super::error::ClientError;
-use super::metadata::majority_read::{Beside, Question};
+use super::metadata::majority_read::{Answer, Beside, Question};
 use super::metadata::retry::{Patience, Watch, exchange};
 use super::metadata::servers::MetaServers;
 use super::metadata::session::Session;
@@ -32,7 +35,7 @@ use super::metadata::ticket::Ticket;
 use super::options::ClientOptions;
 use super::records::KeptRecords;
 
-/// Pause before an update is sent again after the cluster had no room for more replies of the session.
+/// Pause before an update is sent again that the cluster has put off ([`FsError::TooManyInFlight`]).
 const NO_ROOM_PAUSE: Duration = Duration::from_millis(20);
 
 /// Pause between two questions to a new cluster, whose first leader needs a few fsyncs to found it.
@@ -44,6 +47,10 @@ const UNSETTLED_PAUSE: Duration = Duration::from_millis(500);
 /// How long the client avoids [`Query::Here`] after an older server refused it. Servers are upgraded one
 /// after the other, within minutes.
 const UNKNOWN_PAUSE: Duration = Duration::from_secs(10);
+
+/// Most rounds of recalls for one query. Each round may find other files under the same names; without a
+/// bound, the listing of a directory that another client fills would never end.
+const RECALL_ROUNDS_MAX: usize = 3;
 
 /// Shared state of a client.
 pub(super) struct Core {
@@ -60,6 +67,7 @@ pub(super) struct Core {
     /// Cached sectors of blocks.
     pub(super) sectors: SectorCache,
     pub(super) records: Arc<KeptRecords>,
+    pub(super) claims: Arc<Claims>,
     /// Bytes that programs wrote and that are not on their way to data servers, of all files.
     dirty: AtomicUsize,
     /// Bytes of blocks that could not be stored, of all files.
@@ -89,7 +97,11 @@ impl Watch for Plain<'_> {
     }
 
     fn waits(&self) -> bool {
-        matches!(self.0, MetaRequest::Query { query: Query::LockWaits { .. }, .. })
+        matches!(
+            self.0,
+            MetaRequest::Query { query: Query::LockWaits { .. }, .. }
+                | MetaRequest::Claims(ClaimsRequest::Watch(_) | ClaimsRequest::Recall(_))
+        )
     }
 }
 
@@ -110,6 +122,7 @@ impl Core {
             ahead: Arc::new(Semaphore::new(super::blocks::budget::units(options.read_ahead_max))),
             sectors: SectorCache::new(options.cache_max),
             records: Arc::default(),
+            claims: Arc::default(),
             dirty: AtomicUsize::new(0),
             failed: FailedLen::default(),
             tasks: Tasks::new(),
@@ -241,11 +254,37 @@ impl Core {
         since: Option<LogIndex>,
         deadline: Instant,
     ) -> Result<(QueryReply, Option<LogIndex>), ClientError> {
-        self.check_open()?;
-        if let Some(result) = self.answer_by_records(cred, &query).await {
-            return Ok((result?, None));
+        let mut answer = self.query_published(cred, &query, since, deadline).await?;
+        // One recall is enough for a file: writes under a later claim began after this query.
+        let mut recalled = BTreeSet::new();
+        for _ in 0..RECALL_ROUNDS_MAX {
+            let is_own = |session| self.live_session().is_some_and(|own| own.id() == session);
+            answer.claims.retain(|claim| !is_own(claim.session) && recalled.insert(claim.inode));
+            if answer.claims.is_empty() {
+                break;
+            }
+            self.recall_claims(answer.claims, deadline).await?;
+            answer = self.query_published(cred, &query, None, deadline).await?;
         }
-        let mut question = Question { cred, query, epoch: self.epoch(), since };
+        Ok((answer.result?, answer.as_of))
+    }
+
+    /// As [`Core::query_since`], but the answer may lack the unpublished writes of other clients.
+    ///
+    /// # Errors
+    /// When there was no answer before the deadline.
+    pub(super) async fn query_published(
+        &self,
+        cred: &Cred,
+        query: &Query,
+        since: Option<LogIndex>,
+        deadline: Instant,
+    ) -> Result<Answer, ClientError> {
+        self.check_open()?;
+        if let Some(result) = self.answer_by_records(cred, query).await {
+            return Ok(Answer { result, epoch: self.epoch(), as_of: None, claims: Vec::new() });
+        }
+        let mut question = Question { cred, query: query.clone(), epoch: self.epoch(), since };
         // `LockWaits` is answered only after an event, long after the witnesses: comparing their log ends
         // would prove nothing.
         while !matches!(question.query, Query::LockWaits { .. }) {
@@ -255,7 +294,7 @@ impl Core {
             }
             if let Some(answer) = beside.answer {
                 self.saw_epoch(answer.epoch);
-                return Ok((answer.result?, answer.as_of));
+                return Ok(answer);
             }
             // The server lags behind `since`, or runs an older version: ask again without `since`.
             if question.since.take().is_none() {
@@ -263,13 +302,10 @@ impl Core {
             }
         }
         let request = question.request(Reading::Exact);
-        match self.request(&request, Patience::Short, deadline).await? {
-            MetaReply::Answered { result, epoch, as_of, .. } => {
-                self.saw_epoch(epoch);
-                Ok((result?, as_of))
-            }
-            other => Err(unexpected(&other)),
-        }
+        let reply = self.request(&request, Patience::Short, deadline).await?;
+        let answer = Answer::of(reply).map_err(|other| unexpected(&other))?;
+        self.saw_epoch(answer.epoch);
+        Ok(answer)
     }
 
     /// Changes the namespace exactly once, however often the update has to be sent.
@@ -358,6 +394,7 @@ impl Core {
         ticket: &mut Ticket,
         deadline: Instant,
     ) -> Result<UpdateReply, ClientError> {
+        let began = runtime::now();
         loop {
             let (result, epoch, then) = match self.exchange(deadline, Patience::Short, ticket).await? {
                 MetaReply::Updated { result, epoch } => (result, epoch, None),
@@ -366,10 +403,14 @@ impl Core {
                 other => return Err(unexpected(&other)),
             };
             match result {
-                Err(FsError::TooManyInFlight) if runtime::now() + NO_ROOM_PAUSE < deadline => {
+                Err(FsError::TooManyInFlight) => {
                     // The cluster does not remember this refusal under the request id, so the update can be
-                    // sent again once the cluster has forgotten older replies.
+                    // sent again.
                     ticket.not_applied();
+                    if runtime::now() + NO_ROOM_PAUSE >= deadline {
+                        let reason = FsError::TooManyInFlight.to_string();
+                        return Err(put_off(reason, began, ticket.applied()));
+                    }
                     runtime::sleep(NO_ROOM_PAUSE).await;
                 }
                 Err(FsError::SessionExpired) => {
@@ -413,6 +454,7 @@ impl Core {
             cred: Cred::root(),
             update: Update::OpenSession(open),
         });
+        let sent = runtime::now();
         match self.request(&request, Patience::Short, deadline).await? {
             MetaReply::Updated { result, epoch } => match result? {
                 UpdateReply::Session { session, ttl_ms } => {
@@ -420,6 +462,8 @@ impl Core {
                     tracing::debug!(session = session.0, ?ttl, "session opened");
                     let mut current = self.session.write();
                     let session = Arc::new(Session::new(session, ttl, current.as_ref()));
+                    session.confirm(sent);
+                    self.records.set_session(session.id());
                     *current = Some(session.clone());
                     drop(current);
                     self.saw_epoch(epoch);
@@ -517,6 +561,12 @@ fn label(text: &str) -> String {
         end -= 1;
     }
     text[..end].to_owned()
+}
+
+/// The error of a call that the cluster has put off until its deadline.
+pub(super) fn put_off(reason: String, began: Instant, applied: Applied) -> ClientError {
+    let last = Box::new(RpcError::NotReady { reason });
+    ClientError::Rpc { last, attempts: 1, after: began.elapsed(), applied }
 }
 
 /// The error for an answer that does not match its request.

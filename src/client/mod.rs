@@ -13,6 +13,7 @@
 //! files, whole files), `shortcuts` (calls as in `std::fs`), `workers`.
 
 mod blocks;
+mod claims;
 mod connection;
 mod error;
 mod file;
@@ -45,6 +46,7 @@ use self::metadata::servers::MetaServers;
 
 pub use self::blocks::extents::{Located, Place, Replica};
 pub use self::blocks::stream::{BlockReader, BlockWriter};
+pub use self::claims::ClaimUse;
 pub use self::error::ClientError;
 pub use self::file::by_inode::{Held, Opened, SeekFor};
 pub use self::file::cursor::FileCursor;
@@ -163,6 +165,12 @@ impl Client {
     #[must_use]
     pub fn record_use(&self) -> RecordUse {
         self.core.records.usage()
+    }
+
+    /// How this client uses claims on the files that it [writes coherently](File::write_coherently).
+    #[must_use]
+    pub fn claim_use(&self) -> ClaimUse {
+        self.core.claims.usage()
     }
 
     /// The newest cluster map known to this client.

@@ -21,8 +21,8 @@ use crate::placement::form_groups;
 use crate::runtime::{self, Tasks};
 use crate::types::{
     BlockId, Capacity, Checksum, ClusterId, DataNode, DomainLabel, FsError, InodeId, Layout, LogIndex,
-    MetaNode, NodeAddress, NodeId, NodeLoad, NodeReport, NodeSpec, Timestamp, UpdateReply, UpdateResult,
-    codec,
+    MetaNode, NodeAddress, NodeId, NodeLoad, NodeReport, NodeSpec, Timestamp, Update, UpdateReply,
+    UpdateResult, codec,
 };
 use crate::wire::message::{
     BlockFate, DataReply, DataRequest, MetaReply, MetaRequest, Reading, ReplicaState, UpdateRequest,
@@ -193,6 +193,16 @@ fn reply(meta: &impl serde::Serialize, payload: Bytes) -> Reply {
 impl Handler for MetaHandler {
     async fn handle(&self, _: &PeerInfo, request: Request) -> Result<Reply, RpcError> {
         let request: MetaRequest = codec::decode(&request.meta).unwrap();
+        let claims = |update: &UpdateRequest| {
+            matches!(update.update, Update::Claim { .. } | Update::MakeClaimed { .. })
+        };
+        if matches!(&request, MetaRequest::Update(update) if claims(update))
+            || matches!(request, MetaRequest::Records(_))
+        {
+            return Err(RpcError::Refused {
+                reason: "like an older server, the fake knows neither claims nor leases".into(),
+            });
+        }
         let mut fault = *self.fault.lock();
         if let (Fault::None, MetaRequest::Update(update)) = (fault, &request) {
             if let Some(dice) = &mut *self.world.dice.lock() {

@@ -21,7 +21,7 @@ use super::connection::Core;
 use super::metadata::retry::Patience;
 use super::metadata::session::Session;
 use super::metadata::ticket::Ticket;
-use super::records;
+use super::{claims, records};
 
 /// Keep-alives per ttl of a session: an election may take a second or two, and several keep-alives may be
 /// lost.
@@ -42,6 +42,7 @@ pub(super) fn start(core: &Arc<Core>, settling: mpsc::UnboundedReceiver<Ticket>)
     tasks.spawn("client-map", follow_map(core.clone(), tasks.stopping()));
     tasks.spawn("client-settle", settle(core.clone(), settling, tasks.stopping()));
     tasks.spawn("client-recalls", records::watch(core.clone(), tasks.stopping()));
+    tasks.spawn("client-claims", claims::exchange::serve(core.clone(), tasks.stopping()));
     tasks.spawn("client-probe", probe(core.clone(), tasks.stopping()));
 }
 
@@ -97,8 +98,10 @@ async fn keep_once(core: &Core, session: &Session, failures: &Failures) -> bool 
     let mut handles: Vec<(InodeId, bool)> = Vec::new();
     loop {
         let request = MetaRequest::KeepAlive(KeepAlive { session: session.id(), handles });
-        match core.request(&request, Patience::Short, runtime::now() + session.ttl() / KEEP_ALIVES).await {
+        let sent = runtime::now();
+        match core.request(&request, Patience::Short, sent + session.ttl() / KEEP_ALIVES).await {
             Ok(MetaReply::KeptAlive { ask, epoch }) => {
+                session.confirm(sent);
                 if let Some((failures, lasted)) = failures.ended() {
                     tracing::info!(
                         session = session.id().0,

@@ -4,6 +4,7 @@ use super::samples::*;
 use super::{check, covers, of, upkeep};
 use crate::namespace::Command;
 use crate::types::*;
+use crate::wire::claims::ClaimsRequest;
 use crate::wire::dump::{DumpReply, DumpRequest, RestoreProgress, RestoreRefusal};
 use crate::wire::frame::{Flags, Header};
 use crate::wire::members::{MembersOutcome, MembersRequest, Refusal};
@@ -122,6 +123,9 @@ fn golden_meta_messages() {
             then: vec![Query::StatFs],
         }),
         MetaRequest::Show(Topic::Activity),
+        MetaRequest::Claims(ClaimsRequest::Watch(SessionId(300))),
+        MetaRequest::Claims(ClaimsRequest::Recall(claims())),
+        MetaRequest::Claims(ClaimsRequest::End(claims())),
     ];
     for request in &requests {
         let expected = match request {
@@ -172,6 +176,13 @@ fn golden_meta_messages() {
         MetaReply::Watched(records_reply().terms),
         MetaReply::Changed { result: Ok(UpdateReply::Done), epoch: Epoch(4), then: Some(records_reply()) },
         MetaReply::Shown { http: 200, json: "{}".into() },
+        MetaReply::Claims(claims()),
+        MetaReply::Claimed {
+            reply: QueryReply::Found(found()),
+            claims: claims(),
+            epoch: Epoch(4),
+            as_of: None,
+        },
     ];
     freeze("MetaReply", "meta_reply", "src/wire/message.rs", [replies, upkeep::replies()].concat());
 }

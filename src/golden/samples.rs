@@ -150,6 +150,8 @@ pub(super) fn updates() -> Vec<Update> {
     }));
     all.push(Update::SetLabel(SetLabel { label: "lab".into() }));
     all.extend([RenameMode::Replace, RenameMode::NoReplace].map(|m| Update::RenameWithWhiteout(rename(m))));
+    all.push(Update::Claim { inode: InodeId(3), number: 300 });
+    all.push(Update::MakeClaimed { make: make(FileKind::File), number: 300 });
     all
 }
 
@@ -299,7 +301,12 @@ pub(super) fn ops() -> Vec<Op> {
     ]);
     all.extend(restore_steps().into_iter().map(Op::Restore));
     all.extend(super::upkeep::steps().map(Op::Upkeep));
+    all.push(Op::EndClaims(claims()));
     all
+}
+
+pub(super) fn claims() -> Vec<Claim> {
+    vec![Claim { session: SessionId(300), number: 7, inode: InodeId(3) }]
 }
 
 pub(super) fn dump_stamp() -> DumpStamp {

@@ -90,7 +90,7 @@ impl Touched {
     /// What `update` touches, before it is applied.
     pub(super) fn by(update: &Update) -> Self {
         let facts = match update {
-            Update::Make(make) => {
+            Update::Make(make) | Update::MakeClaimed { make, .. } => {
                 let facts = vec![Fact::Attrs(make.parent), Fact::Name(make.parent, make.name.clone())];
                 return Self { facts, makes: true, ..Self::default() };
             }
@@ -119,6 +119,7 @@ impl Touched {
             Update::Range(range) => vec![Fact::Attrs(range.inode)],
             Update::Clone(clone) => vec![Fact::Attrs(clone.to)],
             Update::MakeUnnamed(_)
+            | Update::Claim { .. }
             | Update::OpenSession(_)
             | Update::CloseSession
             | Update::Lock(_)

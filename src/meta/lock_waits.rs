@@ -49,7 +49,7 @@ pub(super) async fn lock_waits(
             locks.forget(asked);
         }
     }
-    reader.answer(cred, query, Epoch(0), |_| None)
+    reader.answer(cred, query, Epoch(0), false, |_| None)
 }
 
 /// The answer after which a client asks again.

@@ -8,6 +8,7 @@
 //! answers the requests of data servers. `membership` adds and removes metadata servers, `backup` dumps and
 //! restores the state, `leases` and `recalls` keep the answers true that clients may reuse, `status` reports
 //! how the server and the cluster are, `upkeep` moves blocks between data servers.
+//! `claims` makes a writer publish what other clients need.
 //!
 //! Each part owns its state and is handed what it needs. Only `updates`, `recalls`, `worker` and `status` see
 //! the whole `service`: they bring its parts together.
@@ -18,6 +19,7 @@ mod admission;
 mod backup;
 mod batch_timing;
 mod check;
+mod claims;
 mod data_servers;
 mod errors;
 mod failover;

@@ -185,7 +185,10 @@ fn newest(state: &State) -> Timestamp {
 /// About how many bytes an operation takes in the log.
 fn weight(op: &Op) -> usize {
     128 + match op {
-        Op::Client { update: Update::Make(make), .. } => make.content.len(),
+        Op::Client { update: Update::Make(make) | Update::MakeClaimed { make, .. }, .. } => {
+            make.content.len()
+        }
+        Op::EndClaims(claims) => size_of_val(claims.as_slice()),
         Op::Client { update: Update::Publish(publish), .. } => publish
             .extents
             .iter()

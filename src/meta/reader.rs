@@ -98,16 +98,29 @@ impl StateReader {
     }
 
     /// Answers a query of a client that knows the map of `epoch`. `as_of` turns the applied position into the
-    /// one that the answer names.
+    /// one that the answer names. `with_claims`: the client wants to hear of claims on the files in the
+    /// answer.
     pub(super) fn answer(
         &self,
         cred: &Cred,
         query: &Query,
         epoch: Epoch,
+        with_claims: bool,
         as_of: impl FnOnce(LogIndex) -> Option<LogIndex>,
     ) -> Result<MetaReply, RpcError> {
         self.read_at(|at, view, now| {
             let result = namespace::query(view, cred, query)?;
+            if let (true, Ok(reply)) = (with_claims, &result) {
+                let claims = namespace::claims_in(view, reply)?;
+                if !claims.is_empty() {
+                    return Ok(MetaReply::Claimed {
+                        reply: reply.clone(),
+                        claims,
+                        epoch: now,
+                        as_of: as_of(at),
+                    });
+                }
+            }
             let map = self.map_of(view, now)?;
             let addresses = if map.epoch == epoch { Vec::new() } else { addresses_of(&map, &result) };
             Ok(MetaReply::Answered { result, epoch: map.epoch, addresses, as_of: as_of(at) })

@@ -141,8 +141,8 @@ impl Service {
         let began = runtime::now();
         let deadline = began + self.bounds.request_max;
         if self.consensus.leads_until(began) {
-            // No other server leads, so this one has applied all that was ever acknowledged. But a follower may
-            // apply an entry first, and show it to another reader.
+            // No other server leads, so this one has applied all that was ever acknowledged. But a follower
+            // may apply an entry first, and show it to another reader.
             self.consensus.wait_applied(self.consensus.announced(), deadline).await?;
         } else {
             self.linearize(deadline).await?;

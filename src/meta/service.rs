@@ -18,6 +18,7 @@ use tokio::sync::watch;
 
 use super::backup::dump::Dumps;
 use super::backup::restore::Restorer;
+use super::claims::Claims;
 use super::data_servers::{DataServers, bounded};
 use super::failover::{LEADER_PATIENCE, LEADER_POLL, another_leader, while_leading};
 use super::leader::Leader;
@@ -71,6 +72,7 @@ pub struct Service {
     restorer: Restorer,
     pub(super) leases: Leases,
     pub(super) recalls: Arc<Recalls>,
+    pub(super) claims: Claims,
     pub(super) pulses: Arc<Pulses>,
     /// Tables of the leader, while this server leads and has applied everything of earlier terms.
     pub(super) leader: watch::Sender<Option<Arc<Leader>>>,
@@ -132,6 +134,7 @@ impl Service {
             node: own.node,
             pulses: Arc::new(Pulses::new(own.node, own.address.clone())),
             data_servers: DataServers::new(reader.clone(), membership.clone(), proposer.clone(), grace_ms),
+            claims: Claims::new(reader.clone(), linearizer.clone(), proposer.clone()),
             dumps: Arc::new(Dumps::new(state.clone(), linearizer.clone())),
             restorer: Restorer::new(state.clone(), reader.clone(), membership.clone(), proposer.clone()),
             own,
@@ -210,23 +213,22 @@ impl Service {
         self.linearizer.linearize(deadline)
     }
 
-    /// `caller`: the cluster that the caller said it belongs to.
     async fn meta(
         self: &Arc<Self>,
-        caller: Option<ClusterId>,
+        caller: &PeerInfo,
         bytes: Bytes,
         deadline: Instant,
     ) -> Result<MetaReply, RpcError> {
         let request: MetaRequest =
             codec::decode(&bytes).map_err(|e| RpcError::Refused { reason: e.to_string() })?;
         if request != MetaRequest::Status {
-            admission::admit(caller, &self.reader, &self.consensus, &self.pulses)?;
+            admission::admit(caller.cluster, &self.reader, &self.consensus, &self.pulses)?;
         }
         // Checked here too: a leader with an older program would not know the command.
         self.membership.allow(level_of(&request), deadline).await?;
         match request {
             MetaRequest::Query { cred, query, epoch, reading } => {
-                self.query(&cred, &query, epoch, &reading, deadline).await
+                self.query(caller, &cred, &query, epoch, &reading, deadline).await
             }
             MetaRequest::Accepted => match self.consensus.accepted() {
                 Some(index) => {
@@ -284,6 +286,7 @@ impl Service {
             | MetaRequest::Change(_)
             | MetaRequest::Report(_)
             | MetaRequest::Order(_)
+            | MetaRequest::Claims(_)
             | MetaRequest::Troubles { .. }
             | MetaRequest::Reclaimed { .. } => self.through_leader(bytes, request, deadline).await,
         }
@@ -298,6 +301,7 @@ impl Service {
 
     async fn query(
         self: &Arc<Self>,
+        caller: &PeerInfo,
         cred: &Cred,
         query: &Query,
         epoch: Epoch,
@@ -322,7 +326,8 @@ impl Service {
             return lock_waits(&self.state, &self.reader, cred, query, deadline).await;
         }
         let as_of = |at| if matches!(reading, Reading::Beside(_)) { as_of } else { Some(at) };
-        let mut reply = self.reader.answer(cred, query, epoch, as_of)?;
+        let with_claims = caller.program.levels.has(Level::CLAIMS);
+        let mut reply = self.reader.answer(cred, query, epoch, with_claims, as_of)?;
         if let MetaReply::Answered { result: Ok(QueryReply::Totals(totals)), .. } = &mut reply
             && self.pulses.is_full()
         {
@@ -355,7 +360,7 @@ impl Service {
                     // An update may be sent again at once. A change of the members may itself be the reason
                     // why another server leads.
                     let answer = match request {
-                        MetaRequest::Update(_) | MetaRequest::Change(_) => {
+                        MetaRequest::Update(_) | MetaRequest::Change(_) | MetaRequest::Claims(_) => {
                             while_leading(&self.consensus, leader, asked).await
                         }
                         _ => asked.await,
@@ -428,6 +433,7 @@ impl Service {
                 Ok(MetaReply::Updated { result, epoch })
             }
             MetaRequest::Change(change) => self.update_of_holder(&leader, change).await,
+            MetaRequest::Claims(request) => Ok(MetaReply::Claims(self.claims.answer(request).await?)),
             MetaRequest::Records(request) => self.records(request).await,
             MetaRequest::Watch { holder, wait_ms, prolongs } => {
                 self.watch(holder, Duration::from_millis(wait_ms.into()), prolongs).await
@@ -482,6 +488,7 @@ impl Service {
             return Ok(MetaReply::SessionGone);
         }
         let ask = leader.keep_alive(session, &keep_alive.handles, runtime::now());
+        let ask = ask.ok_or_else(|| RpcError::NotReady { reason: "the session is being ended".into() })?;
         Ok(MetaReply::KeptAlive { ask, epoch })
     }
 
@@ -575,7 +582,7 @@ impl Handler for Entrance {
         }
         match request.kind {
             kind::META => {
-                let reply = service.meta(from.cluster, request.meta, request.deadline).await?;
+                let reply = service.meta(from, request.meta, request.deadline).await?;
                 Ok(Reply { meta: encode(&reply)?.into(), ..Reply::default() })
             }
             kind::PEER | kind::RAFT_FIRST..=kind::RAFT_LAST if from.role != Role::Meta => {

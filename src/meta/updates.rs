@@ -13,7 +13,7 @@ use super::reader::RESTORING;
 use super::recalls::Own;
 use super::service::Service;
 use crate::namespace;
-use crate::types::{Cred, Epoch, FsError, Update, UpdateResult};
+use crate::types::{Cred, Epoch, FsError, InodeId, Update, UpdateResult};
 use crate::wire::RpcError;
 use crate::wire::message::UpdateRequest;
 
@@ -42,6 +42,13 @@ impl Service {
             return Ok((Err(FsError::NoSpace), self.map()?.epoch));
         }
         let (session, touched) = (request.session, Touched::by(&request.update));
+        let _turn_at_file = match self.contested_file(&request)? {
+            Some(inode) => match self.claims.take_turn(inode, session).await? {
+                None => return Ok((Err(FsError::TooManyInFlight), self.map()?.epoch)),
+                turn => turn,
+            },
+            None => None,
+        };
         let turn = self.recall(&request.update, own).await?;
         let result = self.proposer.submit_in_turn(client_op(request, self.bounds.ttl_ms_max), turn).await?;
         if result == Err(FsError::Restoring) {
@@ -54,6 +61,14 @@ impl Service {
         }
         let epoch = self.map()?.epoch;
         Ok((result, epoch))
+    }
+
+    /// The file at which an update must wait for its turn: the update claims it, or another session has.
+    fn contested_file(&self, request: &UpdateRequest) -> Result<Option<InodeId>, RpcError> {
+        let Some(inode) = request.update.subject() else { return Ok(None) };
+        let is_contested = matches!(request.update, Update::Claim { .. })
+            || self.claims.foreign(inode, request.session)?.is_some();
+        Ok((is_contested && self.is_new(request)?).then_some(inode))
     }
 
     /// Whether an update has no answer yet and may get one: else the log gives it, whatever the update would

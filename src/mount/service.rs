@@ -315,7 +315,7 @@ impl Status {
         let client = self.fs.client();
         let (open_files, open_dirs) = self.fs.open_counts();
         let (cache_bytes, cache_hits, cache_misses) = client.cache_use();
-        let records = client.record_use();
+        let (records, claims) = (client.record_use(), client.claim_use());
         let micros = |d: Duration| u64::try_from(d.as_micros()).unwrap_or(u64::MAX);
         let op = |op: &fuse::OpSnapshot| OpStatus {
             name: op.name.to_owned(),
@@ -356,6 +356,8 @@ impl Status {
             record_hits: records.answered,
             record_misses: records.asked,
             record_recalls: records.recalled,
+            claims: claims.held,
+            claim_recalls: claims.recalled,
             memory_max: self.memory_max,
             resident_bytes: runtime::resident_bytes(),
             ops: stats.ops.iter().map(op).collect(),

@@ -104,6 +104,12 @@ pub struct MountStatus {
     /// Files and directories that other clients were about to change: their records were given up.
     #[serde(default)]
     pub record_recalls: u64,
+    /// Files that this mount has claimed for writing.
+    #[serde(default)]
+    pub claims: u64,
+    /// Claims that were given back because another client needed the file.
+    #[serde(default)]
+    pub claim_recalls: u64,
     /// The option `memory` in bytes: the limit for the buffers of the client. Calls in progress need more.
     pub memory_max: u64,
     /// The resident memory of the process in bytes.

@@ -48,6 +48,7 @@ fn decide(txn: &mut Txn<'_>, command: &Command) -> Step<UpdateReply> {
         if let Some(reply) = ops::session::admit(txn, *session, *request, *lowest_unanswered)? {
             return reply.map_err(Stop::from);
         }
+        ops::claim::admit(txn, *session, update)?;
         let (at, rights) = (later(txn, command.at)?, access::rights_of(&txn.records, cred)?);
         let caller = Caller { at, session: *session, request: *request, cred, rights };
         let reply = match client_update(txn, &caller, update) {
@@ -80,6 +81,7 @@ fn decide(txn: &mut Txn<'_>, command: &Command) -> Step<UpdateReply> {
         Op::RaiseLevel(level) => ops::level::raise(txn, at, *level),
         Op::Restore(step) => ops::restore::restore(txn, at, step),
         Op::Upkeep(step) => ops::upkeep::upkeep(txn, at, step),
+        Op::EndClaims(claims) => ops::claim::end(txn, claims),
         Op::FreeOrphans(inodes) => ops::orphans::free(txn, inodes),
         Op::Reclaimed(blocks) => {
             for block in blocks {
@@ -117,6 +119,8 @@ fn client_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Update) -> Ste
         Update::CancelLock(cancel) => ops::lock::cancel(txn, caller, cancel),
         Update::MakeUnnamed(make) => ops::unnamed::make(txn, caller, make),
         Update::Clone(clone) => ops::clone::clone(txn, caller, clone),
+        Update::Claim { inode, number } => ops::claim::begin(txn, caller, *inode, *number),
+        Update::MakeClaimed { make, number } => ops::claim::make(txn, caller, make, *number),
         Update::SetLabel(set) => ops::label::set(txn, caller, set),
         // `decide` handles both before it looks at a session.
         Update::OpenSession(_) | Update::CloseSession => Err(FsError::Invalid.into()),

@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::types::{
-    BlockId, ClusterId, Cred, Group, InodeId, Layout, Level, MetaNode, NodeId, NodeReport, NodeSpec,
+    BlockId, Claim, ClusterId, Cred, Group, InodeId, Layout, Level, MetaNode, NodeId, NodeReport, NodeSpec,
     NodeState, RequestId, RestoreStep, SessionId, Timestamp, Update, UpdateResult, UpkeepStep,
 };
 
@@ -76,6 +76,8 @@ pub enum Op {
     Restore(RestoreStep),
     /// A step of the work that keeps blocks on the right data servers.
     Upkeep(UpkeepStep),
+    /// Claims that their clients have given back, or whose sessions have ended.
+    EndClaims(Vec<Claim>),
 }
 
 impl Op {
@@ -85,6 +87,7 @@ impl Op {
     pub const fn level(&self) -> Level {
         match self {
             Self::Client { update, .. } => update.level(),
+            Self::EndClaims(_) => Level::CLAIMS,
             Self::Found { .. }
             | Self::PutMeta(_)
             | Self::RegisterData(_)

@@ -146,6 +146,7 @@ fn of_files_and_servers() -> Vec<Sample> {
             &Inode { target: Bytes::from_static(b"to"), ..sample_inode(FileKind::Symlink) },
         ),
         of_inode("of a device", &Inode { rdev: 0x0103, ..sample_inode(FileKind::CharDev) }),
+        of_inode("with a claim", &Inode { claim: Some((SessionId(300), 7)), ..sample_inode(FileKind::File) }),
         of_inode("with an access list", &Inode { acl: Some(Box::new(acl)), ..sample_inode(FileKind::File) }),
         of("", &Slot { chain: 1, entry: Some(entry) }),
         of("tombstone", &Slot { chain: 2, entry: None }),

@@ -43,6 +43,7 @@ pub use key::Key;
 pub use keys::counting_key_len;
 pub use locks::{lock_place, still_waits_at, waiting_at};
 pub use memory::MemoryView;
+pub use ops::claim::{claim_on, claims_in};
 #[cfg(test)]
 pub(crate) use ops::fixture;
 pub use partial::{Footprint, Keeps, Lacking, Partial, leave_out_groups, subjects};

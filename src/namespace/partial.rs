@@ -20,7 +20,7 @@ use super::lookup::hash_rule;
 use super::records::Inode;
 use super::{Key, View, ViewError, dentry, keys};
 use crate::types::{
-    Cookie, Cred, FsResult, InodeId, LogIndex, Name, Query, QueryReply, RecordRange, Records,
+    Cookie, Cred, FsResult, InodeId, LogIndex, Name, Query, QueryReply, RecordRange, Records, SessionId,
 };
 
 /// A record, or the knowledge that there is none.
@@ -96,6 +96,13 @@ impl Partial {
             // asked, too.
             Err(_) => Err(reader.lacking.get().unwrap_or(Lacking::Inode)),
         }
+    }
+
+    /// True if an answer of this part tells of a file that another session than `own` has claimed.
+    #[must_use]
+    pub fn meets_claim(&self, reply: &FsResult<QueryReply>, own: SessionId) -> bool {
+        let Ok(reply) = reply else { return false };
+        !super::claims_in(&self.reader(), reply).is_ok_and(|claims| claims.iter().all(|c| c.session == own))
     }
 
     /// The slot where a name belongs, if the rule for it is known.

@@ -8,7 +8,7 @@
 use super::lookup::hash_rule;
 use super::txn::Stop;
 use super::{View, ViewError, dentry};
-use crate::types::{InodeId, Name, SetAttr, Update};
+use crate::types::{InodeId, Name, Update};
 
 /// Inodes and names that an update may change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -26,37 +26,32 @@ impl Touched {
     /// What `update` may change.
     #[must_use]
     pub fn by(update: &Update) -> Self {
-        let of = |inode: InodeId| Self { inodes: vec![inode], ..Self::default() };
-        match update {
-            Update::Make(make) => Self { names: vec![(make.parent, make.name.clone())], ..Self::default() },
-            // Sent to learn what became of an earlier update; it changes nothing.
-            Update::SetAttrs(set) if set.set == SetAttr::default() => Self::default(),
-            Update::SetAttrs(set) => of(set.inode),
-            Update::SetXattr(set) => of(set.inode),
-            Update::RemoveXattr(remove) => of(remove.inode),
-            Update::Publish(publish) => of(publish.inode),
-            Update::Range(range) => of(range.inode),
-            Update::Clone(clone) => of(clone.to),
-            Update::Link(link) => Self { names: vec![(link.parent, link.name.clone())], ..of(link.inode) },
-            Update::Unlink(unlink) => {
-                Self { names: vec![(unlink.parent, unlink.name.clone())], targets: true, ..Self::default() }
+        let (names, targets) = match update {
+            Update::Make(make) | Update::MakeClaimed { make, .. } => {
+                (vec![(make.parent, make.name.clone())], false)
             }
-            Update::Rename(rename) | Update::RenameWithWhiteout(rename) => Self {
-                names: vec![
-                    (rename.from_parent, rename.from_name.clone()),
-                    (rename.to_parent, rename.to_name.clone()),
-                ],
-                targets: true,
-                ..Self::default()
-            },
-            Update::MakeUnnamed(_)
+            Update::Link(link) => (vec![(link.parent, link.name.clone())], false),
+            Update::Unlink(unlink) => (vec![(unlink.parent, unlink.name.clone())], true),
+            Update::Rename(rename) | Update::RenameWithWhiteout(rename) => {
+                let from = (rename.from_parent, rename.from_name.clone());
+                (vec![from, (rename.to_parent, rename.to_name.clone())], true)
+            }
+            Update::SetAttrs(_)
+            | Update::SetXattr(_)
+            | Update::RemoveXattr(_)
+            | Update::Publish(_)
+            | Update::Range(_)
+            | Update::Clone(_)
+            | Update::Claim { .. }
+            | Update::MakeUnnamed(_)
             | Update::OpenSession(_)
             | Update::CloseSession
             | Update::Lock(_)
             | Update::Unlock(_)
             | Update::CancelLock(_)
-            | Update::SetLabel(_) => Self::default(),
-        }
+            | Update::SetLabel(_) => (Vec::new(), false),
+        };
+        Self { inodes: update.subject().into_iter().collect(), names, targets }
     }
 
     /// The inodes that the names lead to now, if they may change.

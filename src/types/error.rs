@@ -91,8 +91,9 @@ fs_errors! {
     SessionExpired = 1020, 5, "the session has expired (EIO): handles and locks of this client are gone";
     /// The session has said that it no longer waits for this request id: the reply is forgotten.
     ReplyForgotten = 1021, 5, "the reply to this request was already taken and forgotten (EIO)";
-    /// The session has more unanswered requests than the cluster remembers.
-    TooManyInFlight = 1022, 11, "too many unanswered requests of this session (EAGAIN)";
+    /// The update must wait, and be sent again under the same request id: the session has more unanswered
+    /// requests than the cluster remembers, or another session has claimed the file.
+    TooManyInFlight = 1022, 11, "too many unanswered requests of this session, or another client is writing the file (EAGAIN)";
     /// An extent names a block or a group that cannot exist.
     BadExtent = 1023, 5, "the extents of this publish are not valid (EIO)";
     /// The write carries an older fence than the current one.

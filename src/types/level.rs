@@ -29,6 +29,8 @@ impl Level {
     pub const FIRST: Self = Self(1);
     /// From this level on, blocks of snapshots are packed, and segments of the raft log have room ahead.
     pub const PACKED: Self = Self(2);
+    /// From this level on, a session may claim the files that it writes.
+    pub const CLAIMS: Self = Self(3);
     /// From this level on, the client's kernel may have checked a caller's rights, and a rename may leave a
     /// whiteout.
     pub const CALLERS: Self = Self(3);

@@ -49,6 +49,20 @@ pub enum Update {
     /// overlay filesystem that the name is deleted, although a lower layer still has it. `Exchange` is not
     /// allowed.
     RenameWithWhiteout(Rename),
+    /// Begin a [`Claim`](super::Claim) on a file. It replaces an earlier claim of the same session.
+    Claim {
+        /// The file.
+        inode: InodeId,
+        /// The client's number for the claim.
+        number: u64,
+    },
+    /// As `Make`; a new regular file is claimed from the start.
+    MakeClaimed {
+        /// What to make.
+        make: MakeNode,
+        /// The client's number for the claim.
+        number: u64,
+    },
 }
 
 impl Update {
@@ -75,6 +89,7 @@ impl Update {
             | Self::Clone(_) => Level(1),
             Self::SetLabel(_) => Level(2),
             Self::RenameWithWhiteout(_) => Level::CALLERS,
+            Self::Claim { .. } | Self::MakeClaimed { .. } => Level::CLAIMS,
         }
     }
 
@@ -84,6 +99,7 @@ impl Update {
     pub const fn grows(&self) -> bool {
         match self {
             Self::Make(_)
+            | Self::MakeClaimed { .. }
             | Self::MakeUnnamed(_)
             | Self::Link(_)
             | Self::RenameWithWhiteout(_)
@@ -100,7 +116,36 @@ impl Update {
             | Self::Lock(_)
             | Self::Unlock(_)
             | Self::CancelLock(_)
+            | Self::Claim { .. }
             | Self::SetLabel(_) => false,
+        }
+    }
+
+    /// The inode that the update changes, if the update gives its id and not only a name.
+    #[must_use]
+    pub fn subject(&self) -> Option<InodeId> {
+        match self {
+            // An empty change is sent to learn what became of an earlier update.
+            Self::SetAttrs(set) => (set.set != super::SetAttr::default()).then_some(set.inode),
+            Self::SetXattr(SetXattr { inode, .. })
+            | Self::RemoveXattr(RemoveXattr { inode, .. })
+            | Self::Publish(Publish { inode, .. })
+            | Self::Range(RangeChange { inode, .. })
+            | Self::Clone(CloneRange { to: inode, .. })
+            | Self::Link(Link { inode, .. })
+            | Self::Claim { inode, .. } => Some(*inode),
+            Self::Make(_)
+            | Self::MakeClaimed { .. }
+            | Self::MakeUnnamed(_)
+            | Self::Unlink(_)
+            | Self::Rename(_)
+            | Self::RenameWithWhiteout(_)
+            | Self::OpenSession(_)
+            | Self::CloseSession
+            | Self::Lock(_)
+            | Self::Unlock(_)
+            | Self::CancelLock(_)
+            | Self::SetLabel(_) => None,
         }
     }
 }

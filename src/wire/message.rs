@@ -9,11 +9,12 @@
 use serde::{Deserialize, Serialize};
 
 use crate::types::{
-    BlockId, BlockRef, Capacity, Checksum, ClusterId, ClusterMap, Cred, Epoch, FsError, FsResult, InodeId,
-    Level, LogIndex, MetaNode, NodeAddress, NodeId, NodeReport, NodeSpec, NodeState, Query, QueryReply,
-    Records, RequestId, RestoreStep, SessionId, Timestamp, Unreferenced, Update, UpdateResult,
+    BlockId, BlockRef, Capacity, Checksum, Claim, ClusterId, ClusterMap, Cred, Epoch, FsError, FsResult,
+    InodeId, Level, LogIndex, MetaNode, NodeAddress, NodeId, NodeReport, NodeSpec, NodeState, Query,
+    QueryReply, Records, RequestId, RestoreStep, SessionId, Timestamp, Unreferenced, Update, UpdateResult,
 };
 
+use super::claims::ClaimsRequest;
 use super::dump::{DumpReply, DumpRequest, RestoreProgress, RestoreRefusal};
 use super::members::{MembersOutcome, MembersRequest, Refusal};
 pub use super::topic::Topic;
@@ -179,6 +180,8 @@ pub enum MetaRequest {
     },
     /// An operator directs the background work. Answered by [`MetaReply::Ordered`], from the leader.
     Order(Order),
+    /// Watch, recall or end claims on files. Answered by [`MetaReply::Claims`], from the leader.
+    Claims(ClaimsRequest),
 }
 
 /// Most troubles in one report of a data server.
@@ -455,6 +458,19 @@ pub enum MetaReply {
     Homes(Vec<Home>),
     /// To `Order`.
     Ordered(Ordered),
+    /// To `Claims`.
+    Claims(Vec<Claim>),
+    /// To `Query`, in place of `Answered`, if the answer tells of claimed files and the caller knows claims.
+    Claimed {
+        /// The answer. It lacks the unpublished writes under `claims`.
+        reply: QueryReply,
+        /// The claims on the files in the answer.
+        claims: Vec<Claim>,
+        /// Current epoch of the cluster map.
+        epoch: Epoch,
+        /// As in `Answered`.
+        as_of: Option<LogIndex>,
+    },
 }
 
 /// The time after a restore during which older blocks are kept although nothing refers to them, in case a

@@ -3,6 +3,7 @@
 //! Holds: input is not trusted; every length is checked against its limit before memory is allocated for it.
 //! Not here: sockets (`net`), and how requests are carried out (`meta`, `data`).
 
+pub mod claims;
 pub mod dump;
 mod error;
 pub mod frame;

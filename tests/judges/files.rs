@@ -6,11 +6,12 @@
 //! Not here: names. These files are created first, and never renamed or removed.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use pohmelfs::client::{Client, ClientError, OpenOptions};
-use pohmelfs::types::InodeId;
+use pohmelfs::types::{INLINE_LEN_MAX, InodeId};
 use rand::RngExt;
 use rand::rngs::StdRng;
 
@@ -24,6 +25,8 @@ const READ_LEN: usize = 64 << 20;
 /// Places for records in a file that is written at offsets.
 const PLACES: u64 = 6;
 const PLACE_LEN: u64 = 8_000;
+/// How long a record under a claim stays unpublished, unless another client needs it.
+const UNPUBLISHED: Duration = Duration::from_millis(400);
 /// Lengths of records: inline, one sector, several sectors.
 const LENS: [usize; 4] = [40, 3_000, 9_000, 150_000];
 
@@ -75,8 +78,16 @@ impl Written {
         *self.inode.lock() = Some(inode);
     }
 
-    /// A client writes record `id`. If that fails, the record may be there or not.
-    pub async fn write(&self, client: &Client, clock: &Clock, id: RecordId, dice: &mut StdRng) {
+    /// A client writes record `id`. If that fails, the record may be there or not. `may_claim`: some
+    /// records are written as a mount writes them.
+    pub async fn write(
+        &self,
+        client: &Client,
+        clock: &Clock,
+        id: RecordId,
+        may_claim: bool,
+        dice: &mut StdRng,
+    ) {
         let Some(inode) = *self.inode.lock() else { return };
         let (len, offset) = if self.appends {
             (LENS[dice.random_range(0..LENS.len())], None)
@@ -85,8 +96,16 @@ impl Written {
             (dice.random_range(100..12_000), Some(place + dice.random_range(0..PLACE_LEN)))
         };
         let put = self.log.lock().put(id, len, offset, clock.now());
-        if put_record(client, inode, offset, record(id, len).into()).await.is_ok() {
-            self.log.lock().put_done(put, clock.now());
+        let bytes = record(id, len).into();
+        let visible_from = match offset {
+            // Longer records need data servers; while these are away, a writer gives its claim up.
+            Some(offset) if may_claim && len <= INLINE_LEN_MAX => {
+                put_claimed(client, clock, inode, offset, bytes).await
+            }
+            _ => put_record(client, inode, offset, bytes).await.map(|()| clock.now()),
+        };
+        if let Ok(at) = visible_from {
+            self.log.lock().put_done(put, at);
         }
     }
 
@@ -99,6 +118,22 @@ impl Written {
         self.log.lock().get_done(reading, clock.now(), bytes.to_vec());
         file.close().await
     }
+}
+
+/// Writes a record, and publishes it only after a pause. Returns the time from which others had to see it.
+async fn put_claimed(
+    client: &Client,
+    clock: &Clock,
+    inode: InodeId,
+    offset: u64,
+    bytes: Bytes,
+) -> Result<u64, ClientError> {
+    let file = client.open_inode(inode, OpenOptions { create: false, ..OpenOptions::writing() }).await?;
+    file.write_coherently(client.cred(), offset, bytes).await?;
+    let claimed_at = (client.claim_use().held > 0).then(|| clock.now());
+    pohmelfs::runtime::sleep(UNPUBLISHED).await;
+    file.close().await?;
+    Ok(claimed_at.unwrap_or_else(|| clock.now()))
 }
 
 async fn put_record(

@@ -352,7 +352,7 @@ impl Worker {
             } else {
                 self.sequence += 1;
                 let id = RecordId { writer: number, sequence: self.sequence };
-                file.write(client, &work.clock, id, &mut self.dice).await;
+                file.write(client, &work.clock, id, work.has_all_calls, &mut self.dice).await;
             }
             return;
         }

@@ -10,7 +10,7 @@ use pohmelfs::client::Client;
 use pohmelfs::runtime;
 use pohmelfs::types::{Cookie, ROOT_INODE, RenameMode, SetAttr};
 
-use crate::common::{Cluster, Load, rounds};
+use crate::common::{Cluster, Load, rounds, until};
 use crate::done;
 
 const SPAN: Duration = Duration::from_millis(100);
@@ -79,4 +79,39 @@ async fn a_change_returns_when_no_client_relies_on_the_old_state() {
     }
     println!("{} leases beside {hand_overs} hand-overs", changes.await.unwrap());
     load.finish(&cluster).await.assert_clean("load beside the leases");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_idle_client_sees_what_changed_while_another_server_led() {
+    let cluster = Cluster::start(3, 0).await;
+    let (reader, writer) = (cluster.client().await, cluster.client().await);
+    let lead = async |node: &str| {
+        until("the server to lead", async || {
+            let told = done(&cluster, &["transfer-leader", node]);
+            if told["outcome"] == "already so" { Ok(()) } else { Err(told.to_string()) }
+        })
+        .await;
+    };
+    let keep_record = async |inode| {
+        let before = reader.record_use().answered;
+        until("an answer from kept records", async || {
+            reader.getattr(inode).await.unwrap();
+            if reader.record_use().answered > before {
+                Ok(())
+            } else {
+                Err(format!("{:?}", reader.record_use()))
+            }
+        })
+        .await;
+    };
+    lead("1").await;
+    let dir = writer.mkdir("/dir", 0o755).await.unwrap().inode;
+    keep_record(dir).await;
+    // The leases must end first. Otherwise the reader would still listen, and hear of the next leader.
+    runtime::sleep(Duration::from_secs(1)).await;
+    lead("2").await;
+    writer.setattr("/dir", SetAttr { mode: Some(0o700), ..SetAttr::default() }, false).await.unwrap();
+    lead("1").await;
+    keep_record(ROOT_INODE).await;
+    assert_eq!(reader.getattr(dir).await.unwrap().mode, 0o700);
 }

@@ -16,6 +16,7 @@ mod callers;
 mod capabilities;
 mod copies;
 mod crash;
+mod exact_data;
 mod helper;
 mod hung;
 mod listing;

@@ -37,7 +37,7 @@ struct Model {
     next: u64,
 }
 
-fn steps() -> u32 {
+pub fn steps() -> u32 {
     std::env::var("POHMELFS_STEPS").ok().and_then(|s| s.parse().ok()).unwrap_or(300)
 }
 
@@ -152,7 +152,6 @@ impl World {
             8 | 9 => {
                 let bytes = self.bytes(100_000);
                 let at = self.rng.random_range(0..100_000_u64);
-                // With `O_DSYNC` and `O_DIRECT`, the other mount sees the write at once.
                 let flags = [0, 0, libc::O_DSYNC, libc::O_DIRECT][self.rng.random_range(0..4)];
                 let opened = OpenOptions::new().write(true).custom_flags(flags).open(&path);
                 assert_eq!(opened.is_ok(), existing.is_some());
@@ -165,13 +164,9 @@ impl World {
                         inode.bytes.resize(len, 0);
                         inode.bytes[at..at + bytes.len()].copy_from_slice(&bytes);
                     }
+                    // The other mount first: a close on this mount would publish the write.
+                    self.compare(1 - side, &name);
                     self.compare(side, &name);
-                    if flags != 0 {
-                        self.compare(1 - side, &name);
-                    } else if self.rng.random_bool(0.5) {
-                        file.sync_data().unwrap();
-                        self.compare(1 - side, &name);
-                    }
                     drop(file);
                     self.locks.closed(side, id);
                 }
@@ -313,7 +308,7 @@ async fn mounts_agree_while_servers_die() {
 }
 
 /// Waits until the given number of steps is done, or the random calls have ended.
-async fn past(steps: u32, done: &AtomicU32, random: &JoinHandle<()>) {
+pub async fn past(steps: u32, done: &AtomicU32, random: &JoinHandle<()>) {
     while done.load(Relaxed) < steps && !random.is_finished() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }

@@ -103,6 +103,7 @@ fn people(s: &MountStatus, before: Option<&MountStatus>) -> String {
         s.record_misses,
         s.record_recalls
     );
+    let _ = writeln!(out, "writing: {} files claimed, {} recalls", s.claims, s.claim_recalls);
     let mut table = Table::new();
     table.load_style(comfy_table::presets::NOTHING);
     table.set_header(["operation", "count", "1/s", "errors", "mean us", "p50 us <", "p99 us <"]);
@@ -200,6 +201,8 @@ fn prometheus(s: &MountStatus) -> String {
             "Inodes that other clients were about to change.",
             s.record_recalls,
         ),
+        ("claims", "gauge", "Files that the mount has claimed for writing.", s.claims),
+        ("claim_recalls_total", "counter", "Claimed files that another client needed.", s.claim_recalls),
         ("memory_max_bytes", "gauge", "Limit for all buffers together.", s.memory_max),
         ("resident_bytes", "gauge", "Memory of the process.", s.resident_bytes),
     ] {

@@ -179,7 +179,7 @@ impl Client {
 
     /// Creates an inode, and holds it before the cluster can ask whether this client holds it. The returned
     /// flag is false if the inode existed already.
-    async fn make_held(&self, make: Update) -> Result<(Attr, bool, Handle), ClientError> {
+    pub(super) async fn make_held(&self, make: Update) -> Result<(Attr, bool, Handle), ClientError> {
         let deadline = self.core.deadline();
         loop {
             let session = self.core.session(deadline).await?;

@@ -44,6 +44,8 @@ impl File {
             return Err(FsError::Invalid.into());
         }
         from.flush().await?;
+        // The question makes another client that writes to the source publish its writes.
+        from.attr().await?;
         let mut clone =
             CloneRange { from: from.inode(), from_offset, to: self.inode(), to_offset: offset, len };
         let mut done = 0;

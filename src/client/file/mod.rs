@@ -10,14 +10,16 @@
 //! Holds: nothing is published before all of it is durable; after a failed flush the file is unchanged, and
 //! the bytes are kept for the next flush as long as the file exists; publishes keep the order of the writes,
 //! and none takes effect twice.
-//! Not here: caches for several readers, and leases (the mount adds them).
+//! Not here: writes that other clients see before a flush (`claimed`).
 //!
 //! Reading order: `write_buffer`, `unpublished`, `overlay`, this file, `blocks`, `changes`; `by_inode` (open
 //! files by inode), `reader`; `put_and_get` (whole files).
 
+mod append;
 mod blocks;
 pub(super) mod by_inode;
 mod changes;
+mod claimed;
 mod clone_range;
 pub(super) mod cursor;
 mod discard_blocks;
@@ -32,7 +34,6 @@ mod unknown_outcome;
 mod unpublished;
 mod write_buffer;
 
-use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -41,13 +42,12 @@ use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex as Lock;
 use tokio::sync::Mutex;
 
-use crate::runtime::{self, Failures, Task};
+use crate::runtime::{self, Failures};
 use crate::types::{
-    Attr, Cred, Extent, ExtentSource, FsError, INLINE_LEN_MAX, InodeId, Publish, Update, UpdateReply, Version,
+    Attr, Cred, Extent, FsError, INLINE_LEN_MAX, InodeId, Publish, Update, UpdateReply, Version,
 };
 use crate::wire::Applied;
 
-use super::blocks::budget;
 use super::blocks::extents::{Piece, Source};
 use super::blocks::upload::BlockIds;
 use super::connection::Core;
@@ -379,15 +379,24 @@ impl File {
     /// # Errors
     /// Those of [`File::write_at`].
     pub async fn write_at_as(&self, cred: &Cred, offset: u64, data: Bytes) -> Result<(), ClientError> {
+        self.write_locked(&mut *self.0.state.lock().await, cred, offset, data).await
+    }
+
+    async fn write_locked(
+        &self,
+        state: &mut State,
+        cred: &Cred,
+        offset: u64,
+        data: Bytes,
+    ) -> Result<(), ClientError> {
         if offset.checked_add(data.len() as u64).is_none_or(|end| end > SIZE_MAX) {
             return Err(FsError::TooBig.into());
         }
-        let mut state = self.0.state.lock().await;
-        self.writable(&mut state).await?;
+        self.writable(state).await?;
         // In parts, so that at most one block is dirty, however long `data` is.
         let (mut at, mut rest) = (offset, data);
         while !rest.is_empty() {
-            self.make_room(&mut state).await?;
+            self.make_room(state).await?;
             let room = self.0.block_len.saturating_sub(state.dirty.len()).max(1);
             let part = rest.split_to(room.min(rest.len()));
             state.wrote_as(cred);
@@ -396,11 +405,11 @@ impl File {
             at += part.len() as u64;
             let new = state.dirty.len().saturating_sub(held) as u64;
             self.0.overlay.lock().wrote(at, new, !cred.is_root());
-            self.count(&mut state);
+            self.count(state);
             while state.dirty.is_full(self.0.block_len)
                 || (state.dirty.len() >= EARLY_LEN_MIN && self.core().is_dirty_full())
             {
-                self.start_upload(&mut state).await;
+                self.start_upload(state).await;
             }
         }
         Ok(())
@@ -598,71 +607,6 @@ impl File {
         }
         state.pending.drain(..pending_count);
         Ok(Some(reply))
-    }
-
-    /// Writes `data` at the end of the file, wherever the end is when the write takes effect: simultaneous
-    /// appends never overwrite each other. The data is durable and visible on return. Returns its offset.
-    ///
-    /// # Errors
-    /// Those of [`File::flush`].
-    pub async fn append(&self, data: Bytes) -> Result<u64, ClientError> {
-        let cred = self.0.client.cred.clone();
-        self.append_as(&cred, data).await
-    }
-
-    /// Like [`File::append`], with the rights of `cred`.
-    ///
-    /// # Errors
-    /// Those of [`File::append`].
-    pub async fn append_as(&self, cred: &Cred, data: Bytes) -> Result<u64, ClientError> {
-        let mut state = self.0.state.lock().await;
-        self.writable(&mut state).await?;
-        self.flush_locked(&mut state).await?;
-        self.writable(&mut state).await?;
-        state.wrote_as(cred);
-        let len = data.len() as u64;
-        if data.is_empty() {
-            return Ok(self.0.client.getattr(self.inode()).await?.size);
-        }
-        let attr = match self.append_once(&mut state, data.clone()).await {
-            Err(e) if self.may_begin_anew(&e) => {
-                self.alive(&mut state).await?;
-                self.append_once(&mut state, data).await?
-            }
-            other => other?,
-        };
-        state.writer = None;
-        Ok(attr.size.saturating_sub(len))
-    }
-
-    /// Appends in the current session, which owns the new blocks.
-    async fn append_once(&self, state: &mut State, data: Bytes) -> Result<Attr, ClientError> {
-        let len = data.len() as u64;
-        let mut extents = Vec::new();
-        if data.len() <= INLINE_LEN_MAX {
-            extents.push(Extent { offset: 0, len, source: ExtentSource::Inline(data) });
-        } else {
-            let mut rest = data;
-            let mut offset = 0;
-            let mut running: VecDeque<Task<_>> = VecDeque::new();
-            while !rest.is_empty() || !running.is_empty() {
-                if !rest.is_empty() && running.len() < self.core().options.blocks_in_flight.max(1) {
-                    let part = rest.split_to(rest.len().min(self.0.block_len));
-                    let permit = budget::take(&self.core().budget, part.len()).await;
-                    running.push_back(self.upload_task(part, BlockIds::default(), permit));
-                } else if let Some(task) = running.pop_front() {
-                    let block = task.await.unwrap_or(Err(ClientError::Closed))?;
-                    let len = u64::from(block.len);
-                    extents.push(Extent {
-                        offset,
-                        len,
-                        source: ExtentSource::Block { block, block_offset: 0 },
-                    });
-                    offset += len;
-                }
-            }
-        }
-        self.publish(state, extents, true, 0).await
     }
 
     /// The same as [`File::flush`]: published data is on disk.

@@ -66,6 +66,8 @@ pub(in crate::client) struct State {
     pub(super) version: Option<Version>,
     /// The cluster has answered that the file no longer exists.
     pub(super) is_freed: bool,
+    /// While the file has a claim, other clients have its writes published before they use it.
+    pub(super) claim: Option<super::super::claims::HeldClaim>,
 }
 
 impl State {

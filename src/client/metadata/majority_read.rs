@@ -21,7 +21,7 @@ use bytes::Bytes;
 use futures::future::{join, try_join_all};
 
 use crate::runtime::{self, Instant};
-use crate::types::{Cred, Epoch, FsResult, LogIndex, NodeId, Query, QueryReply, codec};
+use crate::types::{Claim, Cred, Epoch, FsResult, LogIndex, NodeId, Query, QueryReply, codec};
 use crate::wire::RpcError;
 use crate::wire::message::{MetaReply, MetaRequest, Reading, kind};
 
@@ -59,6 +59,23 @@ pub(in crate::client) struct Answer {
     pub(in crate::client) epoch: Epoch,
     /// The answer shows every update up to this index. None if the server did not say.
     pub(in crate::client) as_of: Option<LogIndex>,
+    /// The claims on the files in the answer.
+    pub(in crate::client) claims: Vec<Claim>,
+}
+
+impl Answer {
+    /// The answer in the reply to a query. Any other reply is given back.
+    pub(in crate::client) fn of(reply: MetaReply) -> Result<Self, Box<MetaReply>> {
+        match reply {
+            MetaReply::Answered { result, epoch, as_of, .. } => {
+                Ok(Self { result, epoch, as_of, claims: Vec::new() })
+            }
+            MetaReply::Claimed { reply, claims, epoch, as_of } => {
+                Ok(Self { result: Ok(reply), epoch, as_of, claims })
+            }
+            other => Err(Box::new(other)),
+        }
+    }
 }
 
 /// The result of a majority read.
@@ -132,7 +149,7 @@ impl Beside {
         if let Some(leader) = ends.iter().flatten().find_map(|end| end.leader) {
             servers.note_leader(Some(leader));
         }
-        if let Ok(MetaReply::Answered { result, epoch, as_of, .. }) = codec::decode(&reply.meta) {
+        if let Ok(Ok(answer @ Answer { as_of, .. })) = codec::decode(&reply.meta).map(Answer::of) {
             majority.asked.answered();
             let is_new_enough = if let Some(since) = question.since {
                 as_of.is_some_and(|as_of| as_of >= since)
@@ -143,7 +160,7 @@ impl Beside {
                 helped || as_of.is_none()
             };
             if is_new_enough {
-                tried.answer = Some(Answer { result, epoch, as_of });
+                tried.answer = Some(answer);
             }
         }
         tried

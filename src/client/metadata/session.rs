@@ -17,6 +17,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
+use crate::runtime::Instant;
 use crate::types::{BlockId, InodeId, RequestId, SessionId};
 
 use super::lockers::Lockers;
@@ -120,6 +121,8 @@ pub(in crate::client) struct Session {
     handles: Mutex<Handles>,
     lockers: Lockers,
     gone: AtomicBool,
+    /// When the last request left whose answer said that the session lives.
+    confirmed: Mutex<Option<Instant>>,
     /// True if the client had an older session.
     renewed: bool,
     /// Older sessions in which files were still open when this session began. The handles of these files keep
@@ -143,9 +146,21 @@ impl Session {
             handles: Mutex::default(),
             lockers: Lockers::default(),
             gone: AtomicBool::new(false),
+            confirmed: Mutex::default(),
             renewed: last.is_some(),
             before,
         }
+    }
+
+    /// Notes that the cluster began the ttl anew, for a request that left at `sent`.
+    pub(in crate::client) fn confirm(&self, sent: Instant) {
+        *self.confirmed.lock() = Some(sent);
+    }
+
+    /// True if the cluster cannot have ended the session yet. A quarter of the ttl is left for clocks of
+    /// different speeds, and for a replaced leader that still confirmed the session.
+    pub(in crate::client) fn surely_lives(&self) -> bool {
+        self.confirmed.lock().is_some_and(|sent| sent.elapsed() < self.ttl * 3 / 4)
     }
 
     /// The session's id.

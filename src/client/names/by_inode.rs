@@ -499,7 +499,8 @@ impl Client {
     }
 
     /// A page of a directory; true if nothing follows. Afterwards the attributes of most entries can be had
-    /// [from here](Client::shown_child_from_here).
+    /// [from here](Client::shown_child_from_here). The page waits for no other client, so its own
+    /// attributes may lack unpublished writes.
     ///
     /// # Errors
     /// Those of [`Client::readdir_page`].
@@ -509,7 +510,8 @@ impl Client {
         after: Cookie,
         limit: u32,
     ) -> Result<(Vec<Listed>, bool), ClientError> {
-        match self.ask(Query::List { inode, after, limit }).await? {
+        let query = Query::List { inode, after, limit };
+        match self.core.query_published(&self.cred, &query, None, self.core.deadline()).await?.result? {
             QueryReply::Listed { entries, end } => Ok((entries, end)),
             other => wrong(&other),
         }

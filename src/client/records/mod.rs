@@ -26,7 +26,7 @@ use tokio::sync::Notify;
 
 use crate::namespace::{self, Keeps, Lacking, Partial};
 use crate::runtime::{self, Instant};
-use crate::types::{Cred, Epoch, FsResult, InodeId, Level, Query, QueryReply, Update};
+use crate::types::{Cred, Epoch, FsResult, InodeId, Level, Query, QueryReply, SessionId, Update};
 use crate::wire::message::{ChangeRequest, Holder, RecordsReply, Terms, UpdateRequest};
 
 pub(super) use self::ask::watch;
@@ -56,6 +56,8 @@ pub(super) struct KeptRecords {
 #[derive(Debug, Default)]
 struct State {
     part: Partial,
+    /// The client's newest session. A record that shows the claim of another session answers nothing.
+    session: SessionId,
     /// Epoch of the cluster map to which the records of groups belong.
     epoch: Epoch,
     holder: Holder,
@@ -241,6 +243,8 @@ impl KeptRecords {
         let mut asked = state.asked();
         if state.until.is_some_and(|until| asked.at < until) {
             match state.part.answer(cred, query) {
+                // The claim may have ended, so the record is fetched again.
+                Ok((reply, _)) if state.part.meets_claim(&reply, state.session) => {}
                 Ok((reply, footprint)) if state.own.are_in_the_way(&footprint, &reply) => {
                     return Local::Other;
                 }
@@ -286,8 +290,18 @@ impl KeptRecords {
             let keeps = state.keeps(asked, &brought);
             state.learn(brought, &keeps);
         }
+        let session = state.session;
         drop(state);
-        alone.answer(cred, query).ok().map(|(reply, _)| reply)
+        alone
+            .answer(cred, query)
+            .ok()
+            .map(|(reply, _)| reply)
+            .filter(|reply| !alone.meets_claim(reply, session))
+    }
+
+    /// Notes the client's new session.
+    pub(super) fn set_session(&self, session: SessionId) {
+        self.state.write().session = session;
     }
 
     /// Asks the leader for no records for this long.

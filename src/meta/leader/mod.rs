@@ -109,12 +109,19 @@ impl Leader {
     }
 
     /// Notes that a session is alive, and its answers about orphans. Returns the
-    /// orphans to ask it about next.
-    pub fn keep_alive(&self, session: SessionId, handles: &[(InodeId, bool)], now: Instant) -> Vec<InodeId> {
+    /// orphans to ask it about next; `None` if the end of the session is decided already.
+    pub fn keep_alive(
+        &self,
+        session: SessionId,
+        handles: &[(InodeId, bool)],
+        now: Instant,
+    ) -> Option<Vec<InodeId>> {
         let mut tables = self.tables.lock();
-        tables.sessions.seen(session, now);
+        if !tables.sessions.seen(session, now) {
+            return None;
+        }
         tables.orphans.answered(session, handles);
-        tables.orphans.questions(session, handles)
+        Some(tables.orphans.questions(session, handles))
     }
 
     /// Notes that a data server is alive, and its figures.

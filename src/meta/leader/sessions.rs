@@ -14,15 +14,22 @@ const EXPIRED_MAX: usize = 16;
 pub(super) struct SessionTable {
     began: Instant,
     seen: BTreeMap<SessionId, Instant>,
+    /// Sessions whose end is decided, and not applied yet.
+    ending: BTreeSet<SessionId>,
 }
 
 impl SessionTable {
     pub(super) fn begin(now: Instant) -> Self {
-        Self { began: now, seen: BTreeMap::new() }
+        Self { began: now, seen: BTreeMap::new(), ending: BTreeSet::new() }
     }
 
-    pub(super) fn seen(&mut self, session: SessionId, now: Instant) {
-        self.seen.insert(session, now);
+    /// Notes a keep-alive. False if it comes too late: the client must not be told that its session lives.
+    pub(super) fn seen(&mut self, session: SessionId, now: Instant) -> bool {
+        let is_in_time = !self.ending.contains(&session);
+        if is_in_time {
+            self.seen.insert(session, now);
+        }
+        is_in_time
     }
 
     /// The sessions that were silent for longer than their ttl. `sessions` are all that exist: the silence of
@@ -39,6 +46,8 @@ impl SessionTable {
                 expired.push(session.session);
             }
         }
+        self.ending.retain(|session| alive.contains(session));
+        self.ending.extend(&expired);
         expired
     }
 }
@@ -62,6 +71,7 @@ mod tests {
         table.seen(SessionId(1), at(900));
         assert!(table.expired(&all, at(1900)).is_empty());
         assert_eq!(table.expired(&all, at(1901)), [SessionId(1)]);
+        assert!(!table.seen(SessionId(1), at(5000)), "the end of the session is on its way into the log");
         assert_eq!(table.expired(&all, at(5001)), [SessionId(1), SessionId(2)]);
     }
 

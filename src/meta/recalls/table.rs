@@ -91,8 +91,8 @@ pub(super) struct Table {
     /// updates take turns without need.
     names: HashSet<u64>,
     hasher: RandomState,
-    /// Recalls that clients may not have confirmed yet, by inode. Every update of the inode waits for them, not
-    /// only the update that caused them.
+    /// Recalls that clients may not have confirmed yet, by inode. Every update of the inode waits for them,
+    /// not only the update that caused them.
     unconfirmed: HashMap<InodeId, Vec<Wait>>,
     /// See [`COOLING`].
     cooling: HashMap<InodeId, Instant>,

@@ -93,10 +93,14 @@ impl MountFs {
             file.append_as(&cred, data).await.map_err(|e| errno(&e))?;
             return Ok(Answer::Written(len));
         }
-        file.write_at_as(&cred, offset, data).await.map_err(|e| errno(&e))?;
-        // `-o sync` can be set by a remount, so the kernel sends these flags with each write.
-        if flags & (flag::DATA_SYNC | flag::DIRECT) != 0 && !from_cache {
+        // `-o sync` can be set by a remount, so the kernel sends the flags with each write.
+        if from_cache {
+            file.write_at_as(&cred, offset, data).await.map_err(|e| errno(&e))?;
+        } else if flags & flag::UNBUFFERED != 0 {
+            file.write_at_as(&cred, offset, data).await.map_err(|e| errno(&e))?;
             open.file.flush_and_report(&open.told).await.map_err(|e| errno(&e))?;
+        } else {
+            file.write_coherently(&cred, offset, data).await.map_err(|e| errno(&e))?;
         }
         Ok(Answer::Written(len))
     }

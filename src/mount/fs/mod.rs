@@ -7,8 +7,8 @@
 //!
 //! Holds: a question about names and attributes gets the answer that the cluster would give, mostly from
 //! records that the client keeps under leases. The kernel keeps such an answer for some milliseconds, during
-//! which no other mount changes it. File data follows close-to-open; openers on the same mount see each
-//! other's writes at once. Every operation ends by its deadline, except a wait for a lock. An operation that
+//! which no other mount changes it. A write that has returned is seen by every reader, on this mount and
+//! on all others. Every operation ends by its deadline, except a wait for a lock. An operation that
 //! moves bytes of files gets a new deadline as long as bytes move.
 //! Not here: permissions. The kernel checks them before it sends a request (decision 0023).
 

@@ -32,6 +32,8 @@ pub(super) mod flag {
     pub(in super::super) const DATA_SYNC: u32 = 0o10_000;
     pub(in super::super) const DIRECTORY: u32 = rustix::fs::OFlags::DIRECTORY.bits();
     pub(in super::super) const DIRECT: u32 = rustix::fs::OFlags::DIRECT.bits();
+    /// With any of these flags, a write is published before it returns.
+    pub(in super::super) const UNBUFFERED: u32 = APPEND | DATA_SYNC | DIRECT;
 }
 
 /// All reads and writes come to the mount, not to the kernel's cache: the cache would ask for the attributes
@@ -160,7 +162,9 @@ impl MountFs {
     ) -> Result<Answer, Errno> {
         let exclusive = flags & flag::EXCLUSIVE != 0;
         let make = MakeNode { exclusive, ..node(parent, &of, FileKind::File, mode, umask)? };
-        let made = self.client_of_maker(&caller).make_shared(make).await;
+        let client = self.client_of_maker(&caller);
+        let will_buffer = is_writable(flags) && flags & flag::UNBUFFERED == 0;
+        let made = if will_buffer { client.make_claimed(make).await } else { client.make_shared(make).await };
         let (mut attr, file) = made.map_err(|e| errno(&e))?;
         let cred = caller::writer(&caller, attr.mode);
         let opening = if let Some(file) = file {

@@ -59,6 +59,7 @@ pub(crate) fn found(
         xattr_count: 0,
         acl: None,
         freeing: false,
+        claim: None,
     })?;
     Ok(UpdateReply::Done)
 }

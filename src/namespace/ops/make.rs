@@ -114,6 +114,7 @@ pub(super) fn born(
         xattr_count: 0,
         acl: None,
         freeing: false,
+        claim: None,
     };
     let id = txn.founded()?.next_inode;
     if let Some(default) = default {

@@ -2,6 +2,7 @@
 //! an error.
 
 pub(super) mod acl;
+pub(super) mod claim;
 pub(super) mod clone;
 pub(super) mod found;
 pub(super) mod label;

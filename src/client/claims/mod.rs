@@ -1,0 +1,137 @@
+//! The claims that this client holds on files with unpublished writes.
+//!
+//! An open file keeps a [`HeldClaim`]; dropping it ends the claim. `exchange` talks to the leader.
+//! Holds: a claim is in the table from before its update is sent until its writes are published. So a
+//! recalled claim that is not in the table can be ended at once. (Decision 0028.)
+//! Not here: when a file is claimed and published (`file/claimed`).
+
+pub(super) mod exchange;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::metadata::session::Session;
+use crate::runtime::{self, Instant};
+use crate::types::{Claim, InodeId};
+
+/// How long no file is claimed after the cluster has refused a claim, because its format level is too low.
+const REFUSED_PAUSE: Duration = Duration::from_secs(5);
+
+/// An open file that may hold a claim.
+pub(super) trait Claimant: Send + Sync {
+    /// Publishes the writes, and drops the claim with this number. May keep the claim if publishing fails.
+    fn give_back(self: Arc<Self>, number: u64) -> BoxFuture<'static, ()>;
+    /// Drops the claim if all writes are published and the last one is old.
+    fn drop_idle_claim(&self);
+}
+
+/// How a client uses claims.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ClaimUse {
+    /// Files that are claimed now.
+    pub held: u64,
+    /// Claims that were given back because another client needed the file.
+    pub recalled: u64,
+}
+
+/// The claims of one client.
+#[derive(Debug, Default)]
+pub(super) struct Claims {
+    table: Mutex<Table>,
+    /// Notified at the first claim: from then on, the client listens for recalls.
+    used: Notify,
+    /// Notified when `Table::dropped` is no longer empty.
+    dropped: Notify,
+}
+
+#[derive(Debug, Default)]
+struct Table {
+    last_number: u64,
+    /// By number. A file that is being made has no claimant yet.
+    held: BTreeMap<u64, Option<Weak<dyn Claimant>>>,
+    /// Claims whose end the cluster does not know yet.
+    dropped: Vec<Claim>,
+    paused_until: Option<Instant>,
+    recalled: u64,
+}
+
+impl Claims {
+    /// A new claim, before its update is sent. `None` while the cluster knows no claims.
+    pub(super) fn begin(self: &Arc<Self>) -> Option<HeldClaim> {
+        let mut table = self.table.lock();
+        if table.paused_until.is_some_and(|until| runtime::now() < until) {
+            return None;
+        }
+        table.last_number += 1;
+        let number = table.last_number;
+        table.held.insert(number, None);
+        let now = runtime::now();
+        Some(HeldClaim { claims: self.clone(), number, granted: None, began: now, written: now })
+    }
+
+    /// Notes that the cluster knows no claims.
+    pub(super) fn pause(&self) {
+        self.table.lock().paused_until = Some(runtime::now() + REFUSED_PAUSE);
+    }
+
+    pub(super) fn usage(&self) -> ClaimUse {
+        let table = self.table.lock();
+        ClaimUse { held: table.held.len() as u64, recalled: table.recalled }
+    }
+}
+
+/// A claim of this client, or the wish for one.
+#[derive(Debug)]
+pub(super) struct HeldClaim {
+    claims: Arc<Claims>,
+    pub(super) number: u64,
+    granted: Option<(Arc<Session>, InodeId)>,
+    /// When the cluster granted the claim.
+    pub(super) began: Instant,
+    /// When the file was last written.
+    pub(super) written: Instant,
+}
+
+impl HeldClaim {
+    /// Names the file that gives this claim back.
+    pub(super) fn belongs_to(&self, claimant: Weak<dyn Claimant>) {
+        self.claims.table.lock().held.insert(self.number, Some(claimant));
+    }
+
+    /// Notes that the cluster has committed the claim.
+    pub(super) fn grant(&mut self, session: Arc<Session>, inode: InodeId) {
+        (self.granted, self.began) = (Some((session, inode)), runtime::now());
+        self.claims.used.notify_one();
+    }
+
+    /// The session in which the claim was granted, unless that session is gone.
+    pub(super) fn live_session(&self) -> Option<&Session> {
+        self.granted.as_ref().map(|(session, _)| &**session).filter(|session| !session.is_gone())
+    }
+}
+
+impl Drop for HeldClaim {
+    fn drop(&mut self) {
+        let mut table = self.claims.table.lock();
+        table.held.remove(&self.number);
+        match &self.granted {
+            // A claim for which the list has no room ends when another client recalls it.
+            Some(_) if table.dropped.len() == Claim::BATCH_MAX => {}
+            Some((session, inode)) => {
+                table.dropped.push(Claim { session: session.id(), number: self.number, inode: *inode });
+                self.claims.dropped.notify_one();
+            }
+            // The update may have taken effect although its caller gave up.
+            None if table.paused_until.is_none_or(|until| until <= runtime::now()) => {
+                self.claims.used.notify_one()
+            }
+            None => {}
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! Appends to an open file.
+//!
+//! Holds: an append is one update, and the cluster chooses its offset.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
+use super::super::ClientError;
+use super::super::blocks::budget;
+use super::super::blocks::upload::BlockIds;
+use super::File;
+use super::unpublished::State;
+use crate::runtime::Task;
+use crate::types::{Attr, Cred, Extent, ExtentSource, INLINE_LEN_MAX};
+
+impl File {
+    /// Writes `data` at the end of the file, wherever the end is when the write takes effect: simultaneous
+    /// appends never overwrite each other. The data is durable and visible on return. Returns its offset.
+    ///
+    /// # Errors
+    /// Those of [`File::flush`].
+    pub async fn append(&self, data: Bytes) -> Result<u64, ClientError> {
+        let cred = self.0.client.cred.clone();
+        self.append_as(&cred, data).await
+    }
+
+    /// Like [`File::append`], with the rights of `cred`.
+    ///
+    /// # Errors
+    /// Those of [`File::append`].
+    pub async fn append_as(&self, cred: &Cred, data: Bytes) -> Result<u64, ClientError> {
+        let mut state = self.0.state.lock().await;
+        self.writable(&mut state).await?;
+        self.flush_locked(&mut state).await?;
+        self.writable(&mut state).await?;
+        state.wrote_as(cred);
+        let len = data.len() as u64;
+        if data.is_empty() {
+            return Ok(self.0.client.getattr(self.inode()).await?.size);
+        }
+        let attr = match self.append_once(&mut state, data.clone()).await {
+            Err(e) if self.may_begin_anew(&e) => {
+                self.alive(&mut state).await?;
+                self.append_once(&mut state, data).await?
+            }
+            other => other?,
+        };
+        state.writer = None;
+        Ok(attr.size.saturating_sub(len))
+    }
+
+    /// Appends in the current session, which owns the new blocks.
+    async fn append_once(&self, state: &mut State, data: Bytes) -> Result<Attr, ClientError> {
+        let len = data.len() as u64;
+        let mut extents = Vec::new();
+        if data.len() <= INLINE_LEN_MAX {
+            extents.push(Extent { offset: 0, len, source: ExtentSource::Inline(data) });
+        } else {
+            let mut rest = data;
+            let mut offset = 0;
+            let mut running: VecDeque<Task<_>> = VecDeque::new();
+            while !rest.is_empty() || !running.is_empty() {
+                if !rest.is_empty() && running.len() < self.core().options.blocks_in_flight.max(1) {
+                    let part = rest.split_to(rest.len().min(self.0.block_len));
+                    let permit = budget::take(&self.core().budget, part.len()).await;
+                    running.push_back(self.upload_task(part, BlockIds::default(), permit));
+                } else if let Some(task) = running.pop_front() {
+                    let block = task.await.unwrap_or(Err(ClientError::Closed))?;
+                    let len = u64::from(block.len);
+                    extents.push(Extent {
+                        offset,
+                        len,
+                        source: ExtentSource::Block { block, block_offset: 0 },
+                    });
+                    offset += len;
+                }
+            }
+        }
+        self.publish(state, extents, true, 0).await
+    }
+}

@@ -1,0 +1,135 @@
+//! Writes that every other client sees at once, although they are not published yet.
+//!
+//! The mount writes this way. Before its first write, the file is claimed; a client that meets the claim has
+//! the writes published first. Holds: such a write returns under a claim whose session surely lives, or after
+//! it is published. A claim begins and ends only while the state of the file is locked. (Decision 0028.)
+//! Not here: the table of claims, and messages about them (`claims`).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+
+use super::super::claims::{Claimant, HeldClaim};
+use super::super::{Client, ClientError};
+use super::unpublished::State;
+use super::{File, Inner};
+use crate::runtime;
+use crate::types::{Attr, Cred, FileKind, MakeNode, Update};
+
+/// A busy writer keeps a recalled claim until it is this old. Otherwise two writers would pay three commands
+/// for each write.
+const TURN: Duration = Duration::from_millis(50);
+/// A writer is busy while its writes follow each other within this time.
+const BUSY_GAP: Duration = Duration::from_millis(2);
+/// A claim without unpublished writes ends this long after the last write. Until then, a program that writes
+/// and syncs in turns needs no new claim.
+const IDLE_MIN: Duration = Duration::from_secs(2);
+
+impl Client {
+    /// Like [`Client::make_shared`], for a file that is about to be [written
+    /// coherently](File::write_coherently): the same update claims it.
+    ///
+    /// # Errors
+    /// Those of [`Client::make`].
+    pub async fn make_claimed(&self, make: MakeNode) -> Result<(Attr, Option<File>), ClientError> {
+        let Some(mut claim) = self.core.claims.begin() else { return self.make_shared(make).await };
+        match self.make_held(Update::MakeClaimed { make: make.clone(), number: claim.number }).await {
+            Ok((attr, true, handle)) if attr.kind == FileKind::File => {
+                claim.grant(handle.session().clone(), attr.inode);
+                let file = self.shared_file(handle, Some(attr.version));
+                let mut state = file.0.state.lock().await;
+                state.claim.insert(claim).belongs_to(Arc::<Inner>::downgrade(&file.0));
+                drop(state);
+                Ok((attr, Some(file)))
+            }
+            Ok((attr, ..)) => Ok((attr, None)),
+            Err(e) if e.is_unknown_to_servers() => {
+                self.core.claims.pause();
+                self.make_shared(make).await
+            }
+            Err(e) => Err(e),
+        }
+    }
+}
+
+impl File {
+    /// Like [`File::write_at_as`], but other clients read the bytes as soon as the call has returned. The
+    /// bytes are durable only after a flush. Below format level 3, other clients see them only then, too.
+    ///
+    /// A client must write each inode through one `File` and its clones.
+    ///
+    /// # Errors
+    /// Those of [`File::write_at`] and [`File::flush`].
+    pub async fn write_coherently(&self, cred: &Cred, offset: u64, data: Bytes) -> Result<(), ClientError> {
+        let mut state = self.0.state.lock().await;
+        self.claim(&mut state).await?;
+        self.write_locked(&mut state, cred, offset, data).await?;
+        let Some(claim) = &mut state.claim else { return Ok(()) };
+        claim.written = runtime::now();
+        if claim.live_session().is_some_and(|session| session.surely_lives()) {
+            return Ok(());
+        }
+        self.flush_locked(&mut state).await
+    }
+
+    /// Makes sure that the file has a claim, if the cluster knows claims.
+    async fn claim(&self, state: &mut State) -> Result<(), ClientError> {
+        let core = self.core();
+        while state.claim.as_ref().and_then(HeldClaim::live_session).is_none() {
+            state.claim = None;
+            self.writable(state).await?;
+            let Some(claim) = core.claims.begin() else { break };
+            claim.belongs_to(Arc::<Inner>::downgrade(&self.0));
+            let (session, inode) = (self.session(), self.inode());
+            let update = Update::Claim { inode, number: claim.number };
+            match core.update_in(&session, self.cred(), update, core.deadline()).await {
+                Ok(_) => state.claim.insert(claim).grant(session, inode),
+                // The next round moves the file to a new session, or fails.
+                Err(ClientError::SessionExpired { .. }) => {}
+                Err(e) if e.is_unknown_to_servers() => core.claims.pause(),
+                Err(e) => return Err(e),
+            }
+        }
+        Ok(())
+    }
+
+    async fn give_back_claim(self, number: u64) {
+        let mut state = loop {
+            let state = self.0.state.lock().await;
+            let Some(claim) = state.claim.as_ref().filter(|claim| claim.number == number) else { return };
+            if claim.began.elapsed() >= TURN || claim.written.elapsed() >= BUSY_GAP {
+                break state;
+            }
+            drop(state);
+            runtime::sleep(BUSY_GAP).await;
+        };
+        match self.flush_locked(&mut state).await {
+            Ok(()) => {}
+            // No metadata server answers. The recall comes again.
+            Err(ClientError::Rpc { .. } | ClientError::Unsettled { .. } | ClientError::GivenUp { .. }) => {
+                return;
+            }
+            // The file must stay readable and removable while data servers are full or away.
+            Err(error) => {
+                tracing::warn!(inode = self.inode().0, %error, "other clients do not see bytes that cannot be stored");
+            }
+        }
+        state.claim = None;
+    }
+}
+
+impl Claimant for Inner {
+    fn give_back(self: Arc<Self>, number: u64) -> BoxFuture<'static, ()> {
+        Box::pin(File(self, None).give_back_claim(number))
+    }
+
+    fn drop_idle_claim(&self) {
+        if let Ok(mut state) = self.state.try_lock()
+            && state.is_published()
+        {
+            state.claim.take_if(|claim| claim.written.elapsed() >= IDLE_MIN);
+        }
+    }
+}

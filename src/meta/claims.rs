@@ -1,0 +1,178 @@
+//! Brings together the client that has claimed a file and the clients that need the file.
+//!
+//! ```text
+//!   writer                leader                      reader
+//!   Watch ──────────────> (waits)     <────────────── Recall(claim)
+//!   publishes <────────── claim
+//!   End(claim) ─────────> commits the end ──────────> asks its question again
+//! ```
+//!
+//! Holds: only liveness depends on this file. The claims themselves are in the namespace, which refuses
+//! updates that meet one. Waiting clients repeat their requests, so a lost answer or a new leader only costs
+//! time. The end of a claim recalls no lease: a client answers nothing from a record that shows another
+//! session's claim. (Decision 0028.)
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::{Mutex as Queue, Notify, OwnedMutexGuard};
+
+use super::linearizer::Linearizer;
+use super::proposer::Proposer;
+use super::reader::StateReader;
+use crate::namespace::{self, Op};
+use crate::runtime::{self, Instant};
+use crate::types::{Claim, InodeId, SessionId};
+use crate::wire::RpcError;
+use crate::wire::claims::ClaimsRequest;
+
+/// A recall is repeated after this time: it may have been lost, or the writer's session may have ended.
+const RECALL_PERIOD: Duration = Duration::from_millis(100);
+/// Sessions share this many signals, so that a recall wakes few of the watching writers.
+const SIGNALS: usize = 256;
+
+/// The leader's side of claims.
+pub(super) struct Claims {
+    reader: Arc<StateReader>,
+    linearizer: Arc<Linearizer>,
+    proposer: Proposer,
+    /// Claims that a request waits for, until their writer is told.
+    wanted: Mutex<BTreeSet<Claim>>,
+    signals: Box<[Notify]>,
+    /// Notified when claims have ended.
+    ended: Notify,
+    /// Updates that wait for a file take their turns in order, so that its writer cannot claim it for ever.
+    queues: Mutex<BTreeMap<InodeId, Weak<Queue<()>>>>,
+}
+
+/// Removes claims from `wanted` when their request no longer waits.
+struct Wanting<'a>(&'a Claims, &'a [Claim]);
+
+impl Drop for Wanting<'_> {
+    fn drop(&mut self) {
+        let mut wanted = self.0.wanted.lock();
+        for claim in self.1 {
+            wanted.remove(claim);
+        }
+    }
+}
+
+impl Claims {
+    pub(super) fn new(reader: Arc<StateReader>, linearizer: Arc<Linearizer>, proposer: Proposer) -> Self {
+        let signals = std::iter::repeat_with(Notify::new).take(SIGNALS).collect();
+        let (wanted, ended, queues) = Default::default();
+        Self { reader, linearizer, proposer, wanted, signals, ended, queues }
+    }
+
+    pub(super) async fn answer(&self, request: ClaimsRequest) -> Result<Vec<Claim>, RpcError> {
+        let until = runtime::now() + ClaimsRequest::WAIT_MAX;
+        match request {
+            ClaimsRequest::Recall(claims) | ClaimsRequest::End(claims) if claims.len() > Claim::BATCH_MAX => {
+                Err(RpcError::Refused { reason: format!("more than {} claims", Claim::BATCH_MAX) })
+            }
+            ClaimsRequest::Watch(session) => Ok(self.watch(session, until).await),
+            ClaimsRequest::Recall(claims) => {
+                // Otherwise a claim that this server has not applied yet would count as ended.
+                self.linearizer.linearize(until).await?;
+                self.recall(claims, until).await
+            }
+            ClaimsRequest::End(claims) => self.end(self.standing(claims)?.0).await.map(|()| Vec::new()),
+        }
+    }
+
+    /// The claim of another session than `own` on a file.
+    pub(super) fn foreign(&self, inode: InodeId, own: SessionId) -> Result<Option<Claim>, RpcError> {
+        let claim = self.reader.read(|view, _| namespace::claim_on(view, inode))?;
+        Ok(claim.filter(|claim| claim.session != own))
+    }
+
+    /// Waits until no other session has a claim on the file. None can begin one while the returned guard
+    /// exists. `None`: the wait took too long, and the update must come again.
+    pub(super) async fn take_turn(
+        &self,
+        inode: InodeId,
+        own: SessionId,
+    ) -> Result<Option<OwnedMutexGuard<()>>, RpcError> {
+        let until = runtime::now() + ClaimsRequest::WAIT_MAX;
+        let queue = {
+            let mut queues = self.queues.lock();
+            queues.retain(|_, queue| queue.strong_count() > 0);
+            let queue = queues.get(&inode).and_then(Weak::upgrade).unwrap_or_default();
+            queues.insert(inode, Arc::downgrade(&queue));
+            queue
+        };
+        let Ok(turn) = runtime::timeout_at(until, queue.lock_owned()).await else { return Ok(None) };
+        let standing = self.recall(self.foreign(inode, own)?.into_iter().collect(), until).await?;
+        Ok(standing.is_empty().then_some(turn))
+    }
+
+    fn signal(&self, session: SessionId) -> &Notify {
+        &self.signals[usize::try_from(session.0 % SIGNALS as u64).unwrap_or(0)]
+    }
+
+    async fn watch(&self, session: SessionId, until: Instant) -> Vec<Claim> {
+        let bound = |n| Claim { session, number: n, inode: InodeId(n) };
+        loop {
+            // Registered before looking, so that no wake-up is lost.
+            let mut signal = pin!(self.signal(session).notified());
+            signal.as_mut().enable();
+            let of_session = bound(0)..=bound(u64::MAX);
+            let wanted: Vec<Claim> =
+                self.wanted.lock().extract_if(of_session, |_| true).take(Claim::BATCH_MAX).collect();
+            if !wanted.is_empty() || runtime::timeout_at(until, signal).await.is_err() {
+                return wanted;
+            }
+        }
+    }
+
+    /// Asks the writers to end their claims. Returns the claims that still stand at `until`.
+    async fn recall(&self, mut claims: Vec<Claim>, until: Instant) -> Result<Vec<Claim>, RpcError> {
+        let all = claims.clone();
+        let _wanting = Wanting(self, &all);
+        let mut next_recall = runtime::now();
+        loop {
+            let mut ended = pin!(self.ended.notified());
+            ended.as_mut().enable();
+            let (living, abandoned) = self.standing(claims)?;
+            claims = living;
+            self.end(abandoned).await?;
+            let now = runtime::now();
+            if claims.is_empty() || now >= until {
+                return Ok(claims);
+            }
+            if now >= next_recall {
+                next_recall = now + RECALL_PERIOD;
+                self.wanted.lock().extend(&claims);
+                claims.iter().for_each(|claim| self.signal(claim.session).notify_waiters());
+            }
+            // After a timeout too, the loop looks at the claims again.
+            let _ = runtime::timeout_at(until.min(next_recall), ended).await;
+        }
+    }
+
+    /// Those of `claims` that have not ended: first those of living sessions, then the others.
+    fn standing(&self, claims: Vec<Claim>) -> Result<(Vec<Claim>, Vec<Claim>), RpcError> {
+        self.reader.read(|view, _| {
+            let (mut living, mut abandoned) = (Vec::new(), Vec::new());
+            for claim in claims {
+                if namespace::claim_on(view, claim.inode)? == Some(claim) {
+                    let is_alive = namespace::session_alive(view, claim.session)?;
+                    if is_alive { &mut living } else { &mut abandoned }.push(claim);
+                }
+            }
+            Ok((living, abandoned))
+        })
+    }
+
+    async fn end(&self, claims: Vec<Claim>) -> Result<(), RpcError> {
+        if !claims.is_empty() {
+            let ended = self.proposer.submit(Op::EndClaims(claims)).await?;
+            ended.map_err(|error| RpcError::NotReady { reason: error.to_string() })?;
+            self.ended.notify_waiters();
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,123 @@
+//! Claims on files: they begin, they end, and they keep the updates of other sessions out.
+//!
+//! Holds: a file has at most one claim; a claim changes no attribute. A claim outlives its session in the
+//! record: the leader ends such a claim when another session meets it.
+//! Not here: asking a client to end its claim (`meta::claims`).
+
+use super::super::command::Caller;
+use super::super::records::{Inode, Record, StoredInodeClaimed};
+use super::super::txn::Step;
+use super::super::{Txn, View, ViewError, keys};
+use crate::types::{Claim, FileKind, FsError, InodeId, MakeNode, QueryReply, SessionId, Update, UpdateReply};
+
+/// The claim on a file, if it has one.
+///
+/// # Errors
+/// When the view cannot be read.
+pub fn claim_on(view: &dyn View, inode: InodeId) -> Result<Option<Claim>, ViewError> {
+    // Most records need not be decoded.
+    let record = view.get(&keys::inode(inode))?.filter(|r| r.first() == Some(&StoredInodeClaimed::VERSION));
+    let Some(record) = record else { return Ok(None) };
+    Ok(Inode::decode(&record)?.claim.map(|(session, number)| Claim { session, number, inode }))
+}
+
+/// The claims on the files whose attributes or contents an answer tells.
+///
+/// # Errors
+/// When the view cannot be read.
+pub fn claims_in(view: &dyn View, reply: &QueryReply) -> Result<Vec<Claim>, ViewError> {
+    let files = reply.attrs().into_iter().filter(|attr| attr.kind == FileKind::File);
+    files.filter_map(|attr| claim_on(view, attr.inode).transpose()).collect()
+}
+
+/// Refuses an update of a file that another session has claimed. The refusal must not be remembered, because
+/// the update comes again.
+pub(crate) fn admit(txn: &mut Txn<'_>, session: SessionId, update: &Update) -> Step<()> {
+    let Some(inode) = update.subject() else { return Ok(()) };
+    match txn.any_inode(inode)?.and_then(|inode| inode.claim) {
+        Some((writer, _)) if writer != session => Err(FsError::TooManyInFlight.into()),
+        _ => Ok(()),
+    }
+}
+
+/// Begins a claim. As for a publish, permissions were checked when the file was opened.
+pub(crate) fn begin(txn: &mut Txn<'_>, caller: &Caller<'_>, id: InodeId, number: u64) -> Step<UpdateReply> {
+    if txn.inode(id)?.kind != FileKind::File {
+        return Err(FsError::Invalid.into());
+    }
+    txn.with_inode(id, |inode| inode.claim = Some((caller.session, number)))?;
+    Ok(UpdateReply::Done)
+}
+
+/// Makes a node, and claims it if it is a new regular file.
+pub(crate) fn make(
+    txn: &mut Txn<'_>,
+    caller: &Caller<'_>,
+    make: &MakeNode,
+    number: u64,
+) -> Step<UpdateReply> {
+    let reply = super::make::make(txn, caller, make)?;
+    if let (UpdateReply::Made { attr, created: true }, FileKind::File) = (&reply, make.kind) {
+        begin(txn, caller, attr.inode, number)?;
+    }
+    Ok(reply)
+}
+
+/// Ends those of `claims` that still stand.
+pub(crate) fn end(txn: &mut Txn<'_>, claims: &[Claim]) -> Step<UpdateReply> {
+    for Claim { session, number, inode } in claims {
+        if txn.any_inode(*inode)?.is_some_and(|inode| inode.claim == Some((*session, *number))) {
+            txn.with_inode(*inode, |inode| inode.claim = None)?;
+        }
+    }
+    Ok(UpdateReply::Done)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::super::Op;
+    use super::super::fixture::Bench;
+    use super::*;
+    use crate::types::{Cred, OpenSession, ROOT_INODE, RequestId, SetAttr, SetAttrs};
+
+    #[test]
+    fn an_update_of_another_session_takes_effect_only_after_the_claim() {
+        let mut bench = Bench::new();
+        let inode = bench.make_file("f");
+        bench.update(Update::OpenSession(OpenSession { ttl_ms: 9_000, label: String::new() })).unwrap();
+        bench.update(Update::Claim { inode, number: 1 }).unwrap();
+        let set = SetAttr { size: Some(2), ..SetAttr::default() };
+        let truncate = Op::Client {
+            session: SessionId(2),
+            request: RequestId(1),
+            lowest_unanswered: RequestId(1),
+            cred: Cred::root(),
+            update: Update::SetAttrs(SetAttrs { inode, set, by_handle: true }),
+        };
+        assert_eq!(bench.command(truncate.clone()), Err(FsError::TooManyInFlight));
+        bench.write(inode, 0, b"written");
+        bench.command(Op::EndClaims(vec![Claim { session: bench.session, number: 1, inode }])).unwrap();
+        assert!(matches!(bench.command(truncate), Ok(UpdateReply::Attr(attr)) if attr.size == 2));
+    }
+
+    #[test]
+    fn the_late_end_of_a_claim_leaves_the_next_one() {
+        let mut bench = Bench::new();
+        let made = bench.update(Update::MakeClaimed { make: bench.file("f"), number: 1 });
+        let Ok(UpdateReply::Made { attr, .. }) = made else { panic!("{made:?}") };
+        let first = claim_on(&bench.view, attr.inode).unwrap().unwrap();
+        bench.update(Update::Claim { inode: attr.inode, number: 2 }).unwrap();
+        bench.command(Op::EndClaims(vec![first])).unwrap();
+        assert_eq!(claim_on(&bench.view, attr.inode).unwrap(), Some(Claim { number: 2, ..first }));
+    }
+
+    #[test]
+    fn neither_a_directory_nor_a_file_that_a_create_finds_is_claimed() {
+        let mut bench = Bench::new();
+        assert_eq!(bench.update(Update::Claim { inode: ROOT_INODE, number: 1 }), Err(FsError::Invalid));
+        let inode = bench.make_file("f");
+        let make = MakeNode { exclusive: false, ..bench.file("f") };
+        bench.update(Update::MakeClaimed { make, number: 2 }).unwrap();
+        assert_eq!(claim_on(&bench.view, inode).unwrap(), None);
+    }
+}

@@ -1,0 +1,25 @@
+//! Requests about claims on files. The leader answers each with a list of claims, and each may be repeated.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::types::{Claim, SessionId};
+
+/// A request about at most [`Claim::BATCH_MAX`] claims. New variants go to the end.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ClaimsRequest {
+    /// A writer waits until other clients need files that this session has claimed. The answer has these
+    /// claims.
+    Watch(SessionId),
+    /// A reader waits until these claims have ended. The answer has those that still stand.
+    Recall(Vec<Claim>),
+    /// A writer has published its writes and ends these claims. The answer is empty.
+    End(Vec<Claim>),
+}
+
+impl ClaimsRequest {
+    /// Longest wait of a request at the leader: half the time for which a follower waits for the leader's
+    /// answer.
+    pub const WAIT_MAX: Duration = Duration::from_millis(500);
+}

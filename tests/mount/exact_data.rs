@@ -1,0 +1,140 @@
+//! What `write(2)` has returned on one mount, every other mount reads: without fsync or close, and through
+//! descriptors that were open before.
+
+use std::fs::{self, File, OpenOptions};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::SeqCst;
+
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
+use crate::common::{Cluster, Shape, seed};
+use crate::mounts::{Mount, blocking, possible};
+use crate::two_mounts::{past, steps};
+
+/// Writes begin below this offset, and are shorter than this.
+const SPAN: usize = 20_000;
+
+fn open(path: impl AsRef<Path>) -> File {
+    OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path).unwrap()
+}
+
+fn contents(file: &File) -> Vec<u8> {
+    let mut bytes = vec![0; 2 * SPAN];
+    let len = file.read_at(&mut bytes, 0).unwrap();
+    bytes.truncate(len);
+    bytes
+}
+
+/// Makes each call on a local file and on either mount, and compares the results.
+fn random_calls(paths: &[PathBuf; 2], done: &AtomicU32) {
+    let (local, files) = (tempfile::tempfile().unwrap(), paths.each_ref().map(open));
+    let mut rng = StdRng::seed_from_u64(seed());
+    for step in 0..steps() {
+        let side = rng.random_range(0..2);
+        let (file, at) = (&files[side], rng.random_range(0..SPAN as u64));
+        match rng.random_range(0..10) {
+            0..5 => {
+                let mut bytes = vec![0; rng.random_range(1..SPAN)];
+                rng.fill(&mut bytes[..]);
+                [file, &local].iter().for_each(|file| file.write_all_at(&bytes, at).unwrap());
+            }
+            5 => [file, &local].iter().for_each(|file| file.set_len(at).unwrap()),
+            6 => {
+                assert_eq!(
+                    fs::metadata(&paths[side]).unwrap().len(),
+                    local.metadata().unwrap().len(),
+                    "step {step}"
+                );
+            }
+            _ => assert!(contents(file) == contents(&local), "step {step}, on mount {side}"),
+        }
+        done.store(step + 1, SeqCst);
+    }
+    assert!(files.iter().all(|file| contents(file) == contents(&local)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn open_files_on_two_mounts_equal_a_local_file_while_servers_die() {
+    if !possible() {
+        return;
+    }
+    let mut cluster = Cluster::start(3, 3).await;
+    let (a, b) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);
+    let (paths, done) = ([a.path("f"), b.path("f")], Arc::new(AtomicU32::new(0)));
+    let calls = tokio::task::spawn_blocking({
+        let done = done.clone();
+        move || random_calls(&paths, &done)
+    });
+    past(steps() / 3, &done, &calls).await;
+    let leader = cluster.leader().await;
+    cluster.nodes[leader].kill();
+    past(steps() / 3 * 2, &done, &calls).await;
+    let data = cluster.data_indexes().start;
+    cluster.nodes[data].kill();
+    calls.await.unwrap();
+
+    let files = [open(a.path("counters")), open(b.path("counters"))];
+    blocking(move || count_at_the_same_time(&files)).await;
+}
+
+/// Each mount counts in its own four bytes of one page, without a pause, and reads the counter of the other.
+/// A read must show at least the count whose write had returned before the read began.
+fn count_at_the_same_time(files: &[File; 2]) {
+    files[0].set_len(8).unwrap();
+    let (returned, readers) = ([AtomicU32::new(0), AtomicU32::new(0)], AtomicU32::new(2));
+    let write = |side: usize| {
+        for count in (1..u32::MAX).take_while(|_| readers.load(SeqCst) > 0) {
+            files[side].write_all_at(&count.to_le_bytes(), 4 * side as u64).unwrap();
+            returned[side].store(count, SeqCst);
+        }
+    };
+    let read_other = |side: usize| {
+        let least = returned[1 - side].load(SeqCst);
+        let mut count = [0; 4];
+        files[side]
+            .read_exact_at(&mut count, 4 * (1 - side) as u64)
+            .map(|()| (least, u32::from_le_bytes(count)))
+    };
+    std::thread::scope(|scope| {
+        for side in 0..2 {
+            let readers = &readers;
+            scope.spawn(move || write(side));
+            scope.spawn(move || {
+                // At least 20 reads that began after a write; a writer that starves would never let them end.
+                let reads =
+                    std::iter::repeat_with(|| read_other(side)).filter(|read| !matches!(read, Ok((0, _))));
+                let reads: Result<Vec<_>, _> = reads.take(20).collect();
+                readers.fetch_sub(1, SeqCst);
+                let reads = reads.unwrap();
+                assert!(reads.iter().all(|(least, count)| count >= least), "{reads:?}");
+                assert!(reads.is_sorted_by_key(|(_, count)| count), "{reads:?}");
+            });
+        }
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_silent_writer_holds_its_files_only_until_its_session_ends() {
+    if !possible() {
+        return;
+    }
+    let cluster = Cluster::of(Shape::default().with_short_sessions()).await;
+    let (a, b) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);
+    let (theirs, ours) = (open(b.path("f")), open(a.path("f")));
+    // The claim stays after the fsync.
+    ours.write_all_at(b"one", 0).unwrap();
+    ours.sync_all().unwrap();
+    a.pause();
+    let written = theirs.write_all_at(b"two", 3);
+    a.resume();
+    written.unwrap();
+    // The mount does not know yet that it has lost its claim.
+    ours.write_all_at(b"three", 6).unwrap();
+    assert_eq!(contents(&theirs), b"onetwothree");
+    assert_eq!(contents(&ours), b"onetwothree");
+    assert_eq!(cluster.check().await, Vec::<String>::new());
+}
