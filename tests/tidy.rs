@@ -180,11 +180,6 @@ const LONG_FUNCTIONS: &[(&str, &str)] = &[
 /// list may only become shorter.
 const CIRCLES: &[(&str, &[&str], &str)] = &[
     (
-        "src/meta",
-        &["data_servers", "proposer", "recalls", "service"],
-        "an update keeps others from leases on what it changes until the log has answered",
-    ),
-    (
         "src/meta/state",
         &["core", "memory", "writer"],
         "the state in memory, and the thread that writes it to disk",

@@ -134,6 +134,12 @@ impl Service {
             node: own.node,
             pulses: Arc::new(Pulses::new(own.node, own.address.clone())),
             data_servers: DataServers::new(reader.clone(), membership.clone(), proposer.clone(), grace_ms),
+            recalls: Arc::new(Recalls::new(
+                consensus.clone(),
+                reader.clone(),
+                linearizer.clone(),
+                bounds.request_max,
+            )),
             claims: Claims::new(reader.clone(), linearizer.clone(), proposer.clone()),
             dumps: Arc::new(Dumps::new(state.clone(), linearizer.clone())),
             restorer: Restorer::new(state.clone(), reader.clone(), membership.clone(), proposer.clone()),
@@ -148,7 +154,6 @@ impl Service {
             peers,
             membership,
             leases: Leases::default(),
-            recalls: Arc::default(),
             leader: watch::Sender::new(None),
             upkeep: RwLock::new(None),
             counts: Counts::default(),
@@ -198,14 +203,6 @@ impl Service {
         f: impl FnOnce(&dyn View, Epoch) -> Result<R, ViewError>,
     ) -> Result<R, RpcError> {
         self.reader.read(f)
-    }
-
-    /// See [`StateReader::read_at`].
-    pub(super) fn read_at<R>(
-        &self,
-        f: impl FnOnce(LogIndex, &dyn View, Epoch) -> Result<R, ViewError>,
-    ) -> Result<R, RpcError> {
-        self.reader.read_at(f)
     }
 
     /// See [`Linearizer::linearize`].
@@ -434,9 +431,15 @@ impl Service {
             }
             MetaRequest::Change(change) => self.update_of_holder(&leader, change).await,
             MetaRequest::Claims(request) => Ok(MetaReply::Claims(self.claims.answer(request).await?)),
-            MetaRequest::Records(request) => self.records(request).await,
+            MetaRequest::Records(asked) => {
+                self.allow_records(&asked.holder)?;
+                Ok(MetaReply::Records(
+                    self.recalls.lend(&asked.holder, &asked.cred, &[asked.query], asked.epoch).await?,
+                ))
+            }
             MetaRequest::Watch { holder, wait_ms, prolongs } => {
-                self.watch(holder, Duration::from_millis(wait_ms.into()), prolongs).await
+                self.allow_records(&holder)?;
+                self.recalls.watch(holder, Duration::from_millis(wait_ms.into()), prolongs).await
             }
             MetaRequest::KeepAlive(keep_alive) => self.keep_alive(&leader, &keep_alive),
             MetaRequest::Register { spec, cluster } => {

@@ -1,7 +1,7 @@
 //! An update on the leader: what is refused without the log, what is awaited before and after it.
 //!
-//! `service` calls it for every update, `recalls` for those of clients that keep records. These are methods
-//! of [`Service`], because an update touches most of its parts: bounds, levels, disks, leases and the log.
+//! `service` calls it for every update. These are methods of [`Service`], because an update touches most of
+//! its parts: bounds, levels, disks, leases and the log.
 //! Not here: the order of updates (`proposer`), their meaning (`namespace`).
 
 use std::sync::atomic::Ordering;
@@ -13,9 +13,9 @@ use super::reader::RESTORING;
 use super::recalls::Own;
 use super::service::Service;
 use crate::namespace;
-use crate::types::{Cred, Epoch, FsError, InodeId, Update, UpdateResult};
+use crate::types::{Cred, Epoch, FsError, InodeId, Level, Update, UpdateResult};
 use crate::wire::RpcError;
-use crate::wire::message::UpdateRequest;
+use crate::wire::message::{ChangeRequest, Holder, MetaReply, UpdateRequest};
 
 impl Service {
     /// `own`: the client that sends the update, and the inodes whose records it does not rely on meanwhile.
@@ -49,7 +49,7 @@ impl Service {
             },
             None => None,
         };
-        let turn = self.recall(&request.update, own).await?;
+        let turn = self.recalls.recall(&request.update, own).await?;
         let result = self.proposer.submit_in_turn(client_op(request, self.bounds.ttl_ms_max), turn).await?;
         if result == Err(FsError::Restoring) {
             return Err(RpcError::NotReady { reason: RESTORING.into() });
@@ -61,6 +61,41 @@ impl Service {
         }
         let epoch = self.map()?.epoch;
         Ok((result, epoch))
+    }
+
+    /// Executes an update of a client that keeps records. The reply brings the new records.
+    pub(super) async fn update_of_holder(
+        &self,
+        leader: &Leader,
+        request: ChangeRequest,
+    ) -> Result<MetaReply, RpcError> {
+        let ChangeRequest { update, holder, own, then } = request;
+        if own.len() > ChangeRequest::OWN_MAX || then.len() > ChangeRequest::THEN_MAX {
+            return Err(RpcError::Refused { reason: "too much comes with one update".into() });
+        }
+        // Without leases, this client is treated like one that keeps no records.
+        let has_leases = self.allow_records(&holder).is_ok();
+        let own = has_leases.then_some((holder.client, own.as_slice()));
+        let (result, epoch) = self.update(leader, update, own).await?;
+        // The update is done, whether or not the new records can be read now. It changes no groups of data
+        // servers, so the reply leaves them out: the client has them, or asks when it needs them.
+        let then = match result {
+            Ok(_) if has_leases => self.recalls.lend(&holder, &Cred::root(), &then, epoch).await.ok(),
+            _ => None,
+        };
+        Ok(MetaReply::Changed { result, epoch, then })
+    }
+
+    /// Fails unless clients may rely on records: every server that may come to lead must know how to recall
+    /// them, and the client must be able to read them.
+    pub(super) fn allow_records(&self, holder: &Holder) -> Result<(), RpcError> {
+        self.allowed(Level::CALLERS)?;
+        let level = self.level()?;
+        if holder.level < level {
+            let reason = format!("the records are of format level {level}, which the client does not know");
+            return Err(RpcError::Refused { reason });
+        }
+        Ok(())
     }
 
     /// The file at which an update must wait for its turn: the update claims it, or another session has.

@@ -59,7 +59,7 @@ pub(super) fn start(
         (service.pulses.clone(), service.consensus.clone(), service.peers.clone());
     tasks.spawn("pulse", pulse::run(pulses, consensus, peers, tasks.stopping()));
     tasks.spawn("forget-dumps", dump::forget_idle(service.dumps.clone(), tasks.stopping()));
-    tasks.spawn("forget-silent", recalls::forget_silent(service.clone(), tasks.stopping()));
+    tasks.spawn("forget-silent", recalls::forget_silent(service.recalls.clone(), tasks.stopping()));
     tasks.spawn("follow-members", follow_members(service.clone(), tasks.stopping()));
     tasks.spawn("leader-worker", run(service, config, tasks.stopping()));
 }
