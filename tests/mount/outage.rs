@@ -26,7 +26,7 @@ async fn calls_fail_by_their_deadline_and_then_go_on() {
     }
     let patient = std::thread::spawn({
         let dir = other.dir.clone();
-        move || fs::read_dir(dir).map(drop)
+        move || fs::create_dir(dir.join("late"))
     });
     // A reader that is killed while it waits, long before its call would end by itself.
     let mut reader = Command::new("cat").arg(other.path("f")).stdout(Stdio::null()).spawn().unwrap();
@@ -38,7 +38,8 @@ async fn calls_fail_by_their_deadline_and_then_go_on() {
     reader.kill().unwrap();
     blocking(move || reader.wait().unwrap()).await;
     assert!(!patient.is_finished(), "the other call still waits");
-    for call in ["list", "read", "write", "sync"] {
+    // The change comes first: until its leases end, the mount answers questions by itself.
+    for call in ["write", "list", "read", "sync"] {
         let dir = mount.dir.clone();
         let written = written.try_clone().unwrap();
         let outcome = blocking(move || match call {
@@ -50,7 +51,7 @@ async fn calls_fail_by_their_deadline_and_then_go_on() {
         .await;
         let error = outcome.expect_err(call);
         assert!(matches!(error.raw_os_error(), Some(EIO | ETIMEDOUT)), "{call}: {error}");
-        if call == "list" {
+        if call == "write" {
             assert!(!patient.is_finished(), "a mount without `--timeout` waits longer");
         }
     }
