@@ -7,5 +7,25 @@
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> std::process::ExitCode {
+    #[cfg(target_env = "gnu")]
+    if cfg!(target_feature = "crt-static") {
+        look_names_up_without_modules();
+    }
     pohmelfs::cli::main()
+}
+
+/// A static glibc loads the modules that /etc/nsswitch.conf names, and crashes in some, such as `systemd`.
+/// So a static program uses only the services that are built into glibc.
+#[cfg(target_env = "gnu")]
+#[allow(unsafe_code, reason = "no crate offers this function of glibc")]
+fn look_names_up_without_modules() {
+    use std::ffi::{c_char, c_int};
+    unsafe extern "C" {
+        fn __nss_configure_lookup(database: *const c_char, services: *const c_char) -> c_int;
+    }
+    for (database, services) in [(c"passwd", c"files"), (c"group", c"files"), (c"hosts", c"files dns")] {
+        // SAFETY: both strings end with a zero byte and live for ever, and no other thread runs yet.
+        let status = unsafe { __nss_configure_lookup(database.as_ptr(), services.as_ptr()) };
+        debug_assert_eq!(status, 0, "glibc knows the database {database:?}");
+    }
 }
