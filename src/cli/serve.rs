@@ -16,7 +16,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use super::roles::{self, Role};
 use super::{Failure, Global, ServeArgs, logging, runtime, text};
 use crate::config::{self, Source};
-use crate::http::{self, HttpServer};
+use crate::http::{self, HttpOptions, HttpServer};
 #[cfg(any(debug_assertions, feature = "simulation"))]
 use crate::types::Level;
 use crate::types::{LevelRange, NodeId};
@@ -43,7 +43,7 @@ pub(super) fn meta(global: &Global, args: &ServeArgs) -> Result<ExitCode, Failur
         http: config.http_address().0,
         ..starting()
     };
-    let http = config.http_listen.clone();
+    let http = HttpOptions { listen: config.http_listen.clone(), lists_files: config.http_files };
     serve(global, args, identity, &http, || roles::start_meta(config))
 }
 
@@ -58,7 +58,7 @@ pub(super) fn data(global: &Global, args: &ServeArgs) -> Result<ExitCode, Failur
         http: config.http_address().0,
         ..starting()
     };
-    let http = config.http_listen.clone();
+    let http = HttpOptions { listen: config.http_listen.clone(), lists_files: config.http_files };
     serve(global, args, identity, &http, || roles::start_data(config))
 }
 
@@ -109,7 +109,7 @@ fn serve(
     global: &Global,
     args: &ServeArgs,
     identity: ServerStatus,
-    http: &str,
+    http: &HttpOptions,
     start: impl FnOnce() -> Started,
 ) -> Result<ExitCode, Failure> {
     if args.check {
@@ -136,16 +136,16 @@ fn serve(
 
 async fn run(
     identity: ServerStatus,
-    listen: &str,
+    options: &HttpOptions,
     start: impl FnOnce() -> Started,
 ) -> Result<ExitCode, Failure> {
     let mut stop = Stop::listen()?;
     let switch = Arc::new(Switch { identity, role: OnceLock::new() });
-    let http = if listen.is_empty() {
+    let http = if options.listen.is_empty() {
         None
     } else {
         let metrics = http::install_metrics().map_err(Failure::new)?;
-        Some(HttpServer::start(listen, switch.clone(), Some(metrics)).await.map_err(Failure::new)?)
+        Some(HttpServer::start(options, switch.clone(), Some(metrics)).await.map_err(Failure::new)?)
     };
     // Dropping an unfinished start loses nothing: the server has not acknowledged anything yet.
     let role = tokio::select! {

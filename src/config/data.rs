@@ -40,6 +40,10 @@ pub struct DataConfig {
     /// `advertise` if it listens on all addresses.
     #[serde(default)]
     pub http_advertise: String,
+    /// Whether the page lists files. Everybody who reaches the HTTP port then sees all names, sizes and
+    /// owners.
+    #[serde(default)]
+    pub http_files: bool,
     /// HOST:PORT of the metadata servers to register with. A name is resolved at every connect and need not
     /// resolve at the start.
     pub meta_servers: Vec<String>,
@@ -140,6 +144,7 @@ impl DataConfig {
             advertise: "127.0.0.1:7101".to_owned(),
             http_listen: "127.0.0.1:8101".to_owned(),
             http_advertise: "127.0.0.1:8101".to_owned(),
+            http_files: true,
             meta_servers: (1..=3).map(|i| format!("127.0.0.1:{}", 7000 + i)).collect(),
             directories: vec![PathBuf::from("/var/lib/pohmelfs/data-1")],
             mode: DirectoryMode::Spread,

@@ -42,6 +42,10 @@ pub struct MetaConfig {
     /// which others reach this server if it listens on all addresses.
     #[serde(default)]
     pub http_advertise: String,
+    /// Whether the page lists files. Everybody who reaches the HTTP port then sees all names, sizes and
+    /// owners.
+    #[serde(default)]
+    pub http_files: bool,
     /// Where this server keeps its log, snapshots and database.
     #[schema(value_type = String)]
     pub directory: PathBuf,
@@ -217,6 +221,7 @@ impl MetaConfig {
             advertise: "127.0.0.1:7001".to_owned(),
             http_listen: "127.0.0.1:8001".to_owned(),
             http_advertise: "127.0.0.1:8001".to_owned(),
+            http_files: true,
             directory: PathBuf::from("/var/lib/pohmelfs/meta-1"),
             peers: (1..=3).map(peer).collect(),
             join: false,

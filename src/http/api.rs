@@ -44,13 +44,23 @@ pub(super) struct App {
     metrics: Option<PrometheusHandle>,
     turns: Semaphore,
     origins: Origins,
+    lists_files: bool,
 }
 
 type Shared = State<Arc<App>>;
 
-pub(super) fn router(source: Arc<dyn StatusSource>, metrics: Option<PrometheusHandle>) -> Router {
-    let app =
-        Arc::new(App { source, metrics, turns: Semaphore::new(IN_FLIGHT_MAX), origins: Origins::default() });
+pub(super) fn router(
+    source: Arc<dyn StatusSource>,
+    metrics: Option<PrometheusHandle>,
+    lists_files: bool,
+) -> Router {
+    let app = Arc::new(App {
+        source,
+        metrics,
+        turns: Semaphore::new(IN_FLIGHT_MAX),
+        origins: Origins::default(),
+        lists_files,
+    });
     Router::new()
         .route("/", get(status_page))
         .route("/healthz", get(healthz))
@@ -256,6 +266,11 @@ async fn report_names(
     request: Request,
     topic: fn(&str) -> Result<Topic, &'static str>,
 ) -> Response {
+    if !app.lists_files {
+        let hint =
+            "set `http_files = true` in its configuration, if all who reach this port may see all names";
+        return refuse(StatusCode::FORBIDDEN, code::FOREIGN, "this server does not list files", hint);
+    }
     let (request, _) = request.into_parts();
     let host = request.headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     if !app.origins.has_host(&*app.source, host).await {

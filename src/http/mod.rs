@@ -26,6 +26,15 @@ use std::sync::Arc;
 use crate::runtime::Tasks;
 use crate::wire::status::StatusSource;
 
+/// Where an HTTP server listens, and what it shows.
+#[derive(Clone, Debug)]
+pub struct HttpOptions {
+    /// IP:PORT; port 0 means any free port.
+    pub listen: String,
+    /// Whether `/files` and `/usage` answer.
+    pub lists_files: bool,
+}
+
 /// The HTTP server of one metadata or data server.
 #[derive(Debug)]
 pub struct HttpServer {
@@ -34,19 +43,18 @@ pub struct HttpServer {
 }
 
 impl HttpServer {
-    /// Listens on `listen` (IP:PORT; port 0 means any free port) and answers from `source`. Without
-    /// `metrics`, `/metrics` has only the figures of the status.
+    /// Listens and answers from `source`. Without `metrics`, `/metrics` has only the figures of the status.
     ///
     /// # Errors
     /// When it cannot listen on that address.
     pub async fn start(
-        listen: &str,
+        options: &HttpOptions,
         source: Arc<dyn StatusSource>,
         metrics: Option<PrometheusHandle>,
     ) -> io::Result<Self> {
-        let listener = listener::Bounded::bind(listen).await?;
+        let listener = listener::Bounded::bind(&options.listen).await?;
         let address = listener.address();
-        let router = api::router(source, metrics);
+        let router = api::router(source, metrics, options.lists_files);
         let tasks = Tasks::new();
         let stopping = tasks.stopping();
         tasks.spawn("http", async move {

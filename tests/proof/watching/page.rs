@@ -18,7 +18,9 @@ const ODD: &str = "<img src=x onerror=fail()> #?&+%41 \u{e9}";
 #[tokio::test(flavor = "multi_thread")]
 async fn the_page_tells_the_truth_while_servers_die() {
     let Some(program) = installed(&["chromium-headless-shell", "chromium"]) else { return };
-    let mut cluster = Cluster::prepare(Shape::default()).await;
+    let keys = "http_files = true\n";
+    let mut cluster =
+        Cluster::prepare(Shape { meta_keys: keys.into(), data_keys: keys.into(), ..Shape::default() }).await;
     // `http_listen` alone must be enough: `peers` names no HTTP address.
     for node in cluster.meta() {
         let config = std::fs::read_to_string(&node.config).unwrap();
