@@ -35,6 +35,8 @@ step lints
 cargo clippy --all-targets --all-features --locked -- -D warnings
 # What ships has no simulation in it.
 cargo clippy --lib --bins --locked -- -D warnings
+# The client alone, as programs embed it.
+cargo clippy --lib --no-default-features --locked -- -D warnings
 
 if [ "${1:-}" != --no-tests ]; then
     step "dependencies and rules of the sources"
