@@ -15,7 +15,7 @@ use futures::future::join_all;
 use super::core::Core;
 use super::meta_servers::unexpected;
 use super::service::replica_state;
-use crate::types::{BlockId, BlockRef, DataNode, codec};
+use crate::types::{BlockId, BlockRef, ClusterMap, DataNode, Group, NodeId, codec};
 use crate::wire::RpcError;
 use crate::wire::message::{BLOCKS_MAX, DataReply, DataRequest, MetaReply, MetaRequest, ReplicaState, kind};
 
@@ -70,12 +70,22 @@ async fn is_held(core: &Core, after: Option<BlockId>, blocks: Vec<BlockRef>) -> 
         return true;
     }
     let map = core.map();
-    let is_member = |node: &DataNode| {
-        node.node != core.node && blocks.iter().any(|b| map.members(b.group).any(|m| m.node == node.node))
-    };
-    let asked =
-        map.data.values().filter(|node| is_member(node)).map(|node| has_any(core, node, after, &blocks));
+    let asked = map.data.values().filter(|server| server.node != core.node).map(|server| {
+        let proves = |block: &&BlockRef| {
+            map.groups.get(&block.group).is_some_and(|group| is_old_member(&map, group, server.node))
+        };
+        let blocks: Vec<BlockRef> = blocks.iter().filter(proves).copied().collect();
+        async move { !blocks.is_empty() && has_any(core, server, after, &blocks).await }
+    });
     join_all(asked).await.contains(&true)
+}
+
+/// True if `node` was a member before the group began to move. A stayer that a repair has added takes new
+/// blocks at once, so its blocks do not prove that the old ones are anywhere.
+fn is_old_member(map: &ClusterMap, group: &Group, node: NodeId) -> bool {
+    let (stayers, leavers) = group.members.split_at(map.stayers(group).len());
+    // For each leaver, a new stayer was put last.
+    leavers.contains(&node) || stayers.iter().rev().skip(leavers.len()).any(|stayer| *stayer == node)
 }
 
 /// Whether another server has any of `blocks`. A server that does not answer counts as having none, for now.
@@ -88,4 +98,21 @@ async fn has_any(core: &Core, member: &DataNode, after: Option<BlockId>, blocks:
     let Ok(DataReply::List { blocks: held, .. }) = codec::decode(&reply.meta) else { return false };
     let is_it = |block: &BlockRef| held.contains(&(block.id, block.len, block.checksum));
     blocks.iter().any(is_it)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::GroupId;
+
+    #[test]
+    fn stayers_that_a_repair_has_added_prove_nothing() {
+        let old = |members: &[u64]| -> Vec<u64> {
+            let group = Group { group: GroupId(1), members: members.iter().copied().map(NodeId).collect() };
+            (1..=6).filter(|id| is_old_member(&ClusterMap::default(), &group, NodeId(*id))).collect()
+        };
+        for members in [&[1, 2, 3][..], &[2, 3, 4, 1], &[3, 4, 5, 1, 2], &[4, 5, 6, 1, 2, 3]] {
+            assert_eq!(old(members), [1, 2, 3], "{members:?}");
+        }
+    }
 }
