@@ -411,6 +411,10 @@ impl Core {
                         let reason = FsError::TooManyInFlight.to_string();
                         return Err(put_off(reason, began, ticket.applied()));
                     }
+                    // A claim may wait long, and an unanswered id would hold up the whole session meanwhile.
+                    if ticket.is_claim() {
+                        return Err(FsError::TooManyInFlight.into());
+                    }
                     runtime::sleep(NO_ROOM_PAUSE).await;
                 }
                 Err(FsError::SessionExpired) => {

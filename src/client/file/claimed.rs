@@ -16,7 +16,7 @@ use super::super::{Client, ClientError};
 use super::unpublished::State;
 use super::{File, Inner};
 use crate::runtime;
-use crate::types::{Attr, Cred, FileKind, MakeNode, Update};
+use crate::types::{Attr, Cred, FileKind, FsError, MakeNode, Update};
 
 /// A busy writer keeps a recalled claim until it is this old. Otherwise two writers would pay three commands
 /// for each write.
@@ -84,7 +84,15 @@ impl File {
             claim.belongs_to(Arc::<Inner>::downgrade(&self.0));
             let (session, inode) = (self.session(), self.inode());
             let update = Update::Claim { inode, number: claim.number };
-            match core.update_in(&session, self.cred(), update, core.deadline()).await {
+            let deadline = core.deadline();
+            let claimed = loop {
+                match core.update_in(&session, self.cred(), update.clone(), deadline).await {
+                    // The leader has waited in vain for another client's claim.
+                    Err(ClientError::Fs(FsError::TooManyInFlight)) => {}
+                    other => break other,
+                }
+            };
+            match claimed {
                 Ok(_) => state.claim.insert(claim).grant(session, inode),
                 // The next round moves the file to a new session, or fails.
                 Err(ClientError::SessionExpired { .. }) => {}

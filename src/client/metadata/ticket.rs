@@ -139,6 +139,11 @@ impl Ticket {
         }
     }
 
+    /// True for a claim, which does no harm if it is sent again under another request id.
+    pub(in crate::client) fn is_claim(&self) -> bool {
+        matches!(&self.request, Some(MetaRequest::Update(UpdateRequest { update: Update::Claim { .. }, .. })))
+    }
+
     /// Notes that the answer arrived.
     pub(in crate::client) fn answered(&mut self) {
         self.outcome = Outcome::Answered;

@@ -88,8 +88,9 @@ impl Core {
             Ok(reply) => {
                 let Ok(MetaReply::Records(brought)) = codec::decode(&reply.meta) else { return None };
                 self.saw_epoch(brought.epoch);
+                let answer = self.records.take(&asked, brought, cred, query);
                 self.records.wanted.notify_one();
-                self.records.take(&asked, brought, cred, query)
+                answer
             }
             Err(error) => {
                 let is_refused = matches!(error, RpcError::Refused { .. } | RpcError::LevelTooLow { .. });

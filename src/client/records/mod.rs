@@ -39,6 +39,9 @@ const LEN_MAX: usize = 64 << 20;
 /// Most inodes whose last change is remembered, for answers that are on their way. Beyond that, all inodes
 /// count as changed.
 const CHANGES_MAX: usize = 16_384;
+/// Most inodes that this client may unlink or rename under one client id. No update recalls the lease on a
+/// removed inode, so the leader drops such leases only with the id.
+const REMOVED_MAX: usize = 32_768;
 /// Two clocks may differ in speed by one part in this many.
 const DRIFT: u32 = 64;
 
@@ -74,6 +77,8 @@ struct State {
     /// For a question that left before this event, all inodes count as changed.
     all_changed: u64,
     own: OwnUpdates,
+    /// See [`REMOVED_MAX`].
+    removed: usize,
     /// What kernels may still keep of answers.
     shown: Mutex<Shown>,
     /// Recalls that are confirmed later: each with the moment from which no kernel keeps anything of its
@@ -128,6 +133,7 @@ impl State {
 
     /// Forgets everything, and takes a new client id.
     fn begin(&mut self) {
+        self.removed = 0;
         self.forget_all();
         self.holder = Holder { client: runtime::random_u64(), level: Level::NEWEST, ..Holder::default() };
     }
@@ -213,7 +219,7 @@ impl State {
         self.follow_map(brought.epoch);
         let keeps = |inode| keeps.get(&inode).copied().unwrap_or(Keeps::Nothing);
         self.part.learn(brought.records, brought.as_of, keeps);
-        if self.part.len() > LEN_MAX {
+        if self.part.len() > LEN_MAX || self.removed > REMOVED_MAX {
             self.begin();
         }
     }
@@ -415,8 +421,13 @@ impl Updating {
             }
             state.note(*dir, is_brought);
         }
+        if !self.touching.slots.is_empty() {
+            state.removed += self.touching.inodes.len();
+        }
         if let Some((brought, keeps)) = keeps {
             state.learn(brought, &keeps);
+            // The reply may have renewed leases that had ended.
+            self.kept.wanted.notify_one();
         }
     }
 }
