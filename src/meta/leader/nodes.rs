@@ -30,7 +30,8 @@ impl NodeTable {
 
     /// The commands that commit new states and figures.
     pub(super) fn decide(&mut self, map: &ClusterMap, times: NodeTimes, now: Instant) -> Vec<Op> {
-        self.newest.retain(|node, _| map.data.contains_key(node));
+        // A new server is heard of before its registration is in the map.
+        self.newest.retain(|node, (seen, _)| map.data.contains_key(node) || now < *seen + times.down_after);
         let mut ops = Vec::new();
         let mut reports = Vec::new();
         for node in map.data.values() {
@@ -136,6 +137,16 @@ mod tests {
         let mut map = map();
         map.data.get_mut(&NodeId(101)).unwrap().state = NodeState::Down;
         assert!(states(&NodeTable::begin(start).decide(&map, NodeTimes::default(), start)).is_empty());
+    }
+
+    #[test]
+    fn a_server_that_registers_during_a_tick_stays_up() {
+        let start = crate::runtime::now();
+        let (mut table, now) = (NodeTable::begin(start), start + Duration::from_secs(60));
+        table.seen(report(500), now);
+        for map in [ClusterMap::default(), map()] {
+            assert!(states(&table.decide(&map, NodeTimes::default(), now)).is_empty());
+        }
     }
 
     #[test]
