@@ -21,7 +21,7 @@ mod stream;
 mod unix;
 
 pub use channel::{Channel, ChannelOptions};
-pub use server::{Handler, Limits, PeerInfo, Request, Server};
+pub use server::{Handler, Limits, PeerInfo, Proof, Request, Server};
 pub use socket::{is_free, is_this_machine};
 pub use unix::{ROOT_SOCKETS, UnixSocket, make_own};
 

@@ -37,7 +37,7 @@ use super::channel::WAITS_SINCE;
 use super::link::{Broken, Link, Outbox, Side};
 use super::meter::{Account, Stopwatch};
 use super::origin::{Place, Seat};
-use super::server::{Counted, Handler, PeerInfo, Request, Shared};
+use super::server::{Counted, Handler, PeerInfo, Proof, Request, Shared};
 use super::stream::Stream;
 
 /// How long a stopping server waits for the handlers of a connection.
@@ -188,6 +188,7 @@ async fn welcome(
         name: hello.name,
         program: hello.program,
         version,
+        proof: Proof::Keyless,
     };
     Ok((peer, credits, version))
 }

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::runtime::{Failures, Instant, Tasks, sleep};
-use crate::types::{ClusterId, NodeAddress, NodeId};
+use crate::types::{ClusterId, KeyInfo, NodeAddress, NodeId};
 use crate::wire::frame::{FrameLimit, WAITS_MAX, widest};
 use crate::wire::traffic::Traffic;
 use crate::wire::{Class, Hello, Program, Role, RpcError};
@@ -33,6 +33,17 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 const REFUSED_MAX: usize = 64;
 /// Wait after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// How a peer has shown that it belongs to the cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Proof {
+    /// Not at all: this server has no key, or still lets in peers without one.
+    Keyless,
+    /// It has no key, but came over the Unix socket, which only root of this machine can open.
+    LocalRoot,
+    /// With this key.
+    Key(Arc<KeyInfo>),
+}
 
 /// The peer of a connection, as described by its hello.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,6 +64,8 @@ pub struct PeerInfo {
     pub program: Program,
     /// The protocol version agreed with the peer. It is sent nothing that later versions added.
     pub version: u16,
+    /// What it has proved. All that its hello says is only a claim.
+    pub proof: Proof,
 }
 
 /// A request as it arrived. `meta` and `payload` share the buffer into which they were read: copy what is

@@ -15,6 +15,7 @@ mod dump;
 mod error;
 mod extent;
 mod ids;
+mod key;
 mod level;
 mod lock;
 mod name;
@@ -44,6 +45,7 @@ pub use ids::{
     ClusterId, Cookie, Epoch, Fence, GroupId, InodeId, LogIndex, NodeId, ROOT_INODE, RequestId, SessionId,
     Version,
 };
+pub use key::{KeyInfo, KeyRole, KeySerial, KeyUsers};
 pub use level::{Level, LevelRange};
 pub use lock::{CancelLock, HeldLock, Lock, LockKind, LockOwner, LockRange, Unlock};
 pub use name::{NAME_LEN_MAX, Name, NameError, SYMLINK_LEN_MAX, XATTR_NAME_LEN_MAX, XATTR_VALUE_LEN_MAX};
