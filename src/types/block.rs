@@ -9,9 +9,10 @@ use super::{GroupId, SessionId};
 /// Longest block, in bytes: 4 MiB. Large enough for a disk to work at its full rate, small enough for a quick
 /// repair.
 pub const BLOCK_LEN_MAX: u32 = 4 << 20;
-/// Length of a sector, the part of a stored block that has its own checksum, in bytes: 64 KiB. A small random
-/// read has to verify this much.
+/// Length of a sector, the part of a stored block that has its own checksum, in bytes: 64 KiB.
 pub const SECTOR_LEN: u32 = 64 << 10;
+/// Length of a page, in bytes: 4 KiB. Large blocks also have a checksum for each page, for small reads.
+pub const PAGE_LEN: u32 = 4 << 10;
 
 /// Id of a block. Its writer draws it from the ids of its session, so that an upload needs no metadata server
 /// first. Never reused, because session ids are never reused.

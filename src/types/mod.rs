@@ -29,7 +29,7 @@ mod upkeep;
 
 pub use address::AddressError;
 pub use attr::{Attr, FileKind, MODE_BITS, SetAttr, SetTime};
-pub use block::{BLOCK_LEN_MAX, BlockId, BlockRef, Checksum, SECTOR_LEN};
+pub use block::{BLOCK_LEN_MAX, BlockId, BlockRef, Checksum, PAGE_LEN, SECTOR_LEN};
 pub use claim::Claim;
 pub use cluster::{
     Capacity, ClusterMap, DataNode, DomainLabel, Group, Layout, MetaNode, NodeAddress, NodeLoad, NodeState,

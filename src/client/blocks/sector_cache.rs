@@ -1,4 +1,4 @@
-//! A cache of block sectors that were read, shared by all files of a client.
+//! A cache of the sectors and pages that were read, shared by all files of a client.
 //!
 //! `file/reader` uses it for small reads. Holds: at most the configured number of bytes; never stale, because
 //! blocks never change, and each read asks the cluster anew which blocks a file has. Not here: what is read
@@ -12,8 +12,8 @@ use quick_cache::sync::Cache;
 
 use crate::types::{BlockId, SECTOR_LEN};
 
-/// A block, and the index of a sector in it.
-type Key = (BlockId, u32);
+/// A block, the length of a sector or of a page, and the index of that sector or page.
+type Key = (BlockId, u32, u32);
 
 #[derive(Clone, Debug)]
 struct ByLength;
@@ -24,7 +24,7 @@ impl Weighter<Key, Bytes> for ByLength {
     }
 }
 
-/// Sectors by block and index.
+/// Sectors and pages of blocks.
 pub(in crate::client) struct SectorCache {
     kept: Cache<Key, Bytes, ByLength>,
     hits: AtomicU64,
@@ -39,17 +39,17 @@ impl SectorCache {
         Self { kept, hits: AtomicU64::new(0), misses: AtomicU64::new(0) }
     }
 
-    /// The sector, if the cache has it.
-    pub(in crate::client) fn get(&self, block: BlockId, index: u32) -> Option<Bytes> {
-        let found = self.kept.get(&(block, index));
+    /// The sector or page, if the cache has it.
+    pub(in crate::client) fn get(&self, key: Key) -> Option<Bytes> {
+        let found = self.kept.get(&key);
         if found.is_some() { &self.hits } else { &self.misses }.fetch_add(1, Ordering::Relaxed);
         found
     }
 
-    /// Adds a sector. `bytes` should not be a slice of a longer buffer: the whole buffer would stay in
-    /// memory.
-    pub(in crate::client) fn put(&self, block: BlockId, index: u32, bytes: Bytes) {
-        self.kept.insert((block, index), bytes);
+    /// Adds a sector or page. `bytes` should not be a slice of a longer buffer: the whole buffer would stay
+    /// in memory.
+    pub(in crate::client) fn put(&self, key: Key, bytes: Bytes) {
+        self.kept.insert(key, bytes);
     }
 
     /// Bytes in the cache, reads that it served, and reads that it could not serve.

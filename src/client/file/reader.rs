@@ -9,12 +9,12 @@
 //!   read ──> plan (one query, reaching ahead for a sequential reader)
 //!              ├─ inline, holes             here
 //!              ├─ read ahead already        wait for it, no copy
-//!              ├─ small                     whole sectors, kept
+//!              ├─ small                     whole sectors or pages, kept
 //!              └─ else                      from a data server
 //! ```
 //!
 //! Holds: the memory for read-ahead is bounded for all readers together; a random reader fetches only the
-//! sectors it needs.
+//! sectors or pages it needs.
 //! Not here: the choice among replicas (`blocks/download`).
 
 use std::collections::VecDeque;
@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::runtime::{self, Instant, Task};
-use crate::types::{BlockId, BlockRef, Cred, SECTOR_LEN};
+use crate::types::{BlockId, BlockRef, Cred, PAGE_LEN, SECTOR_LEN};
 
 use super::super::blocks::budget;
 use super::super::blocks::extents::{Piece, Planned, Source};
@@ -43,6 +43,8 @@ const WINDOW_MAX: u64 = 16 << 20;
 const DISORDER: u64 = 4 << 20;
 /// Reads of up to this many bytes use the sector cache.
 const SMALL_MAX: u64 = 128 << 10;
+/// Random reads of up to this many bytes may fetch pages instead of sectors.
+const BY_PAGES_MAX: u64 = 16 << 10;
 /// Most extents per query of a plan.
 const AHEAD_EXTENTS: u32 = 64;
 /// Largest size of a file.
@@ -225,7 +227,7 @@ impl Reader {
         let deadline = self.file.core().deadline();
         loop {
             let (size, pieces) = self.planned(offset, end, plan_to).await?;
-            match self.fetch_all(pieces).await? {
+            match self.fetch_all(pieces, self.unit(size, end - offset)).await? {
                 Ok(fetched) => {
                     if end >= size {
                         // Nothing follows the end of the file, and other readers need the memory.
@@ -238,6 +240,13 @@ impl Reader {
                 Err(block) => return Err(ClientError::BlockLost { block, tried: Vec::new() }),
             }
         }
+    }
+
+    /// The unit in which a read of `len` bytes fetches from a file of `size` bytes. Whole sectors pay off if
+    /// the reader goes on in order, or if the cache will soon have the whole file.
+    fn unit(&self, size: u64, len: u64) -> u32 {
+        let fits = index(size) <= self.file.core().options.cache_max;
+        if fits || len > BY_PAGES_MAX || self.ahead.lock().in_order > 0 { SECTOR_LEN } else { PAGE_LEN }
     }
 
     /// The pieces of `offset..end`, and the size of the file. Starts to fetch what follows, up to `plan_to`.
@@ -275,13 +284,17 @@ impl Reader {
     }
 
     /// The bytes of all pieces; or a block that is gone, because the file has changed there.
-    async fn fetch_all(&self, pieces: Vec<Piece>) -> Result<Result<Vec<Bytes>, BlockId>, ClientError> {
+    async fn fetch_all(
+        &self,
+        pieces: Vec<Piece>,
+        unit: u32,
+    ) -> Result<Result<Vec<Bytes>, BlockId>, ClientError> {
         if let [only] = pieces.as_slice() {
-            return self.fetch(only.clone()).await;
+            return self.fetch(only.clone(), unit).await;
         }
         let mut fetched = Vec::with_capacity(pieces.len());
         let mut reads = stream::iter(pieces)
-            .map(|piece| self.fetch(piece))
+            .map(|piece| self.fetch(piece, unit))
             .buffered(self.file.core().options.blocks_in_flight.max(1));
         while let Some(read) = reads.next().await {
             match read? {
@@ -309,7 +322,7 @@ impl Reader {
         ahead.chunks.push_back(Chunk { end, block, from, len, bytes: bytes.shared(), _room: room });
     }
 
-    async fn fetch(&self, piece: Piece) -> Result<Result<Vec<Bytes>, BlockId>, ClientError> {
+    async fn fetch(&self, piece: Piece, unit: u32) -> Result<Result<Vec<Bytes>, BlockId>, ClientError> {
         let (block, from) = match piece.source {
             Source::Zeros => return Ok(Ok(zeros(piece.len))),
             Source::Here(ref bytes) if bytes.len() as u64 == piece.len => return Ok(Ok(vec![bytes.clone()])),
@@ -325,7 +338,7 @@ impl Reader {
             return Ok(Ok(vec![bytes.slice(skip..skip + len as usize)]));
         }
         if piece.len <= SMALL_MAX
-            && let Some(bytes) = self.sectors(&block, from, len).await
+            && let Some(bytes) = self.cached(&block, from, len, unit).await
         {
             return Ok(Ok(bytes));
         }
@@ -342,33 +355,34 @@ impl Reader {
         })
     }
 
-    /// Reads a part of a block as whole sectors, through the sector cache. `None` if no replica returns them.
-    async fn sectors(&self, block: &BlockRef, from: u32, len: u32) -> Option<Vec<Bytes>> {
+    /// Reads a part of a block in whole units, through the sector cache. `None` if no replica returns them.
+    async fn cached(&self, block: &BlockRef, from: u32, len: u32, unit: u32) -> Option<Vec<Bytes>> {
         let core = self.file.core();
-        let (first, last) = (from / SECTOR_LEN, (from + len - 1) / SECTOR_LEN);
-        let mut found: Vec<Option<Bytes>> = (first..=last).map(|i| core.sectors.get(block.id, i)).collect();
+        let (first, last) = (from / unit, (from + len - 1) / unit);
+        let mut found: Vec<Option<Bytes>> =
+            (first..=last).map(|i| core.sectors.get((block.id, unit, i))).collect();
         if let (Some(a), Some(b)) =
             (found.iter().position(Option::is_none), found.iter().rposition(Option::is_none))
         {
             let number = |i: usize| first + u32::try_from(i).unwrap_or(0);
-            let start = number(a) * SECTOR_LEN;
-            let end = ((number(b) + 1) * SECTOR_LEN).min(block.len);
+            let start = number(a) * unit;
+            let end = ((number(b) + 1) * unit).min(block.len);
             let bytes = core.read_block(block, start, end - start, core.deadline()).await.ok()?;
             for (slot, i) in found.iter_mut().zip(first..).take(b + 1).skip(a) {
-                let at = (i * SECTOR_LEN - start) as usize;
-                let part = bytes.slice(at..bytes.len().min(at + SECTOR_LEN as usize));
+                let at = (i * unit - start) as usize;
+                let part = bytes.slice(at..bytes.len().min(at + unit as usize));
                 // A slice would keep the whole buffer in memory.
                 let kept = Bytes::copy_from_slice(&part);
-                core.sectors.put(block.id, i, kept.clone());
+                core.sectors.put((block.id, unit, i), kept.clone());
                 *slot = Some(kept);
             }
         }
         let mut out = Vec::with_capacity(found.len());
         for (i, sector) in (first..).zip(found) {
             let sector = sector?;
-            let start = i * SECTOR_LEN;
+            let start = i * unit;
             let a = from.max(start) - start;
-            let b = (from + len).min(start + SECTOR_LEN) - start;
+            let b = (from + len).min(start + unit) - start;
             if b as usize > sector.len() {
                 return None;
             }
@@ -418,6 +432,8 @@ mod tests {
     use tokio::sync::Semaphore;
 
     use super::*;
+    use crate::client::testing::Fake;
+    use crate::client::{ClientOptions, OpenOptions};
     use crate::types::{Checksum, GroupId, SessionId};
 
     const MIB: u64 = 1 << 20;
@@ -441,6 +457,23 @@ mod tests {
         );
         assert!(reach.len() < 12, "not with every read: {reach:?}");
         assert_eq!(ahead.note(500 * MIB, 501 * MIB, 4 * MIB), 501 * MIB);
+    }
+
+    #[tokio::test]
+    async fn random_reads_fetch_only_their_pages_unless_the_file_fits_the_cache() {
+        let fake = Fake::start(1, 3).await;
+        let data: Vec<u8> = (0..=250).cycle().take(200_000).collect();
+        let client = fake.connect(ClientOptions { cache_max: 16 << 20, ..ClientOptions::default() }).await;
+        for (path, size, fetched) in [("/fits", MIB, 65_536), ("/large", 17 * MIB, 3 * 4096)] {
+            client.write(path, &data).await.unwrap();
+            let file = client.open(path, OpenOptions::writing()).await.unwrap();
+            file.truncate(size).await.unwrap();
+            let (reader, before) = (Reader::new(file.clone()), file.core().sectors.usage().0);
+            for at in [73_728, 100_000, 73_728] {
+                assert_eq!(reader.read(at as u64, 4096).await.unwrap().concat(), data[at..at + 4096]);
+            }
+            assert_eq!(file.core().sectors.usage().0 - before, fetched, "{path}");
+        }
     }
 
     /// The read-ahead data of an idle reader is dropped, so that other readers can use the memory.

@@ -28,19 +28,18 @@ use bytes::Bytes;
 use parking_lot::{Condvar, FairMutex, Mutex};
 use rustix::io::Errno;
 
-use super::StoredBlock;
 use super::crew::{Crew, Silent, Ticket, start_keeper};
 use super::error::{CopyFault, StoreError};
 use super::format::{
-    BLOCKS, FANOUT_COUNT, HEAD_LEN, Head, PAGE_LEN, TEMP_SUFFIX, block_name, fanout, fanout_name, file_len,
-    padding, parse_name, whole_checksum,
+    BLOCKS, FANOUT_COUNT, HEAD_LEN, Head, TEMP_SUFFIX, block_name, fanout, fanout_name, file_len, parse_name,
 };
 use super::identity::{self, LOCK, Record};
 use super::space::Taken;
 use super::status::{DirectoryState, count};
+use super::{StoredBlock, checksums, pages};
 use crate::runtime::disk::{Disk, DiskFile, DiskLock, DiskSpace, Way};
 use crate::runtime::{BUFFER_KEPT_MIN, Buffer, Instant, now};
-use crate::types::SECTOR_LEN;
+use crate::types::{PAGE_LEN, SECTOR_LEN};
 
 /// The step that makes a name durable.
 const SYNC_FOLDER: &str = "fsync of the folder";
@@ -181,8 +180,8 @@ fn read_bytes(file: &dyn DiskFile, offset: u64, len: usize, way: Way) -> io::Res
     if len < BUFFER_KEPT_MIN {
         return Ok(file.read_at(offset, len)?.into());
     }
-    // Direct reads need whole pages; the padding at the end of the file is cut off.
-    let mut room = Buffer::new(len.next_multiple_of(PAGE_LEN), 0, 0);
+    // Direct reads need whole pages; what follows the data is cut off.
+    let mut room = Buffer::new(len.next_multiple_of(PAGE_LEN as usize), 0, 0);
     let read = file.read_into(&mut room, offset, way)?;
     Ok(room.freeze(read.min(len)))
 }
@@ -520,7 +519,7 @@ impl Directory {
         self.crew.begin(BLOCK_PATIENCE, move || files.read(&block, start, end, way))
     }
 
-    /// Bytes `start..end` of a block, from verified sectors. A whole block is also verified against its own
+    /// Bytes `start..end` of a block, after verifying them. A whole block is also verified against its own
     /// checksum. `start < end <= block.len`.
     pub(super) fn read(
         &self,
@@ -585,7 +584,7 @@ impl Files {
         let folder = &self.folders[fanout(head.block.id)];
         let name = block_name(&head.block);
         let (path, temp) = (folder.path.join(&name), folder.path.join(name + TEMP_SUFFIX));
-        let written = self.write_temp(&temp, &head.encode(), data);
+        let written = self.write_temp(&temp, head, data);
         if let Err(error) = written {
             self.drop_debris(&temp);
             return Err(error);
@@ -600,9 +599,9 @@ impl Files {
         })
     }
 
-    fn write_temp(&self, temp: &Path, head: &[u8], data: &[u8]) -> Result<(), (&'static str, io::Error)> {
+    fn write_temp(&self, temp: &Path, head: &Head, data: &[u8]) -> Result<(), (&'static str, io::Error)> {
         let mut file = self.disk.create(temp).map_err(|e| ("create", e))?;
-        file.write(&[head, data, padding(data.len())]).map_err(|e| ("write", e))?;
+        file.write(&[&head.encode(), data, &head.tail(data)]).map_err(|e| ("write", e))?;
         file.sync().map_err(|e| ("fsync", e))
     }
 
@@ -630,6 +629,9 @@ impl Files {
             CopyFault::Io
         };
         let file = self.disk.open(&path).map_err(fault)?;
+        if let Some(read) = pages::read(&*file, block, start, end) {
+            return Ok(read);
+        }
         let first = start / SECTOR_LEN;
         let (from, to) = (first * SECTOR_LEN, end.next_multiple_of(SECTOR_LEN).min(block.len));
         let len = (to - from) as usize;
@@ -653,7 +655,7 @@ impl Files {
                 return Err(CopyFault::Checksum);
             }
         }
-        if (start, end) == (0, block.len) && whole_checksum(&head.sectors, len) != block.checksum {
+        if (start, end) == (0, block.len) && checksums::of_whole(&head.sectors, len) != block.checksum {
             return Err(CopyFault::Checksum);
         }
         Ok((head, sectors.slice((start - from) as usize..(end - from) as usize)))

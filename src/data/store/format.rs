@@ -23,7 +23,9 @@
 //!      .   .  zeros
 //!    508   4  crc32c of bytes 0..508
 //!    512 len  data; sector i is data[i * 64 KiB ..][.. 64 KiB], the last one may be shorter
-//!      .   .  from PADDED_LEN_MIN bytes of data on: zeros up to a multiple of 4 KiB, never checked
+//! from LARGE_LEN_MIN bytes of data on:
+//!      . 4*m  page table: crc32c of each 4 KiB of the full sectors; it may be missing (see pages.rs)
+//!      .   .  zeros up to a multiple of 4 KiB, never checked
 //! ```
 //!
 //! One checksum covers header, table and padding, so a change to any byte of the head is noticed. The head
@@ -39,14 +41,12 @@
 //! seconds. With 256 folders, the blocks that a reclaim unlinks and the blocks being written are seldom in
 //! the same place.
 
-use std::sync::LazyLock;
-
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::StoredBlock;
 use super::error::CopyFault;
+use super::{StoredBlock, checksums};
 use crate::runtime::HEAD_ROOM;
-use crate::types::{BLOCK_LEN_MAX, BlockId, Checksum, SECTOR_LEN, SessionId};
+use crate::types::{BLOCK_LEN_MAX, BlockId, Checksum, PAGE_LEN, SECTOR_LEN, SessionId};
 
 /// Name of the folder of blocks in a directory.
 pub(super) const BLOCKS: &str = "blocks";
@@ -71,70 +71,33 @@ const _: () =
 const _: () =
     assert!(HEAD_LEN == HEAD_ROOM, "what is received to be stored leaves room for the head in its page");
 
-/// Data of this length or more is followed by zeros that fill the last page of its file: whole pages can be
-/// written past the page cache (`direct`), and take no more room than a partly filled one.
-const PADDED_LEN_MIN: usize = 256 << 10;
-/// Length of a page: only whole pages are written and read past the page cache.
-pub(super) const PAGE_LEN: usize = 4096;
+/// Data of this length or more is followed by a page table, and by zeros that fill the last page of its file:
+/// whole pages can be written past the page cache (`direct`), and take no more room than a partly filled one.
+const LARGE_LEN_MIN: usize = 256 << 10;
 
-/// The padding after `len` bytes of data in the file of a block.
-pub(super) fn padding(len: usize) -> &'static [u8] {
-    let total = HEAD_LEN + len;
-    if len < PADDED_LEN_MIN { &[] } else { &[0; PAGE_LEN][..total.next_multiple_of(PAGE_LEN) - total] }
+/// Length of the page table of a block of `len` bytes.
+pub(super) fn page_table_len(len: usize) -> usize {
+    if len < LARGE_LEN_MIN { 0 } else { len / SECTOR_LEN as usize * checksums::SECTOR_PAGES * 4 }
+}
+
+/// Length of what follows `len` bytes of data in the file of a block.
+fn tail_len(len: usize) -> usize {
+    let end = HEAD_LEN + len;
+    if len < LARGE_LEN_MIN {
+        0
+    } else {
+        (end + page_table_len(len)).next_multiple_of(PAGE_LEN as usize) - end
+    }
 }
 
 /// Length of the file of a block of `len` bytes.
 pub(super) fn file_len(len: usize) -> u64 {
-    (HEAD_LEN + len + padding(len).len()) as u64
+    (HEAD_LEN + len + tail_len(len)) as u64
 }
 
 /// Sectors of a block of `len` bytes.
 pub(super) const fn sector_count(len: u32) -> u32 {
     len.div_ceil(SECTOR_LEN)
-}
-
-/// The checksum of each sector of `data`, and of the whole, in one pass.
-pub(super) fn checksums(data: &[u8]) -> (Vec<u32>, Checksum) {
-    let (whole, rest) = data.as_chunks::<{ SECTOR_LEN as usize }>();
-    let mut sectors: Vec<u32> = whole.iter().map(|sector| crc32c::crc32c(sector)).collect();
-    if !rest.is_empty() {
-        sectors.push(crc32c::crc32c(rest));
-    }
-    let checksum = whole_checksum(&sectors, data.len());
-    (sectors, checksum)
-}
-
-/// The checksum of `len` bytes, computed from those of their sectors.
-pub(super) fn whole_checksum(sectors: &[u32], len: usize) -> Checksum {
-    let (whole, last) = sectors.split_at(len / SECTOR_LEN as usize);
-    let checksum = whole.iter().fold(0, |checksum, &sector| SHIFT.apply(checksum) ^ sector);
-    let last_len = len % SECTOR_LEN as usize;
-    Checksum(
-        last.iter().fold(checksum, |checksum, &sector| crc32c::crc32c_combine(checksum, sector, last_len)),
-    )
-}
-
-/// How one more whole sector changes a checksum; for [`whole_checksum`].
-static SHIFT: LazyLock<SectorShift> = LazyLock::new(SectorShift::new);
-
-/// A checksum is linear: that of two parts is the first part's, shifted by the length of the second, XOR the
-/// second part's. The shift by one sector is looked up byte by byte: computing it for each sector took as
-/// long as the checksum itself.
-struct SectorShift([[u32; 256]; 4]);
-
-impl SectorShift {
-    fn new() -> Self {
-        let shift = |checksum| crc32c::crc32c_combine(checksum, 0, SECTOR_LEN as usize);
-        let bits: [u32; 32] = std::array::from_fn(|bit| shift(1 << bit));
-        let entry = |at: usize, byte: usize| {
-            (0..8).filter(|bit| byte >> bit & 1 == 1).fold(0, |sum, bit| sum ^ bits[at * 8 + bit])
-        };
-        Self(std::array::from_fn(|at| std::array::from_fn(|byte| entry(at, byte))))
-    }
-
-    fn apply(&self, checksum: u32) -> u32 {
-        self.0.iter().zip(checksum.to_le_bytes()).fold(0, |sum, (table, byte)| sum ^ table[usize::from(byte)])
-    }
 }
 
 /// The head of a block's file; the data follows.
@@ -144,9 +107,29 @@ pub(super) struct Head {
     pub block: StoredBlock,
     /// crc32c of each sector.
     pub sectors: Vec<u32>,
+    /// crc32c of each page, kept for [`Head::tail`]. A head that was read from a file has none.
+    pages: Option<Vec<u32>>,
 }
 
 impl Head {
+    /// The head for `data`. `None` if no block can have its length.
+    pub(super) fn of(id: BlockId, data: &[u8]) -> Option<Self> {
+        let len = u32::try_from(data.len()).ok().filter(|len| (1..=BLOCK_LEN_MAX).contains(len))?;
+        let pages = checksums::of_pages(data);
+        let rest = data[pages.len() * PAGE_LEN as usize..].chunks(SECTOR_LEN as usize).map(crc32c::crc32c);
+        let sectors: Vec<u32> = checksums::of_sectors(&pages).chain(rest).collect();
+        let checksum = checksums::of_whole(&sectors, data.len());
+        Some(Self { block: StoredBlock { id, len, checksum }, sectors, pages: Some(pages) })
+    }
+
+    /// The bytes that follow the data in the file.
+    pub(super) fn tail(&self, data: &[u8]) -> Vec<u8> {
+        let pages = self.pages.clone().unwrap_or_else(|| checksums::of_pages(data));
+        let mut tail: Vec<u8> = pages.into_iter().flat_map(u32::to_le_bytes).collect();
+        tail.resize(tail_len(data.len()), 0);
+        tail
+    }
+
     /// The bytes of the head.
     pub(super) fn encode(&self) -> [u8; HEAD_LEN] {
         let StoredBlock { id, len, checksum } = self.block;
@@ -185,7 +168,7 @@ impl Head {
             return Err(CopyFault::Head);
         }
         let sectors = (0..count as usize).map(|index| u32_at(TABLE_AT + 4 * index)).collect();
-        Ok(Self { block: found, sectors })
+        Ok(Self { block: found, sectors, pages: None })
     }
 }
 
@@ -248,18 +231,17 @@ mod tests {
     use super::*;
 
     fn block(data: &[u8]) -> Head {
-        let (sectors, checksum) = checksums(data);
         let id = BlockId { session: SessionId(0xfeed_0000_0000_0001), index: 7 };
-        Head { block: StoredBlock { id, len: u32::try_from(data.len()).unwrap(), checksum }, sectors }
+        Head { pages: None, ..Head::of(id, data).unwrap() }
     }
 
     #[test]
     fn one_pass_gives_the_checksum_of_the_whole() {
         for len in [1_usize, 2, 65_535, 65_536, 65_537, 200_000, BLOCK_LEN_MAX as usize] {
             let data: Vec<u8> = (0..len).map(|i| (i * 7 + i / 256).to_le_bytes()[0]).collect();
-            let (sectors, whole) = checksums(&data);
-            assert_eq!(whole, Checksum::of(&data), "len={len}");
-            assert_eq!(sectors.len(), len.div_ceil(65_536));
+            let head = block(&data);
+            assert_eq!(head.block.checksum, Checksum::of(&data), "len={len}");
+            assert_eq!(head.sectors, data.chunks(65_536).map(crc32c::crc32c).collect::<Vec<_>>());
         }
     }
 
@@ -314,6 +296,8 @@ mod tests {
             let path = format!("{BLOCKS}/{}/{name_of}", fanout_name(fanout(head.block.id)));
             samples.push((format!("path of a block of {name}"), path.into_bytes()));
         }
+        let data: Vec<u8> = (0..=250).cycle().take(265_400).collect();
+        samples.push(("page table and zeros of a large block".to_owned(), block(&data).tail(&data)));
         crate::golden::check("block", samples);
     }
 }

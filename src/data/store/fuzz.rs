@@ -1,7 +1,6 @@
 //! Fuzz targets for the files of a data server. See `crate::fuzz`.
 
-use super::StoredBlock;
-use super::format::{Head, block_name, checksums, parse_name, reseal};
+use super::format::{Head, block_name, parse_name, reseal};
 use super::identity::{self, Member, Record};
 use crate::types::{BlockId, ClusterId, NodeId, SessionId, codec};
 
@@ -35,13 +34,9 @@ pub(crate) fn identity(input: &[u8]) {
 
 /// Valid inputs of [`block`].
 pub(crate) fn block_seeds() -> Vec<Vec<u8>> {
-    let make = |len: u32| {
-        let data = vec![7; len as usize];
-        let (sectors, checksum) = checksums(&data);
-        let block = StoredBlock { id: BlockId { session: SessionId(42), index: 7 }, len, checksum };
-        [Head { block, sectors }.encode().to_vec(), block_name(&block).into_bytes()]
-    };
-    [1, 70_000, 4 << 20].into_iter().flat_map(make).collect()
+    let head = |len| Head::of(BlockId { session: SessionId(42), index: 7 }, &vec![7; len]);
+    let inputs = |head: Head| [head.encode().to_vec(), block_name(&head.block).into_bytes()];
+    [1, 70_000, 4 << 20].into_iter().filter_map(head).flat_map(inputs).collect()
 }
 
 /// Valid inputs of [`identity`].

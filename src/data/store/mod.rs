@@ -20,6 +20,7 @@
 //! `crate::runtime::disk`.
 //! Not here: sockets, which blocks should be stored, and when to scrub.
 
+mod checksums;
 mod crew;
 mod directory;
 mod error;
@@ -28,6 +29,7 @@ pub(crate) mod fuzz;
 mod identity;
 mod index;
 mod open;
+mod pages;
 mod put;
 mod read;
 mod recent_reads;

@@ -9,11 +9,11 @@ use bytes::Bytes;
 
 use super::directory::is_full;
 use super::error::StoreError;
-use super::format::{self, Head, file_len};
+use super::format::{Head, file_len};
 use super::index::{DirectorySet, Entry};
 use super::status::count;
 use super::{BlockStore, Put, StoredBlock};
-use crate::types::{BLOCK_LEN_MAX, BlockId, Checksum};
+use crate::types::{BlockId, Checksum};
 
 impl BlockStore {
     /// Stores a block, durably, in as many healthy directories as the mode asks for, and at least in one.
@@ -24,16 +24,11 @@ impl BlockStore {
     /// # Errors
     /// See [`StoreError`]. After an error the block may be stored all the same; sending it again is harmless.
     pub fn put(&self, id: BlockId, checksum: Checksum, data: &Bytes) -> Result<Put, StoreError> {
-        let bad_len = || StoreError::BadLen { block: id, len: data.len() };
-        let len = u32::try_from(data.len()).map_err(|_| bad_len())?;
-        if !(1..=BLOCK_LEN_MAX).contains(&len) {
-            return Err(bad_len());
-        }
-        let (sectors, computed) = format::checksums(data);
+        let head = Head::of(id, data).ok_or(StoreError::BadLen { block: id, len: data.len() })?;
+        let StoredBlock { len, checksum: computed, .. } = head.block;
         if computed != checksum {
             return Err(StoreError::BadChecksum { block: id, sent: checksum, computed });
         }
-        let head = Head { block: StoredBlock { id, len, checksum }, sectors };
 
         let _guard = self.busy.enter(id);
         let known = self.index.lock().get(id);

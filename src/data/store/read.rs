@@ -1,7 +1,7 @@
 //! Reads blocks: ranges and whole blocks. Verifies them, and repairs bad copies from good ones.
 //!
-//! Called for reads, by the scrub and by the catch-up. Holds: bytes are returned only if every sector they
-//! come from matches its checksum. A copy found bad is remembered, counted, and named in a warning. A block
+//! Called for reads, by the scrub and by the catch-up. Holds: bytes are returned only if their sectors or
+//! pages match their checksums. A copy found bad is remembered, counted, and named in a warning. A block
 //! without a good copy is answered with [`StoreError::BlockCorrupt`], and `corrupt()` lists it until it is
 //! put again or deleted.
 
@@ -28,7 +28,7 @@ pub struct Verified {
 }
 
 impl BlockStore {
-    /// Bytes `range` of a block. Reads and verifies the sectors that cover it, and no others.
+    /// Bytes `range` of a block. Reads and verifies the sectors or pages that cover it, and no others.
     ///
     /// # Errors
     /// [`StoreError::NotFound`], [`StoreError::BadRange`] unless `start <= end <= len`, and

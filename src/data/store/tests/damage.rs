@@ -65,6 +65,52 @@ fn a_read_verifies_the_sectors_it_needs_and_no_others() {
 }
 
 #[test]
+fn a_small_read_of_a_large_block_verifies_its_pages_and_no_others() {
+    let block = id(1, 1);
+    let data = bytes_of(block, 300_000);
+    let disk = Arc::new(MemoryDisk::new());
+    let store = open(&disk, config(Spread::Spread, 1)).unwrap();
+    put(&store, block, &data).unwrap();
+    let file = block_file(&disk, "/a");
+    for page in [1_u32, 15, 16, 17, 62] {
+        let (start, end) = (page * 4096, (page + 1) * 4096);
+        disk.flip(&file, 512 + start as usize + 9, 4);
+        for (from, to) in [(start - 4096, start), (start - 1, start), (end, end + 4096), (end + 5, end + 6)] {
+            assert_eq!(store.get(block, from..to).unwrap(), data[from as usize..to as usize]);
+        }
+        for range in [start - 1..start + 1, start..end, end - 1..end + 1] {
+            let error = store.get(block, range).unwrap_err();
+            assert!(matches!(error, StoreError::BlockCorrupt { fault: CopyFault::Checksum, .. }), "{error}");
+        }
+        disk.flip(&file, 512 + start as usize + 9, 4);
+    }
+}
+
+/// The first release wrote no page tables.
+#[test]
+fn a_block_is_read_and_verified_without_a_good_page_table() {
+    let block = id(1, 1);
+    let data = bytes_of(block, 300_000);
+    let disk = Arc::new(MemoryDisk::new());
+    let store = open(&disk, config(Spread::Spread, 1)).unwrap();
+    put(&store, block, &data).unwrap();
+    let file = block_file(&disk, "/a");
+    let reads_right = || {
+        for start in (0..295_000_u32).step_by(4093) {
+            assert_eq!(store.get(block, start..start + 5000).unwrap(), data[start as usize..][..5000]);
+        }
+    };
+    reads_right();
+    disk.flip(&file, 512 + 300_000 + 70, 1);
+    reads_right();
+    disk.cut(&file, 512 + 300_000);
+    reads_right();
+    assert!(store.corrupt(1).is_empty());
+    disk.flip(&file, 512 + 5000, 1);
+    assert!(store.get(block, 4096..8192).is_err());
+}
+
+#[test]
 fn a_mirror_serves_and_repairs_every_damaged_byte() {
     let block = id(1, 1);
     let data = bytes_of(block, 300);

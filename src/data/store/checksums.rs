@@ -1,0 +1,56 @@
+//! The checksums of a block at three sizes: pages, sectors and the whole.
+//!
+//! Each checksum follows from those of its parts. So a put passes over its bytes once, and a read can verify
+//! the checksums of pages against that of their sector.
+
+use std::sync::LazyLock;
+
+use crate::types::{Checksum, PAGE_LEN, SECTOR_LEN};
+
+/// Pages in a full sector.
+pub(super) const SECTOR_PAGES: usize = (SECTOR_LEN / PAGE_LEN) as usize;
+
+static BY_PAGE: LazyLock<Shift> = LazyLock::new(|| Shift::new(PAGE_LEN));
+static BY_SECTOR: LazyLock<Shift> = LazyLock::new(|| Shift::new(SECTOR_LEN));
+
+/// The checksum of each page in the full sectors of `data`.
+pub(super) fn of_pages(data: &[u8]) -> Vec<u32> {
+    let full = data.len() - data.len() % SECTOR_LEN as usize;
+    data[..full].chunks(PAGE_LEN as usize).map(crc32c::crc32c).collect()
+}
+
+/// The checksum of each full sector, computed from those of its pages.
+pub(super) fn of_sectors(pages: &[u32]) -> impl Iterator<Item = u32> {
+    pages.chunks_exact(SECTOR_PAGES).map(|pages| BY_PAGE.join(pages))
+}
+
+/// The checksum of `len` bytes, computed from those of their sectors.
+pub(super) fn of_whole(sectors: &[u32], len: usize) -> Checksum {
+    let (full, last) = sectors.split_at(len / SECTOR_LEN as usize);
+    let append = |sum, &sector| crc32c::crc32c_combine(sum, sector, len % SECTOR_LEN as usize);
+    Checksum(last.iter().fold(BY_SECTOR.join(full), append))
+}
+
+/// A checksum is linear: that of two parts is the first part's, shifted by the length of the second, XOR the
+/// second part's. The shift by one length is looked up byte by byte: computing it for each sector took as
+/// long as the checksum itself.
+struct Shift([[u32; 256]; 4]);
+
+impl Shift {
+    fn new(len: u32) -> Self {
+        let bits: [u32; 32] = std::array::from_fn(|bit| crc32c::crc32c_combine(1 << bit, 0, len as usize));
+        let entry = |at: usize, byte: usize| {
+            (0..8).filter(|bit| byte >> bit & 1 == 1).fold(0, |sum, bit| sum ^ bits[at * 8 + bit])
+        };
+        Self(std::array::from_fn(|at| std::array::from_fn(|byte| entry(at, byte))))
+    }
+
+    /// The checksum of consecutive parts of this length.
+    fn join(&self, parts: &[u32]) -> u32 {
+        parts.iter().fold(0, |sum, part| self.apply(sum) ^ part)
+    }
+
+    fn apply(&self, checksum: u32) -> u32 {
+        self.0.iter().zip(checksum.to_le_bytes()).fold(0, |sum, (table, byte)| sum ^ table[usize::from(byte)])
+    }
+}

@@ -1,0 +1,39 @@
+//! Reads a few pages of a large block, without the rest of their sectors.
+//!
+//! `directory` tries this first. Holds: bytes are returned only if they match the page table, and the table
+//! matches the head. So the table needs no version: where it is missing or damaged, whole sectors are read.
+
+use bytes::Bytes;
+
+use super::StoredBlock;
+use super::checksums::{self, SECTOR_PAGES};
+use super::format::{HEAD_LEN, Head, page_table_len};
+use crate::runtime::disk::DiskFile;
+use crate::types::{PAGE_LEN, SECTOR_LEN};
+
+/// A longer read saves too little to pay for reading the table.
+const READ_LEN_MAX: u32 = SECTOR_LEN / 2;
+/// Bytes of the page table for one sector.
+const ROW_LEN: usize = 4 * SECTOR_PAGES;
+
+/// Bytes `start..end` of a block. `None`: the caller reads whole sectors, which also finds and reports any
+/// fault of the file.
+pub(super) fn read(file: &dyn DiskFile, block: &StoredBlock, start: u32, end: u32) -> Option<(Head, Bytes)> {
+    let sectors = (start / SECTOR_LEN) as usize..end.div_ceil(SECTOR_LEN) as usize;
+    if end - start > READ_LEN_MAX || sectors.end * ROW_LEN > page_table_len(block.len as usize) {
+        return None;
+    }
+    let read = |at: usize, len: usize| file.read_at(at as u64, len).ok().filter(|bytes| bytes.len() == len);
+    let head = Head::decode(&read(0, HEAD_LEN)?, block).ok()?;
+    let rows = read(HEAD_LEN + block.len as usize + sectors.start * ROW_LEN, sectors.len() * ROW_LEN)?;
+    let sums: Vec<u32> = rows.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect();
+    if !checksums::of_sectors(&sums).eq(head.sectors[sectors].iter().copied()) {
+        return None;
+    }
+    let from = start - start % PAGE_LEN;
+    let pages = read(HEAD_LEN + from as usize, (end.next_multiple_of(PAGE_LEN) - from) as usize)?;
+    let wanted = &sums[(from % SECTOR_LEN / PAGE_LEN) as usize..];
+    let are_good =
+        pages.chunks(PAGE_LEN as usize).zip(wanted).all(|(page, sum)| crc32c::crc32c(page) == *sum);
+    are_good.then(|| (head, Bytes::from(pages).slice((start - from) as usize..(end - from) as usize)))
+}
