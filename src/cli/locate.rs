@@ -12,7 +12,7 @@ use super::connect::connect;
 use super::text::{self, Out};
 use super::{Failure, Global};
 use crate::client::{Client, ClientOptions, Located, Place};
-use crate::types::NodeState;
+use crate::types::{NodeState, StorageClass};
 
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
@@ -66,7 +66,11 @@ async fn show(client: &Client, args: &LocateArgs) -> Result<(), Failure> {
                     state => format!("{}={} ({state:?})", r.name, r.address),
                 });
                 let addresses = each.collect::<Vec<_>>().join("  ");
-                (format!("block {} + {block_offset}", block.id), block.group.to_string(), addresses)
+                let group = match block.group.class() {
+                    StorageClass::DEFAULT => block.group.to_string(),
+                    class => format!("{} ({class})", block.group),
+                };
+                (format!("block {} + {block_offset}", block.id), group, addresses)
             }
         };
         table.add_row([part.offset.to_string(), text::size(part.len, args.bytes), place, group, addresses]);
@@ -89,6 +93,7 @@ fn as_json(part: &Located) -> serde_json::Value {
             value["block_len"] = block.len.into();
             value["checksum"] = block.checksum.to_string().into();
             value["group"] = block.group.0.into();
+            value["class"] = block.group.class().to_string().into();
             let replica = |r: &crate::client::Replica| json!({"node": r.node.0, "name": r.name, "address": r.address.0, "state": format!("{:?}", r.state)});
             value["replicas"] = replicas.iter().map(replica).collect();
         }

@@ -24,8 +24,10 @@ use super::core::{Core, rpc_error};
 use super::meta_servers::unexpected;
 use super::search::{self, get};
 use super::service::replica_state;
+use super::shards;
 use super::store::{BlockStore, StoreError};
 use super::worker::Woken;
+use crate::placement::newcomers;
 use crate::runtime::{self, StopSignal};
 use crate::types::{BlockRef, Checksum, ClusterMap, DataNode, NodeId, NodeState, SECTOR_LEN};
 use crate::wire::RpcError;
@@ -122,12 +124,8 @@ pub(super) async fn pass(core: &Core) -> Result<Pass, RpcError> {
         };
         total.compared += blocks.len() as u64;
         core.catch_up.say(format!("compared {} blocks, fetched {}", total.compared, total.fetched));
-        let wanted = core.with_store("compare", move |store| {
-            let lacks = |block: &BlockRef| replica_state(store, block, false) != ReplicaState::Good;
-            blocks.into_iter().filter(lacks).collect::<Vec<_>>()
-        });
-        let mut wanted = wanted.await;
         let map = core.map();
+        let mut wanted = lacking_of(core, map.clone(), blocks).await;
         wanted.retain(|block| part(&map, core.node, block) != Part::Leaves);
         // A block that moves here has its replicas elsewhere, so the cluster does not lack one.
         let counts = |block: &BlockRef| u64::from(part(&map, core.node, block) == Part::Keeps);
@@ -141,7 +139,7 @@ pub(super) async fn pass(core: &Core) -> Result<Pass, RpcError> {
             match result {
                 Ok(()) => {
                     lacking -= counts(&block);
-                    core.catch_up.done(block.len);
+                    core.catch_up.done(block.stored_len());
                     total.fetched += 1;
                     core.fetched.fetch_add(1, Relaxed);
                 }
@@ -171,6 +169,15 @@ pub(super) async fn pass(core: &Core) -> Result<Pass, RpcError> {
     }
 }
 
+/// Those of `blocks` of which this server has no good replica, or not its shard.
+async fn lacking_of(core: &Core, map: Arc<ClusterMap>, blocks: Vec<BlockRef>) -> Vec<BlockRef> {
+    let compare = move |store: &BlockStore| {
+        let is_good = |share: BlockRef| replica_state(store, &share, false) == ReplicaState::Good;
+        blocks.into_iter().filter(|block| !map.share(*block, store.node()).is_some_and(is_good)).collect()
+    };
+    core.with_store("compare", compare).await
+}
+
 /// The part of a server in a group.
 #[derive(PartialEq, Eq)]
 enum Part {
@@ -183,13 +190,16 @@ fn part(map: &ClusterMap, node: NodeId, block: &BlockRef) -> Part {
     let Some(group) = map.groups.get(&block.group) else { return Part::Keeps };
     match group.members.split_at(map.stayers(group).len()) {
         (_, leavers) if leavers.contains(&node) => Part::Leaves,
-        ([.., last], [_, ..]) if *last == node => Part::Arrives,
+        (_, [_, ..]) if newcomers(map, group).contains(&node) => Part::Arrives,
         _ => Part::Keeps,
     }
 }
 
 /// Fetches one block from another member of its group, or else from any server, and stores it.
-async fn fetch(core: &Core, block: BlockRef) -> Result<(), String> {
+async fn fetch(core: &Core, whole: BlockRef) -> Result<(), String> {
+    let Some(block) = core.map().share(whole, core.node) else {
+        return Err(format!("block={} step=fetch reason=its group has just changed", whole.id));
+    };
     // A block that can still be read here needs no network; a block that no directory has room for is not
     // fetched.
     let look = move |store: &BlockStore| {
@@ -200,6 +210,7 @@ async fn fetch(core: &Core, block: BlockRef) -> Result<(), String> {
     match core.with_store("verify", look).await {
         None => return Err(format!("block={} step=fetch reason=no directory has room for it", block.id)),
         Some(true) => return Ok(()),
+        Some(false) if block != whole => return fetch_shard(core, whole, block).await,
         Some(false) => {}
     }
     let map = core.map();
@@ -232,14 +243,36 @@ async fn fetch(core: &Core, block: BlockRef) -> Result<(), String> {
     }
 }
 
+/// Copies a shard from the member that kept it before, or else computes it from the other shards.
+async fn fetch_shard(core: &Core, block: BlockRef, shard: BlockRef) -> Result<(), String> {
+    let (members, rest) = search::others(core, &core.map(), shard);
+    if let Ok(Some(data)) = search::find(core, members, shard, 0, shard.len).await {
+        return store(core, shard, data, "a member").await;
+    }
+    match shards::rebuild(core, block, shard).await {
+        Ok(data) => {
+            // The other shards have come over the network too.
+            book(core, block.len.saturating_sub(shard.len));
+            store(core, shard, data, "other shards").await
+        }
+        Err(error) => match search::find(core, rest, shard, 0, shard.len).await {
+            Ok(Some(data)) => store(core, shard, data, "outside its group").await,
+            _ => Err(format!("block={} step=rebuild reason={error}", block.id)),
+        },
+    }
+}
+
+/// Counts `len` fetched bytes. Returns when they and all earlier ones have had their time.
+fn book(core: &Core, len: u32) -> runtime::Instant {
+    let mut due = core.fetches_due.lock();
+    *due = runtime::now().max(*due) + core.time_for(len);
+    *due
+}
+
 /// Stores a block that was fetched.
 async fn store(core: &Core, block: BlockRef, data: Bytes, from: &str) -> Result<(), String> {
     // The throttle: a fetch keeps its slot until its bytes and all earlier ones have had their time.
-    let due = {
-        let mut due = core.fetches_due.lock();
-        *due = runtime::now().max(*due) + core.time_for(block.len);
-        *due
-    };
+    let due = book(core, block.len);
     let stored = core.with_store("catch-up", move |store| match store.put(block.id, block.checksum, &data) {
         Err(StoreError::Conflict { .. }) => {
             // The block stored under this id is not the one that the namespace refers to, and good bytes are

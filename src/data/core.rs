@@ -28,6 +28,9 @@ const WORKERS: usize = 32;
 /// Most threads that wait for the store: half of what the runtime has.
 const THREADS_MAX: usize = 256;
 
+/// Coded blocks that are put together at a time: each takes up to about 20 MiB of memory.
+const GATHERS_MAX: usize = 16;
+
 /// Why a removed server does not work.
 pub(crate) const REMOVED: &str = "this data server was removed from the cluster, and its machine can be wiped. To use it again, start it with a new node id and empty directories";
 
@@ -43,6 +46,8 @@ pub(super) struct Core {
     /// Permits for threads that wait for the store: one for each request that may be in flight, so that a
     /// slow directory delays only its own requests. The threads that wait for the disks belong to the store.
     threads: Arc<Semaphore>,
+    /// Permits to gather shards from other servers.
+    pub gathers: Semaphore,
     pub meta: MetaServers,
     map: RwLock<Arc<ClusterMap>>,
     pub standing: Mutex<Standing>,
@@ -164,6 +169,7 @@ impl Core {
             store,
             server,
             threads: Arc::new(Semaphore::new(threads)),
+            gathers: Semaphore::new(GATHERS_MAX),
             meta,
             map: RwLock::default(),
             standing: Mutex::default(),
@@ -242,7 +248,10 @@ impl Core {
         let (stays, left): (Vec<&Group>, Vec<&Group>) = moved.partition(|g| now.contains(&g.group));
         // While this server was away, its groups may have been split, and their parts moved.
         let state = |map: &ClusterMap| map.data.get(&self.node).map(|own| (own.state, own.since));
-        let may_have_left = !left.is_empty() || state(&old) != state(&map);
+        // In a coded group, it may have got another place.
+        let may_have_left = !left.is_empty()
+            || stays.iter().any(|g| g.group.class().code().is_some())
+            || state(&old) != state(&map);
         *self.map.write() = Arc::new(map);
         if may_have_left {
             self.hand_over.call_repeatedly();

@@ -8,6 +8,7 @@
 //! have read theirs to the last byte. This server denies having a marked replica, so two servers never rely
 //! on each other, however old their maps are (decision 0027). An unpublished block stays, unless the server
 //! is drained: then it is copied to other servers first.
+//! A shard is deleted in the same way, after its keeper has read the same shard.
 //! Not here: copying to stayers. A stayer fetches a block when it is asked for a replica that it lacks.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -14,6 +14,7 @@ use futures::future::join_all;
 
 use super::core::Core;
 use super::meta_servers::unexpected;
+use super::search;
 use super::service::replica_state;
 use crate::types::{BlockId, BlockRef, ClusterMap, DataNode, Group, NodeId, codec};
 use crate::wire::RpcError;
@@ -24,6 +25,8 @@ const PAGE: u32 = 1024;
 /// Most pages for which other servers are asked in one attempt. The next attempt goes on with the next pages,
 /// because the first blocks may be lost for good.
 const PAGES: usize = 16;
+/// Coded blocks of a page whose shards are looked for.
+const CODED_MAX: usize = 8;
 /// Timeout for one page, and for another data server.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 
@@ -61,15 +64,17 @@ pub(super) async fn is_new(core: &Core) -> Result<bool, RpcError> {
 
 /// Whether this server or another one has any block of a page.
 async fn is_held(core: &Core, after: Option<BlockId>, blocks: Vec<BlockRef>) -> bool {
-    let page = blocks.clone();
+    let map = core.map();
+    let page: Vec<BlockRef> = blocks.iter().filter_map(|block| map.share(*block, core.node)).collect();
     // An earlier start may have been interrupted after the registration and before the store was adopted.
     let own = core.with_store("look", move |store| {
         page.iter().any(|block| replica_state(store, block, false) == ReplicaState::Good)
     });
-    if own.await {
+    let coded = blocks.iter().filter(|block| block.code().is_some()).take(CODED_MAX);
+    let coded = join_all(coded.map(|block| has_shards(core, &map, *block)));
+    if own.await || coded.await.contains(&true) {
         return true;
     }
-    let map = core.map();
     let asked = map.data.values().filter(|server| server.node != core.node).map(|server| {
         let proves = |block: &&BlockRef| {
             map.groups.get(&block.group).is_some_and(|group| is_old_member(&map, group, server.node))
@@ -78,6 +83,15 @@ async fn is_held(core: &Core, after: Option<BlockId>, blocks: Vec<BlockRef>) -> 
         async move { !blocks.is_empty() && has_any(core, server, after, &blocks).await }
     });
     join_all(asked).await.contains(&true)
+}
+
+/// True if the keepers have enough shards to rebuild a coded block.
+async fn has_shards(core: &Core, map: &ClusterMap, block: BlockRef) -> bool {
+    let asked = block
+        .shards()
+        .map(|shard| search::find(core, map.keeper(&shard).into_iter().cloned().collect(), shard, 0, 1));
+    join_all(asked).await.iter().filter(|found| matches!(found, Ok(Some(_)))).count()
+        >= block.group.class().needed()
 }
 
 /// True if `node` was a member before the group began to move. A stayer that a repair has added takes new

@@ -21,7 +21,7 @@ use super::core::Core;
 use super::meta_servers::unexpected;
 use super::worker::Woken;
 use crate::runtime::{self, Instant, StopSignal};
-use crate::types::{BlockId, ClusterId};
+use crate::types::{BlockId, ClusterId, Unreferenced};
 use crate::wire::RpcError;
 use crate::wire::message::{BlockFate, Grace, Kept, MetaReply, MetaRequest};
 
@@ -115,7 +115,7 @@ pub(super) async fn queue(core: &Core) -> Result<u64, RpcError> {
         after = Some(last.block);
         core.reclaim.say(format!("deletes {} blocks of the queue", blocks.len()));
         core.reclaim.found(blocks.len() as u64);
-        let (gone, deleted) = delete(core, cluster, blocks.into_iter().map(|b| b.block).collect()).await;
+        let (gone, deleted) = delete_queued(core, cluster, &blocks).await;
         core.reclaim.begin();
         count += deleted;
         if !gone.is_empty() {
@@ -125,6 +125,25 @@ pub(super) async fn queue(core: &Core) -> Result<u64, RpcError> {
             }
         }
     }
+}
+
+/// As [`delete`], with the shards of coded blocks.
+async fn delete_queued(
+    core: &Core,
+    cluster: Option<ClusterId>,
+    queued: &[Unreferenced],
+) -> (Vec<BlockId>, u64) {
+    let shards = queued.iter().flat_map(|entry| {
+        let count = entry.group.class().code().map_or(0, |code| code.data_count + code.parity_count);
+        (0..count).map(|number| entry.block.shard(number))
+    });
+    let shards: Vec<BlockId> = shards.filter(|shard| core.store.stat(*shard).is_ok()).collect();
+    let (shards_gone, shard_count) = delete(core, cluster, shards.clone()).await;
+    let (mut gone, count) = delete(core, cluster, queued.iter().map(|entry| entry.block).collect()).await;
+    for shard in shards.iter().filter(|shard| !shards_gone.contains(shard)) {
+        gone.retain(|block| *block != shard.whole());
+    }
+    (gone, shard_count + count)
 }
 
 /// Tells the leader how many blocks are kept for the grace period after a restore, and asks whether one runs.

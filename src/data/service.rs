@@ -12,8 +12,8 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 
 use super::core::{Core, rpc_error};
-use super::search;
 use super::store::{BlockStore, CopyFault, StoreError, StoredBlock};
+use super::{search, shards};
 use crate::net::{Handler, PeerInfo, Reply, Request};
 use crate::types::{BLOCK_LEN_MAX, BlockRef, codec};
 use crate::wire::message::{BLOCKS_MAX, DataReply, DataRequest, ReplicaState, kind};
@@ -92,6 +92,9 @@ async fn answer(
             core.with_store("put", put).await.ok_or(RpcError::NoSpace)?.map_err(refused)?;
             DataReply::Stored
         }
+        DataRequest::Get { block, offset, len } if block.code().is_some() && caller != Role::Data => {
+            return Ok((DataReply::Bytes, Box::pin(shards::read(core, block, offset, len)).await?));
+        }
         DataRequest::Get { block, offset, len } => {
             let end = offset.checked_add(len).filter(|_| len > 0);
             let Some(end) = end else {
@@ -166,6 +169,10 @@ async fn verify(core: &Core, blocks: Vec<BlockRef>, deep: bool) -> Result<Vec<Re
     if blocks.len() > BLOCKS_MAX {
         return Err(RpcError::Refused { reason: format!("more than {BLOCKS_MAX} blocks in one request") });
     }
+    // A caller that knows no shards asks each member for the block.
+    let map = core.map();
+    let blocks: Vec<_> =
+        blocks.into_iter().map(|block| map.share(block, core.node).unwrap_or(block)).collect();
     // Looked at before the replicas: a mark is taken away only after its replica was deleted.
     let marked = core.marked.lock().clone();
     let mut states = Vec::with_capacity(blocks.len());

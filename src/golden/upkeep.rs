@@ -55,6 +55,7 @@ pub(super) fn requests() -> Vec<MetaRequest> {
     ];
     let mut all = vec![MetaRequest::Report(report), MetaRequest::Homes { node: NODE, blocks: vec![BLOCK] }];
     all.extend(orders.into_iter().chain(Job::ALL.map(Order::Pause)).map(MetaRequest::Order));
+    all.extend(["2", "4+2"].map(|class| MetaRequest::Order(Order::Class(class.parse().unwrap()))));
     all
 }
 

@@ -18,7 +18,9 @@ use super::proposer::Proposer;
 use super::reader::StateReader;
 use crate::namespace::{self, BlockUse, Op, View, ViewError};
 use crate::runtime;
-use crate::types::{BlockId, ClusterId, ClusterMap, FsError, NodeId, NodeReport, NodeSpec, Unreferenced};
+use crate::types::{
+    BlockId, BlockRef, ClusterId, ClusterMap, FsError, NodeId, NodeReport, NodeSpec, Unreferenced,
+};
 use crate::wire::message::{BLOCKS_MAX, BlockFate, Grace, Kept, MetaReply, TROUBLES_MAX, Trouble};
 use crate::wire::upkeep::Home;
 use crate::wire::{Program, RpcError};
@@ -180,8 +182,7 @@ impl DataServers {
 
     /// What should become of each block, in the order of `blocks`.
     pub(super) fn fates(&self, blocks: &[BlockId]) -> Result<MetaReply, RpcError> {
-        let (grace, uses) =
-            self.reader.read(|view, _| Ok((self.grace(view)?, namespace::block_refs(view, blocks)?)))?;
+        let (grace, uses) = self.reader.read(|view, _| Ok((self.grace(view)?, uses(view, blocks)?)))?;
         let fates = blocks.iter().zip(uses).map(|(id, of)| fate(of, grace.is_some_and(|g| g.covers(*id))));
         Ok(MetaReply::Fates(fates.collect()))
     }
@@ -189,17 +190,11 @@ impl DataServers {
     /// Where each of the blocks belongs that `node` has stored.
     pub(super) fn homes(&self, node: NodeId, blocks: &[BlockId]) -> Result<MetaReply, RpcError> {
         let (map, grace, uses) = self.reader.read(|view, epoch| {
-            Ok((self.reader.map_of(view, epoch)?, self.grace(view)?, namespace::block_refs(view, blocks)?))
+            Ok((self.reader.map_of(view, epoch)?, self.grace(view)?, uses(view, blocks)?))
         })?;
-        let is_enough =
-            |members: &[NodeId]| members.len() >= map.layout.replica_count.into() && !members.contains(&node);
+
         let home = |(id, of): (&BlockId, BlockUse)| match of {
-            BlockUse::Referenced(block) => match map.groups.get(&block.group) {
-                Some(group) if is_enough(&group.members) => {
-                    Home::Elsewhere { block, stayers: map.stayers(group).to_vec() }
-                }
-                _ => Home::Here,
-            },
+            BlockUse::Referenced(block) => elsewhere(&map, node, *id, block).unwrap_or(Home::Here),
             _ if fate(of, grace.is_some_and(|g| g.covers(*id))) == BlockFate::Pending => Home::Pending,
             _ => Home::Nowhere,
         };
@@ -241,6 +236,26 @@ impl DataServers {
             runtime::yield_now().await;
         }
     }
+}
+
+/// What the namespace knows of stored blocks. A shard shares the fate of its block.
+fn uses(view: &dyn View, stored: &[BlockId]) -> Result<Vec<BlockUse>, ViewError> {
+    namespace::block_refs(view, &Vec::from_iter(stored.iter().map(|id| id.whole())))
+}
+
+/// The servers that keep what `node` has `stored` for `block`; none if `node` has to keep it.
+fn elsewhere(map: &ClusterMap, node: NodeId, stored: BlockId, block: BlockRef) -> Option<Home> {
+    let group = map.groups.get(&block.group)?;
+    let (width, is_member) = (map.width(block.group.class()), group.members.contains(&node));
+    if block.code().is_none() {
+        let may_go = stored == block.id && group.members.len() >= width && !is_member;
+        return may_go.then(|| Home::Elsewhere { block, stayers: map.stayers(group).to_vec() });
+    }
+    let shard = block.shards().find(|shard| shard.id == stored)?;
+    let keeper = map.keeper(&shard)?.node;
+    // A stayer may have a second shard, from an earlier place in the group.
+    let may_go = keeper != node && (!is_member || group.members.len() == width);
+    may_go.then(|| Home::Elsewhere { block: shard, stayers: vec![keeper] })
 }
 
 pub(super) fn bounded(blocks: &[BlockId]) -> Result<(), RpcError> {

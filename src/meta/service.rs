@@ -331,6 +331,11 @@ impl Service {
             // However much room the data servers have, nothing can be written.
             totals.free = 0;
         }
+        if let MetaReply::Answered { result: Ok(QueryReply::Map(Some(map))), .. } = &mut reply
+            && !caller.program.levels.has(Level::UPKEEP)
+        {
+            crate::placement::hide_classes(map);
+        }
         Ok(reply)
     }
 

@@ -1,7 +1,28 @@
 //! Choosing the group that takes a new block.
 
 use super::form::stands_apart;
-use crate::types::{ClusterMap, Group, NodeId};
+use crate::types::{ClusterMap, Group, GroupId, NodeId, StorageClass};
+
+/// With more groups than this, a sample of this size is tried before all groups are looked at.
+const SAMPLE_LEN: u32 = 64;
+
+/// How a new block is to be stored.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Demand {
+    /// The class of its group.
+    pub class: StorageClass,
+    /// The write rule; none: that of the cluster.
+    pub write_rule: Option<u8>,
+}
+
+impl Demand {
+    /// The number of members that must store the block. A coded block needs all its shards.
+    #[must_use]
+    pub fn durable_min(self, map: &ClusterMap) -> usize {
+        let rule = usize::from(self.write_rule.unwrap_or(map.layout.durable_min));
+        if self.class.code().is_some() { map.width(self.class) } else { rule.clamp(1, map.width(self.class)) }
+    }
+}
 
 /// A chosen group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,14 +43,29 @@ pub struct Choice<'m> {
 /// `avoid` lists servers that the caller has just seen fail, before the map says so.
 #[must_use]
 pub fn choose<'m>(map: &'m ClusterMap, len: u64, seed: u64, avoid: &[NodeId]) -> Option<Choice<'m>> {
+    choose_in(map, Demand::default(), len, seed, avoid)
+}
+
+/// [`choose`] for any class and write rule.
+#[must_use]
+pub fn choose_in<'m>(
+    map: &'m ClusterMap,
+    demand: Demand,
+    len: u64,
+    seed: u64,
+    avoid: &[NodeId],
+) -> Option<Choice<'m>> {
+    let (class, width) = (demand.class, map.width(demand.class));
     let usable = |id: &NodeId| {
         !avoid.contains(id)
             && map.data.get(id).is_some_and(|n| n.state.takes_blocks() && n.capacity.free >= len)
     };
-    let is_whole =
-        |g: &&Group| g.members.len() >= map.layout.replica_count.into() && map.stayers(g).iter().all(usable);
-    let whole: Vec<&Group> = map.groups.values().filter(is_whole).collect();
-    let whole = apart(map, whole);
+    let is_whole = |g: &&Group| g.members.len() >= width && map.stayers(g).iter().all(usable);
+    let sampled = sample(map, class, seed).filter(is_whole).filter(|g| stands_apart(map, map.stayers(g)));
+    let mut whole: Vec<&Group> = sampled.collect();
+    if whole.is_empty() {
+        whole = apart(map, map.groups_of(class).filter(is_whole).collect());
+    }
     // Only the room of usable members counts, because the others do not get the block.
     let room = |g: &Group| {
         let free = |id: &NodeId| map.data.get(id).map(|n| n.capacity.free);
@@ -38,10 +74,13 @@ pub fn choose<'m>(map: &'m ClusterMap, len: u64, seed: u64, avoid: &[NodeId]) ->
     if let Some(group) = roomier(room, &whole, seed) {
         return Some(Choice { group, whole: true });
     }
-    let durable_min = usize::from(map.layout.durable_min.max(1));
+    if class.code().is_some() {
+        return None;
+    }
+    let durable_min = demand.durable_min(map);
     let mut partial: Vec<(usize, &Group)> = map
-        .groups
-        .values()
+        .groups_of(class)
+        .filter(|g| class == StorageClass::DEFAULT || g.members.len() >= width)
         .map(|g| (g.members.iter().filter(|m| usable(m)).count(), g))
         .filter(|(count, _)| *count >= durable_min)
         .collect();
@@ -49,6 +88,16 @@ pub fn choose<'m>(map: &'m ClusterMap, len: u64, seed: u64, avoid: &[NodeId]) ->
     partial.retain(|(count, _)| *count == most);
     let partial = apart(map, partial.into_iter().map(|(_, g)| g).collect());
     roomier(room, &partial, seed).map(|group| Choice { group, whole: false })
+}
+
+/// Groups of a class, drawn by `seed`; none if the class has so few that all can be looked at.
+fn sample(map: &ClusterMap, class: StorageClass, seed: u64) -> impl Iterator<Item = &Group> {
+    let first = class.group_ids().start().0;
+    let span = map.groups_of(class).next_back().map_or(0, |last| last.group.0.saturating_sub(first));
+    (0..if span > SAMPLE_LEN { SAMPLE_LEN } else { 0 }).filter_map(move |turn| {
+        let draw = xxhash_rust::xxh3::xxh3_64_with_seed(&turn.to_le_bytes(), seed) % u64::from(span);
+        map.groups.get(&GroupId(first + 1 + u32::try_from(draw).ok()?))
+    })
 }
 
 /// The groups whose members lie in different failure domains, or all groups if there are none of these.
@@ -135,6 +184,28 @@ mod tests {
         let chosen = seeds.filter_map(|seed| choose(&map, 1, seed, &[]));
         let roomy = chosen.filter(|choice| choice.group.members.contains(&NodeId(104))).count();
         assert!(roomy > 120, "{roomy} of 200 went where there is most room");
+    }
+
+    #[test]
+    fn writers_stay_in_their_class_and_older_clients_in_the_default_one() {
+        let mut map = ready(&["a", "b", "c", "d"]);
+        let classes = ["default", "1", "3+1"].map(|name| name.parse::<StorageClass>().unwrap());
+        for class in classes {
+            let groups = super::super::form_groups_in(&map, class, |_| true);
+            map.groups.extend(groups.into_iter().map(|g| (g.group, g)));
+        }
+        let class_of = |class, seed, avoid| {
+            choose_in(&map, Demand { class, write_rule: Some(1) }, 1, seed, avoid)
+                .map(|choice| choice.group.group.class())
+        };
+        assert!(classes.iter().all(|class| (0..20).all(|seed| class_of(*class, seed, &[]) == Some(*class))));
+        assert_eq!(class_of(classes[2], 0, &[NodeId(101)]), None, "a coded block needs all members");
+        let mut older = map.clone();
+        super::super::hide_classes(&mut older);
+        for (id, entry) in &older.groups {
+            assert_eq!(entry.members, map.groups[id].members);
+            assert!(map.groups_of(StorageClass::DEFAULT).any(|group| group.group == entry.group));
+        }
     }
 
     #[test]

@@ -3,7 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::types::{ClusterMap, Group, GroupId, Job, NodeId, Orders, Place, fitting};
+use crate::types::{
+    ClusterMap, DomainLabel, Group, GroupId, Job, NodeId, Orders, Place, StorageClass, fitting,
+};
 
 /// The fullness of a server without free space.
 const FULL: u64 = 1_000_000;
@@ -44,7 +46,7 @@ impl Space {
 pub struct Size {
     /// Their number.
     pub block_count: u64,
-    /// Their bytes.
+    /// The bytes that each stayer stores for them.
     pub len: u64,
 }
 
@@ -83,14 +85,18 @@ impl Facts {
     /// The groups that are not as they should be, each with its most urgent job.
     #[must_use]
     pub fn jobs<'m>(&self, map: &'m ClusterMap) -> Vec<(&'m Group, Job)> {
-        let replica_count = usize::from(map.layout.replica_count);
-        let domains_possible = domain_count(map, self.takers.keys()).min(replica_count);
+        let available = by_domain(map, self.takers.keys());
         let job = |group: &Group| {
-            if group.members.len() < replica_count {
+            let (class, width) = (group.group.class(), map.width(group.group.class()));
+            // An empty group of another class shrinks while the cluster has too few servers for that class.
+            let may_be_short = class != StorageClass::DEFAULT
+                && self.takers.len() < width
+                && self.size(group.group).len == 0;
+            if group.members.len() < width && !may_be_short {
                 return Some(Job::Repair);
             }
             let is_untidy =
-                group.members.len() > replica_count || domain_count(map, &group.members) < domains_possible;
+                group.members.len() > width || is_lopsided(&by_domain(map, &group.members), &available);
             let evicts = group.members.iter().filter_map(|node| self.evicts(group.group, *node)).min();
             evicts.or(is_untidy.then_some(Job::Rebalance))
         };
@@ -104,10 +110,10 @@ impl Facts {
         all().max().zip(all().min()).is_some_and(|(most, least)| most - least > GAP_MAX)
     }
 
-    /// The bytes of all blocks, each block counted once.
+    /// The bytes of one replica or one shard of each block of `class`.
     #[must_use]
-    pub fn total_len(&self) -> u64 {
-        self.sizes.values().map(|size| size.len).sum()
+    pub fn total_len(&self, class: StorageClass) -> u64 {
+        self.sizes.range(class.group_ids()).map(|(_, size)| size.len).sum()
     }
 
     /// The bytes that the takers can hold with `replica_count` replicas.
@@ -118,8 +124,28 @@ impl Facts {
     }
 }
 
+/// How many of `nodes` each failure domain has.
+fn by_domain<'m, 'n>(
+    map: &'m ClusterMap,
+    nodes: impl IntoIterator<Item = &'n NodeId>,
+) -> BTreeMap<&'m DomainLabel, usize> {
+    let mut counts = BTreeMap::new();
+    for server in nodes.into_iter().filter_map(|node| map.data.get(node)) {
+        *counts.entry(&server.domain).or_default() += 1;
+    }
+    counts
+}
+
+/// True if a member could move from the domain with the most members to one with at least two fewer.
+fn is_lopsided(members: &BTreeMap<&DomainLabel, usize>, available: &BTreeMap<&DomainLabel, usize>) -> bool {
+    let most = members.values().copied().max().unwrap_or(0);
+    most > 1
+        && available
+            .iter()
+            .any(|(domain, count)| members.get(domain).copied().unwrap_or(0) < (most - 1).min(*count))
+}
+
 /// The number of different failure domains of `nodes`.
 pub fn domain_count<'n>(map: &ClusterMap, nodes: impl IntoIterator<Item = &'n NodeId>) -> usize {
-    let domains = nodes.into_iter().filter_map(|node| Some(&map.data.get(node)?.domain));
-    domains.collect::<BTreeSet<_>>().len()
+    by_domain(map, nodes).len()
 }

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::types::{ClusterMap, DataNode, Group, GroupId, NodeId};
+use crate::types::{ClusterMap, DataNode, Group, NodeId, StorageClass};
 
 /// Most groups formed by one call. The next call continues, so that each change of the map stays a small
 /// record.
@@ -17,14 +17,25 @@ const NEW_GROUPS_MAX: usize = 64;
 /// parallel.
 #[must_use]
 pub fn form_groups(map: &ClusterMap) -> Vec<Group> {
-    let replica_count = usize::from(map.layout.replica_count.max(1));
-    let up: Vec<&DataNode> = map.data.values().filter(|n| n.state.takes_blocks()).collect();
+    form_groups_in(map, StorageClass::DEFAULT, |_| true)
+}
+
+/// [`form_groups`] for any class, from the servers that `may_join`.
+#[must_use]
+pub fn form_groups_in(
+    map: &ClusterMap,
+    class: StorageClass,
+    may_join: impl Fn(NodeId) -> bool,
+) -> Vec<Group> {
+    let replica_count = map.width(class);
+    let up: Vec<&DataNode> =
+        map.data.values().filter(|n| n.state.takes_blocks() && may_join(n.node)).collect();
     if up.len() < replica_count {
         return Vec::new();
     }
     let distinct: BTreeSet<_> = up.iter().map(|n| &n.domain).collect();
-    // With fewer domains than replicas the rule cannot be kept. Then members only have to be different
-    // servers.
+    // With fewer domains than replicas the rule cannot be kept. Then members are spread over the
+    // domains as evenly as possible.
     let by_domain = distinct.len() >= replica_count;
 
     // Groups from a time with fewer domains do not count.
@@ -33,27 +44,33 @@ pub fn form_groups(map: &ClusterMap) -> Vec<Group> {
     let is_whole = |group: &&Group| {
         group.members.len() >= replica_count && group.members.iter().all(|m| is_up.contains(m))
     };
-    let whole = map.groups.values().filter(is_whole).filter(counts);
+    let whole = map.groups_of(class).filter(is_whole).filter(counts);
     let mut groups: Vec<BTreeSet<NodeId>> = whole.map(|g| map.stayers(g).iter().copied().collect()).collect();
     let mut group_counts: BTreeMap<NodeId, usize> = BTreeMap::new();
     groups.iter().flatten().for_each(|node| *group_counts.entry(*node).or_default() += 1);
 
     let wanted = wanted_per_node(up.len(), replica_count);
-    let mut id = map.groups.keys().next_back().map_or(GroupId(1), |last| last.next());
+    let mut id =
+        map.groups_of(class).next_back().map_or(*class.group_ids().start(), |last| last.group).next();
     let mut new = Vec::new();
     let mut hopeless = BTreeSet::new();
-    while new.len() < NEW_GROUPS_MAX {
+    while new.len() < NEW_GROUPS_MAX && class.group_ids().contains(&id) {
         let count = |node: NodeId| group_counts.get(&node).copied().unwrap_or(0);
         let poorest = up
             .iter()
             .filter(|n| !hopeless.contains(&n.node) && count(n.node) < wanted)
             .min_by_key(|n| (count(n.node), n.node));
         let Some(first) = poorest else { break };
-        match partners(first, &up, &groups, replica_count, by_domain) {
+        match partners(first, &up, &groups, replica_count) {
             Some(members) if !groups.contains(&members) => {
                 members.iter().for_each(|node| *group_counts.entry(*node).or_default() += 1);
                 groups.push(members.clone());
-                new.push(Group { group: id, members: members.into_iter().collect() });
+                let mut members = Vec::from_iter(members);
+                if class.code().is_some() {
+                    // Readers ask only for data shards, so the parity must not always go to the same servers.
+                    members.rotate_left(id.0 as usize % replica_count);
+                }
+                new.push(Group { group: id, members });
                 id = id.next();
             }
             _ => {
@@ -80,14 +97,13 @@ fn wanted_per_node(up: usize, replica_count: usize) -> usize {
     }
 }
 
-/// `first` and its partners. Each partner is the server that shares the fewest groups with the members so
-/// far; among equals, the one in the fewest groups.
+/// `first` and its partners. Each partner is from the domain with the fewest members so far. There it is the
+/// server that shares the fewest groups with them; among equals, the one in the fewest groups.
 fn partners(
     first: &DataNode,
     up: &[&DataNode],
     groups: &[BTreeSet<NodeId>],
     replica_count: usize,
-    by_domain: bool,
 ) -> Option<BTreeSet<NodeId>> {
     let mut members: BTreeMap<NodeId, &DataNode> = BTreeMap::from([(first.node, first)]);
     while members.len() < replica_count {
@@ -101,11 +117,11 @@ fn partners(
                 *total += 1;
             }
         }
+        let neighbours = |n: &DataNode| members.values().filter(|m| m.domain == n.domain).count();
         let next = up
             .iter()
             .filter(|n| !members.contains_key(&n.node))
-            .filter(|n| !by_domain || members.values().all(|m| m.domain != n.domain))
-            .min_by_key(|n| (counts.get(&n.node).copied().unwrap_or_default(), n.node))?;
+            .min_by_key(|n| (neighbours(n), counts.get(&n.node).copied().unwrap_or_default(), n.node))?;
         members.insert(next.node, next);
     }
     Some(members.into_keys().collect())

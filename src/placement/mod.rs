@@ -1,5 +1,5 @@
 //! The pure choice of groups: which data servers form a group, which group takes a new block, and which
-//! group moves where.
+//! group moves where. `coding` computes the shards that the members of a coded group keep.
 //!
 //! `meta` forms groups when it commits them to the cluster map; `client` chooses among them without asking a
 //! server. Holds: the same map and the same seed give the same choice; there is no clock, randomness or
@@ -7,14 +7,17 @@
 //! Not here: copying blocks (`data`), and the order in which replicas are read (`client`).
 
 mod choose;
+pub mod coding;
 mod facts;
 mod form;
 mod moves;
+mod older_clients;
 
-pub use choose::{Choice, choose};
+pub use choose::{Choice, Demand, choose, choose_in};
 pub use facts::{Facts, Size, Space, domain_count};
-pub use form::form_groups;
-pub use moves::{Plan, call_back, plan, thin_out};
+pub use form::{form_groups, form_groups_in};
+pub use moves::{Plan, call_back, newcomers, plan, thin_out};
+pub use older_clients::hide_classes;
 
 #[cfg(test)]
 pub(crate) mod testing {

@@ -1,14 +1,14 @@
 //! Choosing the next moves: which group gets which server as a stayer, and which stayer becomes a leaver.
 //!
-//! `meta/upkeep` commits a [`Plan`] and asks again. Holds: a plan takes no member out of a group; a server
-//! counts with the bytes that it will keep when all moves have ended, so a plan does not depend on their
-//! progress. Not here: when a move has ended (`meta/upkeep`).
+//! `meta/upkeep` commits a [`Plan`] and asks again. Holds: a plan takes no member out of a group that has
+//! blocks; a server counts with the bytes that it will keep when all moves have ended, so a plan does not
+//! depend on their progress. Not here: when a move has ended (`meta/upkeep`).
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::facts::{Facts, GAP_MAX, Size, domain_count};
-use crate::types::{BLOCK_LEN_MAX, ClusterMap, Group, GroupId, Job, NodeId, UpkeepStep};
+use crate::types::{BLOCK_LEN_MAX, ClusterMap, Group, GroupId, Job, NodeId, StorageClass, UpkeepStep};
 
 /// Most moves in one plan, so that its command stays small.
 const MOVES_MAX: usize = 256;
@@ -37,17 +37,18 @@ pub struct Plan {
     pub uneven_len: u64,
 }
 
-/// Plans repairs and drains, for the groups with the fewest running members first; and then a rebalance.
+/// Plans repairs and drains, for the groups that can lose the fewest members first; and then a rebalance.
 #[must_use]
 pub fn plan(map: &ClusterMap, facts: &Facts) -> Plan {
     let mut planner = Planner::new(map, facts);
     planner.plan.uneven_len = planner.uneven_len();
     let mut jobs = facts.jobs(map);
     jobs.sort_by_cached_key(|(group, job)| {
-        (map.members(group.group).filter(|m| m.state.answers()).count(), *job)
+        let running = map.members(group.group).filter(|m| m.state.answers()).count();
+        ((running + 1).saturating_sub(group.group.class().needed()), *job)
     });
     for (group, _) in jobs {
-        if !planner.is_complete() {
+        if !planner.is_complete() && !planner.shrink(group) {
             planner.mend(group);
         }
     }
@@ -58,13 +59,14 @@ pub fn plan(map: &ClusterMap, facts: &Facts) -> Plan {
     planner.plan
 }
 
-/// The groups that `node` is leaving, with it as a stayer again in place of the newest one.
+/// The groups that `node` is leaving, with it as a stayer again in place of the newest one. Coded groups
+/// complete their moves, because the map does not say which shard a leaver has.
 #[must_use]
 pub fn call_back(map: &ClusterMap, node: NodeId) -> Vec<Group> {
     let back = |group: &Group| {
         let stayers = map.stayers(group);
         let is_leaver = group.members.contains(&node) && !stayers.contains(&node);
-        is_leaver.then(|| with_stayer(map, group, node, stayers.last().copied()))
+        (is_leaver && !is_coded(group)).then(|| with_stayer(map, group, node, stayers.last().copied()))
     };
     map.groups.values().filter_map(back).collect()
 }
@@ -75,7 +77,7 @@ pub fn call_back(map: &ClusterMap, node: NodeId) -> Vec<Group> {
 pub fn thin_out(map: &ClusterMap, facts: &Facts, replica_count: u8) -> Vec<Group> {
     let mut planner = Planner::new(map, facts);
     let mut changed = Vec::new();
-    for old in map.groups.values() {
+    for old in map.groups_of(StorageClass::DEFAULT) {
         let mut group = old.clone();
         for last in (usize::from(replica_count)..map.stayers(old).len()).rev() {
             let stayers = &mut group.members[..=last];
@@ -94,12 +96,25 @@ pub fn thin_out(map: &ClusterMap, facts: &Facts, replica_count: u8) -> Vec<Group
     changed
 }
 
-/// `group` with `new` as its last stayer, and `old` as a leaver.
+fn is_coded(group: &Group) -> bool {
+    group.group.class().code().is_some()
+}
+
+/// The stayers that may be new in a group that moves.
+#[must_use]
+pub fn newcomers<'g>(map: &ClusterMap, group: &'g Group) -> &'g [NodeId] {
+    let stayers = map.stayers(group);
+    if is_coded(group) { stayers } else { &stayers[stayers.len().saturating_sub(1)..] }
+}
+
+/// `group` with `old` as a leaver, and `new` as its last stayer; in a coded group, in the place of `old`.
 fn with_stayer(map: &ClusterMap, group: &Group, new: NodeId, old: Option<NodeId>) -> Group {
     let (stayers, leavers) = group.members.split_at(map.stayers(group).len());
-    let stayers = stayers.iter().copied().filter(|node| Some(*node) != old);
+    let place = stayers.iter().position(|node| Some(*node) == old).filter(|_| is_coded(group));
+    let mut stayers: Vec<NodeId> = stayers.iter().copied().filter(|node| Some(*node) != old).collect();
+    stayers.insert(place.unwrap_or(stayers.len()), new);
     let leavers = leavers.iter().copied().filter(|node| *node != new);
-    Group { group: group.group, members: stayers.chain([new]).chain(leavers).chain(old).collect() }
+    Group { group: group.group, members: stayers.into_iter().chain(leavers).chain(old).collect() }
 }
 
 struct Planner<'a> {
@@ -122,7 +137,9 @@ impl<'a> Planner<'a> {
             for node in stayers {
                 *kept.entry(*node).or_default() += len;
             }
-            if let Some(node) = stayers.last().filter(|_| len > 0 && facts.copying.contains(&group.group)) {
+            for node in
+                newcomers(map, group).iter().filter(|_| len > 0 && facts.copying.contains(&group.group))
+            {
                 *incoming.entry(*node).or_default() += 1;
             }
         }
@@ -155,29 +172,53 @@ impl<'a> Planner<'a> {
         self.facts.takers.get(&node).is_some_and(|space| space.free == 0)
     }
 
-    /// True if `node` shares its failure domain with a stayer of `group` other than `except`.
-    fn shares_domain(&self, group: &Group, node: NodeId, except: Option<NodeId>) -> bool {
+    /// The number of stayers of `group` in the failure domain of `node`, without `except`.
+    fn neighbours(&self, group: &Group, node: NodeId, except: Option<NodeId>) -> usize {
         let domain = |node: &NodeId| self.map.data.get(node).map(|server| &server.domain);
-        self.map.stayers(group).iter().any(|other| Some(*other) != except && domain(other) == domain(&node))
+        self.map
+            .stayers(group)
+            .iter()
+            .filter(|other| Some(**other) != except && domain(other) == domain(&node))
+            .count()
     }
 
     /// The job that needs a new stayer in `group` and is not paused, and the stayer to be replaced.
     fn vacancy(&self, group: &Group) -> Option<(Job, Option<NodeId>)> {
         let stayers = self.map.stayers(group);
-        let is_short = stayers.len() < usize::from(self.map.layout.replica_count);
+        let is_short = stayers.len() < self.map.width(group.group.class());
         let evicted = stayers.iter().filter_map(|n| Some((self.facts.evicts(group.group, *n)?, Some(*n))));
-        let crowded =
-            stayers.iter().filter(|n| self.is_at_rest(group) && self.shares_domain(group, **n, Some(**n)));
-        let crowded = crowded.max_by_key(|n| self.fullness(**n, 0)).map(|n| (Job::Rebalance, Some(*n)));
+        let neighbours = |node: NodeId| self.neighbours(group, node, Some(node));
+        let crowded = stayers.iter().filter(|n| self.is_at_rest(group) && neighbours(**n) > 0);
+        let crowded = crowded
+            .max_by_key(|n| (neighbours(**n), self.fullness(**n, 0)))
+            .map(|n| (Job::Rebalance, Some(*n)));
         let all = is_short.then_some((Job::Repair, None)).into_iter().chain(evicted).chain(crowded);
         all.filter(|(job, _)| !self.facts.orders.paused.contains(job)).min()
     }
 
     /// True if the group has just its stayers, and all of them can take part in a move.
     fn is_at_rest(&self, group: &Group) -> bool {
-        group.members.len() == usize::from(self.map.layout.replica_count)
+        group.members.len() == self.map.width(group.group.class())
             && !self.facts.copying.contains(&group.group)
             && group.members.iter().all(|node| self.facts.takers.contains_key(node))
+    }
+
+    /// Takes evicted members out of an empty group whose class is too wide for the cluster. Otherwise a class
+    /// that was used once would keep servers from being removed. False if the group is not such a one.
+    fn shrink(&mut self, group: &Group) -> bool {
+        let class = group.group.class();
+        let stays = |node: &NodeId| {
+            self.facts.evicts(group.group, *node).is_none_or(|job| self.facts.orders.paused.contains(&job))
+        };
+        let members: Vec<NodeId> = group.members.iter().copied().filter(stays).collect();
+        let shrinks = class != StorageClass::DEFAULT
+            && self.facts.size(group.group).len == 0
+            && self.facts.takers.len() < self.map.width(class)
+            && (1..group.members.len()).contains(&members.len());
+        if shrinks {
+            self.plan.moves.push(Group { group: group.group, members });
+        }
+        shrinks
     }
 
     /// Gives a group one of the stayers that it needs.
@@ -189,20 +230,24 @@ impl<'a> Planner<'a> {
         let may_join = |node: &NodeId| {
             !self.map.stayers(group).contains(node)
                 && (is_leaver(*node) || group.members.len() < Group::MEMBERS_MAX)
-                && (job != Job::Rebalance || !self.shares_domain(group, *node, old))
+                && (job != Job::Rebalance
+                    || old.is_some_and(|from| {
+                        self.neighbours(group, *node, old) < self.neighbours(group, from, old)
+                    }))
         };
         let candidates: Vec<NodeId> = self.facts.takers.keys().copied().filter(may_join).collect();
         let step = self.step(group);
         if candidates.iter().any(|node| self.has_room(*node, step)) && self.split(group, step) {
             return;
         }
-        // A leaver has the blocks already. But two full servers must not take turns.
-        let needs_room = |node: NodeId| !is_leaver(node) || old.is_some_and(|old| self.is_full(old));
+        // A leaver has the replicas already, but perhaps another shard. Two full servers must not take turns.
+        let needs_room =
+            |node: NodeId| !is_leaver(node) || is_coded(group) || old.is_some_and(|old| self.is_full(old));
         let successor = old.and_then(|old| self.facts.orders.drains.get(&old)?.successor);
         let fitting =
             candidates.iter().copied().filter(|node| !needs_room(*node) || self.has_room(*node, len));
         let best = fitting.min_by_key(|&node| {
-            let shares = self.shares_domain(group, node, old);
+            let shares = self.neighbours(group, node, old);
             (shares, !is_leaver(node), Some(node) != successor, self.fullness(node, len), self.kept(node))
         });
         match best {
@@ -319,7 +364,7 @@ impl<'a> Planner<'a> {
                 && !group.members.contains(&to)
                 && self.has_room(to, moved)
                 && self.fullness(to, moved).saturating_add(margin) <= self.fullness(from, 0)
-                && (!self.shares_domain(group, to, Some(from)) || self.shares_domain(group, from, Some(from)))
+                && self.neighbours(group, to, Some(from)) <= self.neighbours(group, from, Some(from))
         };
         let best = groups.iter().copied().filter(helps).min_by_key(|g| (len(g).max(step), Reverse(len(g))));
         best.map(|group| (group, step))

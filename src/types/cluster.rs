@@ -7,7 +7,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterId, Epoch, GroupId, NodeId, Timestamp};
+use super::{BlockRef, ClusterId, Epoch, GroupId, NodeId, StorageClass, Timestamp};
 
 /// Address of a node: `host:port`. A name is resolved at every connect, because a container may come back
 /// with another address.
@@ -120,7 +120,8 @@ pub struct MetaNode {
 pub struct Group {
     /// Identity.
     pub group: GroupId,
-    /// Its members: as many stayers as the replica count, and behind them the leavers of a move.
+    /// Its members: as many stayers as its class asks for, and behind them the leavers of a move. In a coded
+    /// group, the place of a stayer is the number of the shard that it keeps.
     pub members: Vec<NodeId>,
 }
 
@@ -178,7 +179,42 @@ impl ClusterMap {
     /// The members of `group` that stay in it. The others leave once these have all its blocks.
     #[must_use]
     pub fn stayers<'g>(&self, group: &'g Group) -> &'g [NodeId] {
-        &group.members[..group.members.len().min(self.layout.replica_count.max(1).into())]
+        &group.members[..group.members.len().min(self.width(group.group.class()))]
+    }
+
+    /// The number of servers that keep a block of `class`.
+    #[must_use]
+    pub fn width(&self, class: StorageClass) -> usize {
+        class.width().unwrap_or(self.layout.replica_count).max(1).into()
+    }
+
+    /// The groups of one class.
+    pub fn groups_of(&self, class: StorageClass) -> impl DoubleEndedIterator<Item = &Group> + Clone {
+        self.groups.range(class.group_ids()).map(|(_, group)| group)
+    }
+
+    /// The default class, and the classes that have groups.
+    #[must_use]
+    pub fn classes(&self) -> BTreeSet<StorageClass> {
+        let all = (0..=u8::MAX).filter_map(|byte| StorageClass::try_from(byte).ok());
+        all.filter(|class| *class == StorageClass::DEFAULT || self.groups_of(*class).next().is_some())
+            .collect()
+    }
+
+    /// The stayer that keeps a shard.
+    #[must_use]
+    pub fn keeper(&self, shard: &BlockRef) -> Option<&DataNode> {
+        let stayers = self.stayers(self.groups.get(&shard.group)?);
+        self.data.get(stayers.get(usize::from(shard.id.shard_number()?))?)
+    }
+
+    /// What `node` stores for a block: the block itself, or its shard. None if it keeps no shard of it.
+    #[must_use]
+    pub fn share(&self, block: BlockRef, node: NodeId) -> Option<BlockRef> {
+        if block.code().is_none() {
+            return Some(block);
+        }
+        block.shards().nth(self.groups.get(&block.group)?.members.iter().position(|member| *member == node)?)
     }
 
     /// The data servers that are members of a group.

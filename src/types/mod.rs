@@ -8,6 +8,7 @@ mod address;
 mod attr;
 mod block;
 mod claim;
+mod class;
 mod cluster;
 pub mod codec;
 mod cred;
@@ -22,6 +23,7 @@ mod name;
 mod params;
 mod records;
 mod room;
+mod shard;
 mod tally;
 mod time;
 mod update;
@@ -31,6 +33,7 @@ pub use address::AddressError;
 pub use attr::{Attr, FileKind, MODE_BITS, SetAttr, SetTime};
 pub use block::{BLOCK_LEN_MAX, BlockId, BlockRef, Checksum, PAGE_LEN, SECTOR_LEN};
 pub use claim::Claim;
+pub use class::{Code, StorageClass};
 pub use cluster::{
     Capacity, ClusterMap, DataNode, DomainLabel, Group, Layout, MetaNode, NodeAddress, NodeLoad, NodeState,
 };
@@ -55,6 +58,8 @@ pub use params::{
 };
 pub use records::{RecordRange, Records};
 pub use room::{Place, fitting};
+#[cfg(feature = "server")]
+pub(crate) use shard::RUN_LEN;
 pub use tally::{StateHash, Tally};
 pub use time::Timestamp;
 pub use update::{

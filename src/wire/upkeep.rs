@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::{BlockRef, Capacity, Drain, Epoch, GroupId, Job, NodeId};
+use crate::types::{BlockRef, Capacity, Drain, Epoch, GroupId, Job, NodeId, StorageClass};
 
 /// What a data server tells the leader about its background work.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,6 +102,8 @@ pub enum Order {
     Resume(Job),
     /// Each data server fetches at most this many bytes per second.
     Limit(u64),
+    /// The cluster has groups of this class from now on.
+    Class(StorageClass),
 }
 
 /// The leader's answer to an order.

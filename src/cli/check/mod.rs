@@ -5,6 +5,7 @@
 //! not grow with the number of blocks, because they come in pages.
 
 mod files;
+mod shards;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
@@ -195,7 +196,10 @@ async fn check(client: &Client, deep: bool) -> Result<Report, ClientError> {
             other => return Err(ClientError::Protocol(format!("{other:?} in answer to Blocks"))),
         };
         let mut page = Report::default();
+        let (coded, blocks): (Vec<_>, Vec<_>) = blocks.into_iter().partition(|block| block.code().is_some());
         check_page(client, &map, &blocks, deep, &bar, &mut page).await?;
+        check_coded(client, &map, &coded, deep, &mut page).await?;
+        bar.inc(coded.len() as u64);
         // If groups have changed meanwhile, the wrong servers may have been asked.
         if page.problem_count > 0 && repeats < REPEATS_MAX && client.refresh_map().await?.groups != map.groups
         {
@@ -329,10 +333,61 @@ async fn check_page(
     Ok(())
 }
 
+/// Asks for the shards of coded blocks. In the report, a shard counts as a replica.
+async fn check_coded(
+    client: &Client,
+    map: &ClusterMap,
+    blocks: &[BlockRef],
+    deep: bool,
+    report: &mut Report,
+) -> Result<(), ClientError> {
+    report.block_count += blocks.len() as u64;
+    let mut by_node: BTreeMap<NodeId, Vec<BlockRef>> = BTreeMap::new();
+    for (node, shard) in blocks.iter().flat_map(|block| shards::questions(map, *block)) {
+        by_node.entry(node).or_default().push(shard);
+    }
+    let chunk = if deep { VERIFY_DEEP } else { PAGE as usize };
+    let questions = by_node.iter().flat_map(|(node, asked)| asked.chunks(chunk).map(|c| (*node, c)));
+    let mut answers = stream::iter(questions)
+        .map(|(node, asked)| async move { (node, asked, ask(client, node, asked, deep).await) })
+        .buffer_unordered(VERIFY_IN_FLIGHT);
+    let mut found: BTreeMap<BlockId, Vec<shards::Found>> = BTreeMap::new();
+    while let Some((node, asked, answer)) = answers.next().await {
+        if let Err(reason) = &answer {
+            let count = BTreeSet::from_iter(asked.iter().map(|shard| shard.id.whole())).len();
+            report.replicas_untested += count as u64;
+            report.problem(format!("node {node}: {count} shards not tested: {reason}"));
+        }
+        for (shard, (state, is_readable)) in asked.iter().zip(answer.unwrap_or_default()) {
+            let one = shards::Found { node, shard: shard.id, state, is_readable };
+            found.entry(shard.id.whole()).or_default().push(one);
+        }
+    }
+    let mut harmed = BTreeMap::new();
+    for block in blocks {
+        let verdict = shards::judge(map, *block, &found.remove(&block.id).unwrap_or_default());
+        report.replicas_good += verdict.good_count;
+        if !verdict.bad.is_empty() || !verdict.is_readable {
+            harmed.insert(block.id, verdict);
+        }
+    }
+    let referenced = still_referenced(client, harmed.keys().copied().collect()).await?;
+    for (id, verdict) in harmed.into_iter().filter(|(id, _)| referenced.contains(id)) {
+        report.blocks_lost += u64::from(!verdict.is_readable && !verdict.bad.is_empty());
+        report.harm(id, if verdict.is_readable { Harm::Endangered } else { Harm::Unreadable });
+        for (state, text) in verdict.bad {
+            report.replicas_missing += u64::from(state == ReplicaState::Missing);
+            report.replicas_corrupt += u64::from(state == ReplicaState::Corrupt);
+            report.problem(text);
+        }
+    }
+    Ok(())
+}
+
 /// True if the block's group has leavers, and enough of its members have good replicas.
 fn is_moving(map: &ClusterMap, block: &BlockRef, good_count: u32) -> bool {
-    let wanted = map.layout.replica_count;
-    map.members(block.group).count() > wanted.into() && good_count >= wanted.into()
+    let wanted = map.width(block.group.class());
+    map.members(block.group).count() > wanted && good_count as usize >= wanted
 }
 
 /// The state of each replica of `blocks` on one server, and whether its bytes can be read. On a disk that has

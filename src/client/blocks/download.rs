@@ -70,7 +70,10 @@ fn rank(state: NodeState, avoided: bool, usual: Option<Duration>, draw: u64) -> 
 }
 
 impl Core {
-    fn replicas(&self, map: &ClusterMap, block: &BlockRef) -> Vec<Arc<DataServer>> {
+    fn replicas(&self, map: &ClusterMap, block: &BlockRef, offset: u32) -> Vec<Arc<DataServer>> {
+        // Any member answers for a coded block, but only the keeper of the bytes needs no other server.
+        let shard = block.shards().nth((offset / block.piece_len()) as usize);
+        let keeper = shard.and_then(|shard| map.keeper(&shard)).map(|keeper| keeper.node);
         let mut ranked: Vec<_> = map
             .members(block.group)
             .filter(|n| n.state != NodeState::Removed)
@@ -80,7 +83,7 @@ impl Core {
                 (rank(n.state, server.is_avoided(), server.usual(Work::Get), draw), server)
             })
             .collect();
-        ranked.sort_by_key(|(rank, _)| *rank);
+        ranked.sort_by_key(|((class, time), server)| (*class, Some(server.node) != keeper, *time));
         ranked.into_iter().map(|(_, server)| server).collect()
     }
 
@@ -96,6 +99,9 @@ impl Core {
         len: u32,
         deadline: Instant,
     ) -> Result<Bytes, Unread> {
+        if block.code().is_some() && block.cut(offset, len).count() > 1 {
+            return Box::pin(self.read_pieces(block, offset, len, deadline)).await;
+        }
         let unread = match self.read_replica(block, offset, len, deadline).await {
             Err(unread) if unread.is_damaged => unread,
             done => return done,
@@ -109,6 +115,23 @@ impl Core {
         let bytes = parts.freeze();
         let is_whole = offset == 0 && len == block.len;
         if is_whole && Checksum::of(&bytes) != block.checksum { Err(unread) } else { Ok(bytes) }
+    }
+
+    /// A range of a coded block, from all shards that have a part of it at once.
+    async fn read_pieces(
+        &self,
+        block: &BlockRef,
+        offset: u32,
+        len: u32,
+        deadline: Instant,
+    ) -> Result<Bytes, Unread> {
+        let parts = block.cut(offset, len).map(|(offset, len)| self.read_block(block, offset, len, deadline));
+        let bytes = Bytes::from(futures::future::try_join_all(parts).await?.concat());
+        if len == block.len && Checksum::of(&bytes) != block.checksum {
+            // Each member in turn puts the block together, and is named if it fails.
+            return self.read_replica(block, offset, len, deadline).await;
+        }
+        Ok(bytes)
     }
 
     /// `len` bytes of a block from one of its replicas.
@@ -125,7 +148,7 @@ impl Core {
         {
             map = newer;
         }
-        let mut waiting = self.replicas(&map, block).into_iter().peekable();
+        let mut waiting = self.replicas(&map, block, offset).into_iter().peekable();
         let mut unread = Unread { tried: Vec::new(), transient: false, is_slow: false, is_damaged: false };
         let request = DataRequest::Get { block: *block, offset, len };
         let ask = |server: Arc<DataServer>| {

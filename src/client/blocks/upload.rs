@@ -16,9 +16,9 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 
-use crate::placement::choose;
+use crate::placement::{Demand, choose_in, coding};
 use crate::runtime::{self, Instant};
-use crate::types::{BlockId, BlockRef, Checksum, ClusterMap, FsError, GroupId, NodeId};
+use crate::types::{BlockId, BlockRef, Checksum, ClusterMap, FsError, GroupId, NodeId, StorageClass};
 use crate::wire::message::{DataReply, DataRequest};
 use crate::wire::{Applied, RpcError};
 
@@ -94,8 +94,8 @@ fn pause_after(failed_count: u32) -> Duration {
 
 /// True if some group accepts blocks, but none has room for `len` bytes. The servers in `full` count as full
 /// whatever the map says.
-fn is_full(map: &ClusterMap, len: u64, full: &[NodeId]) -> bool {
-    choose(map, len, 0, full).is_none() && choose(map, 0, 0, &[]).is_some()
+fn is_full(map: &ClusterMap, demand: Demand, len: u64, full: &[NodeId]) -> bool {
+    choose_in(map, demand, len, 0, full).is_none() && choose_in(map, demand, 0, 0, &[]).is_some()
 }
 
 impl Core {
@@ -110,8 +110,25 @@ impl Core {
         session: &Session,
         bytes: Bytes,
         ids: &BlockIds,
+        deadline: Instant,
+    ) -> Result<BlockRef, ClientError> {
+        self.upload_in(session, bytes, ids, StorageClass::DEFAULT, None, deadline).await
+    }
+
+    /// [`Core::upload`] into a group of `class`. Without `write_rule`, that of the cluster holds.
+    ///
+    /// # Errors
+    /// The same. Only the default class waits for servers that are away or have just failed.
+    pub(in crate::client) async fn upload_in(
+        &self,
+        session: &Session,
+        bytes: Bytes,
+        ids: &BlockIds,
+        class: StorageClass,
+        write_rule: Option<u8>,
         mut deadline: Instant,
     ) -> Result<BlockRef, ClientError> {
+        let demand = Demand { class, write_rule };
         let began = runtime::now();
         let len = u32::try_from(bytes.len()).map_err(|_| ClientError::Protocol("block too long".into()))?;
         let checksum = Checksum::of(&bytes);
@@ -124,12 +141,14 @@ impl Core {
             if session.is_gone() {
                 return Err(ClientError::SessionExpired { session: session.id(), applied: Applied::No });
             }
-            if let Some(target) = self.target(u64::from(len), &full) {
+            if let Some(target) = self.target(demand, u64::from(len), &full) {
                 let id = ids.id(target.group, session);
-                let durable_min = usize::from(self.map().layout.durable_min.max(1));
-                let attempt = store(&target, id, checksum, &bytes, durable_min, deadline).await;
+                let block = BlockRef { id, group: target.group, len, checksum };
+                let durable_min = demand.durable_min(&self.map());
+                let shards = shards(&target, block, &bytes).await?;
+                let attempt = store(&target, block, &bytes, &shards, durable_min, deadline).await;
                 if attempt.durable_count >= durable_min {
-                    return Ok(BlockRef { id, group: target.group, len, checksum });
+                    return Ok(block);
                 }
                 last = attempt.last_error.unwrap_or(last);
                 // A slow link that broke has used up the time, so the deadline is renewed for another
@@ -142,7 +161,7 @@ impl Core {
                 if !attempt.full.is_empty() {
                     full.extend(attempt.full);
                     let map = self.fetch_room(deadline).await.unwrap_or_else(|_| self.map());
-                    if is_full(&map, u64::from(len), &full) {
+                    if is_full(&map, demand, u64::from(len), &full) {
                         return Err(FsError::NoSpace.into());
                     }
                 }
@@ -153,7 +172,14 @@ impl Core {
                 // A newer map may show servers that are back.
                 match self.fetch_room(deadline).await {
                     // Servers are up but have no room: waiting would not help.
-                    Ok(map) if is_full(&map, u64::from(len), &full) => return Err(FsError::NoSpace.into()),
+                    Ok(map) if is_full(&map, demand, u64::from(len), &full) => {
+                        return Err(FsError::NoSpace.into());
+                    }
+                    Ok(_) if self.target(demand, u64::from(len), &full).is_some() => continue,
+                    Ok(_) if class != StorageClass::DEFAULT => {
+                        let last = format!("too few data servers are up for the class {class}: {last}");
+                        return Err(ClientError::NotDurable { after: began.elapsed(), last });
+                    }
                     Ok(_) => {}
                     Err(error) => last = error.to_string(),
                 }
@@ -167,17 +193,21 @@ impl Core {
 
     /// Chooses a group and the members to send the block to. Servers that failed lately are avoided while
     /// there are others; servers in `full`, which have just refused this block, are never chosen.
-    fn target(&self, len: u64, full: &[NodeId]) -> Option<Target> {
+    fn target(&self, demand: Demand, len: u64, full: &[NodeId]) -> Option<Target> {
         let map = self.map();
         let mut avoided = self.data.avoided();
         avoided.extend(full);
         let seed = runtime::random_u64();
-        let (choice, avoid): (_, &[NodeId]) = match choose(&map, len, seed, &avoided) {
+        let (choice, avoid): (_, &[NodeId]) = match choose_in(&map, demand, len, seed, &avoided) {
             Some(choice) => (choice, &avoided),
-            None => (choose(&map, len, seed, full)?, &[]),
+            None if demand.class != StorageClass::DEFAULT => return None,
+            None => (choose_in(&map, demand, len, seed, full)?, &[]),
         };
+        // The leavers of a coded group get no shard.
+        let count = demand.class.code().map_or(usize::MAX, |_| map.width(demand.class));
         let usable = map
             .members(choice.group.group)
+            .take(count)
             .filter(|n| n.state.takes_blocks() && n.capacity.free >= len && !full.contains(&n.node));
         let (spare, servers): (Vec<_>, Vec<_>) =
             usable.map(|n| self.data.get(&map, n)).partition(|server| avoid.contains(&server.node));
@@ -185,24 +215,38 @@ impl Core {
     }
 }
 
+/// The shard of a coded block for each server of its target; empty for other blocks.
+type Shards = HashMap<NodeId, (BlockRef, Bytes)>;
+
+async fn shards(target: &Target, block: BlockRef, bytes: &Bytes) -> Result<Shards, ClientError> {
+    if block.code().is_none() {
+        return Ok(Shards::new());
+    }
+    let bytes = bytes.clone();
+    let shards = runtime::blocking("encode", move || coding::encode(&block, &bytes)).await;
+    let shards = shards.map_err(|error| ClientError::Protocol(format!("erasure coding failed: {error}")))?;
+    assert_eq!(target.servers.len(), shards.len(), "a coded group is chosen only if all stayers are usable");
+    Ok(target.servers.iter().map(|server| server.node).zip(block.shards().zip(shards)).collect())
+}
+
 /// Sends the block to the servers of the target, and to the spare ones if those fail or take long. Returns
 /// when all have answered, or when the time for the rest is over. Waits beyond `deadline` only while bytes
 /// move.
 async fn store(
     target: &Target,
-    id: BlockId,
-    checksum: Checksum,
+    block: BlockRef,
     bytes: &Bytes,
+    shards: &Shards,
     durable_min: usize,
     deadline: Instant,
 ) -> Attempt {
-    let began = runtime::now();
-    let request = DataRequest::Put { id, checksum };
+    let (began, id) = (runtime::now(), block.id);
     let usual = target.servers.iter().filter_map(|s| s.usual(Work::Put)).max();
     let put = |server: Arc<DataServer>| {
-        let (request, bytes) = (&request, bytes.clone());
+        let (share, bytes) = shards.get(&server.node).cloned().unwrap_or_else(|| (block, bytes.clone()));
+        let request = DataRequest::Put { id: share.id, checksum: share.checksum };
         async move {
-            let result = server.call(request, bytes, MOVING_MAX).await;
+            let result = server.call(&request, bytes, MOVING_MAX).await;
             (server, result)
         }
     };

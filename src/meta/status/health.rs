@@ -214,8 +214,8 @@ fn of_data_servers(map: &ClusterMap, data: &[DataNodeStatus], groups: GroupTotal
         );
     }
     if groups.lost > 0 {
-        let what = format!("{} groups have no server that answers", groups.lost);
-        add(Health::Down, what, "start one of their servers: until then their blocks cannot be read");
+        let what = format!("{} groups have no server that answers, or too few for their shards", groups.lost);
+        add(Health::Down, what, "start their servers: until then their blocks cannot be read");
     }
     reasons.extend(of_space(map));
     reasons

@@ -548,6 +548,11 @@ fn group_totals(map: &ClusterMap) -> GroupTotals {
         match group.members.iter().filter(answers).count() {
             0 => totals.lost += 1,
             n if n == group.members.len() => totals.whole += 1,
+            n if n < group.group.class().needed()
+                && group.members.len() >= map.width(group.group.class()) =>
+            {
+                totals.lost += 1
+            }
             _ => totals.not_whole += 1,
         }
     }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::placement::domain_count;
-use crate::types::{ClusterMap, Group, Job, NodeId};
+use crate::types::{ClusterMap, Group, Job, NodeId, StorageClass};
 use crate::wire::status::{Health, HealthReason, UpkeepStatus};
 
 /// Names repairs that have not ended, and moves that cannot go on.
@@ -12,7 +12,10 @@ pub(super) fn reasons(map: &ClusterMap, upkeep: Option<&UpkeepStatus>) -> Vec<He
     let reason = |health, what| HealthReason { health, what, hint: "see `pohmelfs workers`".into() };
     let replica_count = map.layout.replica_count;
     let mut reasons = Vec::new();
-    let short = map.groups.values().filter(|group| group.members.len() < replica_count.into()).count();
+    let short = map
+        .groups_of(StorageClass::DEFAULT)
+        .filter(|group| group.members.len() < replica_count.into())
+        .count();
     if short > 0 {
         reasons.push(reason(
             Health::Degraded,
@@ -23,13 +26,14 @@ pub(super) fn reasons(map: &ClusterMap, upkeep: Option<&UpkeepStatus>) -> Vec<He
     let is_away = |node: &&NodeId| map.data.get(node).is_some_and(|server| !server.state.answers());
     let is_deserted = |group: &&Group| {
         let away = group.members.iter().filter(is_away).count();
-        (usize::from(replica_count)..group.members.len()).contains(&away)
+        let class = group.group.class();
+        (map.width(class)..group.members.len()).contains(&(away + class.needed() - 1))
     };
     let deserted = map.groups.values().filter(is_deserted).count();
     if deserted > 0 {
         reasons.push(HealthReason {
             health: Health::Down,
-            what: format!("{deserted} groups have lost as many servers as they have replicas"),
+            what: format!("{deserted} groups have lost more servers than their replicas or shards allow"),
             hint: "start one of these servers again: `pohmelfs check` names the files that cannot be read"
                 .into(),
         });
@@ -50,8 +54,13 @@ pub(super) fn reasons(map: &ClusterMap, upkeep: Option<&UpkeepStatus>) -> Vec<He
 
 /// Names the data servers that keep replicas of the same blocks in one failure domain, and the reason.
 pub(super) fn of_domains(map: &ClusterMap) -> Vec<String> {
+    map.classes().into_iter().flat_map(|class| domains_of_class(map, class)).collect()
+}
+
+fn domains_of_class(map: &ClusterMap, class: StorageClass) -> Vec<String> {
+    let copies = if class.code().is_some() { "shards" } else { "replicas" };
     let mut sharing: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-    for group in map.groups.values() {
+    for group in map.groups_of(class) {
         let stayers = || map.stayers(group).iter().filter_map(|node| map.data.get(node));
         for server in stayers().filter(|one| stayers().filter(|other| other.domain == one.domain).count() > 1)
         {
@@ -59,15 +68,15 @@ pub(super) fn of_domains(map: &ClusterMap) -> Vec<String> {
         }
     }
     let up = map.data.values().filter(|server| server.state.takes_blocks());
-    let (count, wanted) = (domain_count(map, up.map(|server| &server.node)), map.layout.replica_count);
-    let why = if count < wanted.into() {
-        format!("{wanted} replicas need {wanted} domains, and the servers that are up have {count}")
+    let (count, wanted) = (domain_count(map, up.map(|server| &server.node)), map.width(class));
+    let why = if count < wanted {
+        format!("{wanted} {copies} need {wanted} domains, and the servers that are up have {count}")
     } else {
         "the rebalance separates them where another domain has room".to_owned()
     };
     let note = |(domain, names): (&str, BTreeSet<&str>)| {
         format!(
-            "{} keep replicas of the same blocks in the failure domain {domain}: {why}",
+            "{} keep {copies} of the same blocks in the failure domain {domain}: {why}",
             Vec::from_iter(names).join(", ")
         )
     };

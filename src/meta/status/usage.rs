@@ -79,7 +79,10 @@ fn short_groups(map: &ClusterMap) -> BTreeMap<GroupId, u64> {
     let short = map.groups.values().filter_map(|group| {
         let silent = group.members.len() - map.members(group.group).filter(|s| s.state.answers()).count();
         // During a move a group has more members than replicas: the new ones may have no block yet.
-        (silent > 0).then(|| (group.group, map.stayers(group).len().saturating_sub(silent) as u64))
+        // The shards that a read needs count as one replica.
+        let replica_count =
+            (map.stayers(group).len() + 1).saturating_sub(silent + group.group.class().needed());
+        (silent > 0).then_some((group.group, replica_count as u64))
     });
     short.collect()
 }

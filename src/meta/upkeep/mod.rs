@@ -23,7 +23,9 @@ use super::reader::StateReader;
 use crate::namespace::{self, Op};
 use crate::placement::{self, Facts, Plan, Size};
 use crate::runtime::{self, Failures, Instant};
-use crate::types::{ClusterMap, Epoch, FsError, Group, GroupId, Job, Level, Orders, UpkeepStep};
+use crate::types::{
+    ClusterMap, Epoch, FsError, Group, GroupId, Job, Level, Orders, StorageClass, UpkeepStep,
+};
 use crate::wire::RpcError;
 use crate::wire::status::{UpkeepStatus, WorkStatus};
 use crate::wire::upkeep::{Duties, Order, Ordered, Report};
@@ -106,7 +108,7 @@ impl Upkeep {
     pub(super) async fn order(&self, order: Order) -> Result<Ordered, RpcError> {
         let _deciding = self.deciding.lock().await;
         let (map, mut facts) = self.facts()?;
-        if matches!(order, Order::Drain(..) | Order::Policy { .. }) {
+        if matches!(order, Order::Drain(..) | Order::Policy { .. } | Order::Class(_)) {
             let Some(sizes) = self.sizes().filter(|_| self.table.lock().knows_all(&map, runtime::now()))
             else {
                 self.wants_census.store(true, Relaxed);
@@ -158,7 +160,8 @@ impl Upkeep {
         let _deciding = self.deciding.lock().await;
         let began = runtime::now();
         let (map, mut facts) = self.facts()?;
-        let may_plan = has_work && self.table.lock().knows_all(&map, began);
+        let knows_all = self.table.lock().knows_all(&map, began);
+        let may_plan = has_work && knows_all;
         facts.sizes = sizes.unwrap_or_default();
         let mut plan = if may_plan { placement::plan(&map, &facts) } else { Plan::default() };
         let (ended, drained) = {
@@ -167,6 +170,9 @@ impl Upkeep {
             table.expect(&plan.moves);
             (table.ended(&map), table.drained(&map, &facts))
         };
+        // `leader` forms the default groups, which data servers of older releases may join too.
+        let classes = map.classes().into_iter().filter(|class| knows_all && *class != StorageClass::DEFAULT);
+        let formed = classes.flat_map(|class| orders::new_groups(&map, &facts, class)).collect();
         let took = began.elapsed();
         if let Some(node) = drained {
             if self.commit(UpkeepStep::Remove { epoch: map.epoch, node }).await? {
@@ -175,7 +181,7 @@ impl Upkeep {
             return Ok(took);
         }
         plan.moves.retain(|moved| !ended.iter().any(|group| group.group == moved.group));
-        self.regroup(map.epoch, &[ended, plan.moves].concat()).await?;
+        self.regroup(map.epoch, &[ended, plan.moves, formed].concat()).await?;
         for (group, part_count) in plan.splits {
             *self.census.lock() = None;
             self.commit(UpkeepStep::Split { group, part_count }).await?;
@@ -210,7 +216,7 @@ impl Upkeep {
             for block in &page {
                 let size = sizes.entry(block.group).or_default();
                 size.block_count += 1;
-                size.len += u64::from(block.len);
+                size.len += u64::from(block.stored_len());
             }
             if page.len() < PAGE {
                 break;

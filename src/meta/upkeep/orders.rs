@@ -6,7 +6,9 @@
 use indicatif::HumanBytes;
 
 use crate::placement::{self, Facts};
-use crate::types::{ClusterMap, DataNode, Drain, Group, Layout, NodeId, NodeState, Orders, UpkeepStep};
+use crate::types::{
+    ClusterMap, DataNode, Drain, Group, Layout, NodeId, NodeState, Orders, StorageClass, UpkeepStep,
+};
 use crate::wire::upkeep::Order;
 
 /// The groups to change first and the step to commit then; none if nothing changes; or the refusal.
@@ -19,6 +21,7 @@ pub(super) fn judge(order: Order, map: &ClusterMap, mut facts: Facts) -> Verdict
         Order::Policy { replica_count, durable_min } => {
             return policy(map, &facts, replica_count, durable_min);
         }
+        Order::Class(class) => return add_class(map, &facts, class),
         Order::Drain(node, drain) => {
             let server = server(map, node)?;
             if server.state == NodeState::Removed {
@@ -58,6 +61,18 @@ pub(super) fn judge(order: Order, map: &ClusterMap, mut facts: Facts) -> Verdict
     Ok((orders != facts.orders).then_some((groups, UpkeepStep::Order(orders))))
 }
 
+/// The groups that `class` lacks. Only servers that send reports know classes.
+pub(super) fn new_groups(map: &ClusterMap, facts: &Facts, class: StorageClass) -> Vec<Group> {
+    placement::form_groups_in(map, class, |node| facts.takers.contains_key(&node))
+}
+
+fn add_class(map: &ClusterMap, facts: &Facts, class: StorageClass) -> Verdict {
+    let Some(width) = class.width() else { return Ok(None) };
+    require_servers(map, facts, class, width)?;
+    let groups = new_groups(map, facts, class);
+    Ok((!groups.is_empty()).then_some((Vec::new(), UpkeepStep::Regroup { epoch: map.epoch, groups })))
+}
+
 fn server(map: &ClusterMap, node: NodeId) -> Result<&DataNode, String> {
     map.data
         .get(&node)
@@ -73,26 +88,54 @@ fn may_drain(map: &ClusterMap, facts: &Facts, node: NodeId, drain: Drain) -> Res
     if map.grouped().contains(&node) { require_room(map, facts, map.layout.replica_count) } else { Ok(()) }
 }
 
-fn require_room(map: &ClusterMap, facts: &Facts, replica_count: u8) -> Result<(), String> {
-    let count = facts.takers.len();
-    if count < usize::from(replica_count) {
-        let all = map.data.values().filter(|server| server.state != NodeState::Removed).count();
-        return Err(format!(
-            "{replica_count} replicas need {replica_count} data servers that are up, run this release and stay, but \
-             there are {count} (of {all}). Add a data server, or choose fewer replicas with `pohmelfs policy set`"
-        ));
+/// What each block of a class is stored as.
+fn copies(class: StorageClass, width: u8) -> String {
+    if class.code().is_some() {
+        format!("the {width} shards of {class}")
+    } else {
+        format!("{width} replicas")
     }
-    let (len, room) = (facts.total_len(), facts.room(replica_count));
-    if len > room {
-        return Err(format!(
-            "the blocks of all files have {}, but {count} data servers have room for only {} with {replica_count} \
-             replicas. Add a data server, or remove {} of files",
+}
+
+fn require_servers(map: &ClusterMap, facts: &Facts, class: StorageClass, width: u8) -> Result<(), String> {
+    let count = facts.takers.len();
+    if count >= width.into() {
+        return Ok(());
+    }
+    let all = map.data.values().filter(|server| server.state != NodeState::Removed).count();
+    Err(format!(
+        "{} need {width} data servers that are up, run this release and stay, but there are {count} (of {all}). \
+         Add a data server, or choose fewer with `pohmelfs policy set`",
+        copies(class, width)
+    ))
+}
+
+/// An error unless the blocks of each class fit, and those of all classes together. The default class has
+/// `replica_count` replicas.
+fn require_room(map: &ClusterMap, facts: &Facts, replica_count: u8) -> Result<(), String> {
+    let fits = |what: &str, len: u64, room: u64| {
+        if len <= room {
+            return Ok(());
+        }
+        Err(format!(
+            "{what} have {}, but {} data servers have room for only {}. Add a data server, or remove {} of them",
             HumanBytes(len),
+            facts.takers.len(),
             HumanBytes(room),
             HumanBytes(len - room)
-        ));
+        ))
+    };
+    let mut stored = 0_u64;
+    for class in map.classes() {
+        let (width, len) = (class.width().unwrap_or(replica_count), facts.total_len(class));
+        if len > 0 || class == StorageClass::DEFAULT {
+            require_servers(map, facts, class, width)?;
+            let [len, room] = [len, facts.room(width)].map(|len| len.saturating_mul(class.needed() as u64));
+            fits(&format!("the files with {}", copies(class, width)), len, room)?;
+        }
+        stored = stored.saturating_add(len.saturating_mul(width.into()));
     }
-    Ok(())
+    fits("all replicas and shards", stored, facts.room(1))
 }
 
 fn policy(map: &ClusterMap, facts: &Facts, replica_count: Option<u8>, durable_min: Option<u8>) -> Verdict {

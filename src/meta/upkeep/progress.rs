@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::table::{Table, Wait};
-use crate::placement::{Facts, Plan};
+use crate::placement::{Facts, Plan, newcomers};
 use crate::types::{ClusterMap, Group, GroupId, Job, NodeId};
 use crate::wire::status::WorkStatus;
 use crate::wire::upkeep::Progress;
@@ -46,7 +46,7 @@ pub(super) fn of_moves(map: &ClusterMap, facts: &Facts, plan: &Plan, table: &Tab
             wait.map_or_else(String::new, |wait| describe(map, wait))
         };
         let copying = groups.clone().filter(|group| facts.copying.contains(&group.group));
-        let fetchers: BTreeSet<&NodeId> = copying.filter_map(|group| map.stayers(group).last()).collect();
+        let fetchers: BTreeSet<&NodeId> = copying.flat_map(|group| newcomers(map, group)).collect();
         let is_idle =
             groups.clone().count() + drains.count() == 0 && !(job == Job::Rebalance && begins_rebalance);
         if is_idle {

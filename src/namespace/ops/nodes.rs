@@ -10,7 +10,7 @@ use super::super::view::scan;
 use super::super::{Txn, View, ViewError, keys};
 use crate::types::{
     Capacity, DataNode, FsError, Group, GroupId, MetaNode, NodeId, NodeReport, NodeSpec, NodeState, Orders,
-    Timestamp, UpdateReply,
+    StorageClass, Timestamp, UpdateReply,
 };
 
 fn all<T: Record>(view: &dyn View, range: &keys::Range) -> Result<Vec<T>, ViewError> {
@@ -47,11 +47,12 @@ fn answering(view: &dyn View, node: NodeId) -> Result<NodeState, ViewError> {
     Ok(if orders(view)?.drains.contains_key(&node) { NodeState::Draining } else { NodeState::Up })
 }
 
-/// Groups whose members are all Up; all groups if there is none, because a lookup names servers even then.
+/// Default groups whose members are all Up; all if there is none, because a lookup names servers even then.
 pub(crate) fn healthy_groups(view: &dyn View) -> Result<Vec<GroupId>, ViewError> {
     let takers: Vec<NodeId> =
         data_nodes(view)?.iter().filter(|n| n.state.takes_blocks()).map(|n| n.node).collect();
-    let groups = groups(view)?;
+    let mut groups = groups(view)?;
+    groups.retain(|g| g.group.class() == StorageClass::DEFAULT);
     let whole = |g: &&Group| g.members.iter().all(|m| takers.binary_search(m).is_ok());
     let healthy: Vec<GroupId> = groups.iter().filter(whole).map(|g| g.group).collect();
     Ok(if healthy.is_empty() { groups.iter().map(|g| g.group).collect() } else { healthy })

@@ -57,8 +57,11 @@ fn split(txn: &mut Txn<'_>, group: GroupId, part_count: u8) -> Step<()> {
         return Err(FsError::Invalid.into());
     }
     let members = read::<Group>(&txn.records, &keys::group(group))?.ok_or(FsError::NotFound)?.members;
-    let highest = nodes::groups(&txn.records)?.last().map_or(0, |group| group.group.0);
-    let last = highest.checked_add(part_count.into()).ok_or(FsError::NoSpace)?;
+    let ids = group.class().group_ids();
+    let groups = nodes::groups(&txn.records)?;
+    let highest = groups.iter().map(|group| group.group).rfind(|id| ids.contains(id)).unwrap_or(group).0;
+    let last =
+        highest.checked_add(part_count.into()).filter(|last| *last <= ids.end().0).ok_or(FsError::NoSpace)?;
     // The tag takes the lowest of the new ids, so that the id after the highest group is always free.
     let parts: Vec<GroupId> = (highest + 1..=last).map(GroupId).collect();
     let tag = Routes::new(&txn.records).newest_tag(group)?;

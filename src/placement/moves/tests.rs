@@ -61,15 +61,19 @@ impl World {
     /// Returns the last plan, which has no steps.
     fn settle(&mut self) -> Plan {
         for _ in 0..1000 {
-            let replica_count = self.map.layout.replica_count.into();
-            self.map.groups.values_mut().for_each(|group| group.members.truncate(replica_count));
+            let stayers =
+                |group: &Group| Group { group: group.group, members: self.map.stayers(group).to_vec() };
+            self.put(self.map.groups.values().map(stayers).collect());
             self.report();
             let plan = plan(&self.map, &self.facts);
             if plan.moves.is_empty() && plan.splits.is_empty() {
                 return plan;
             }
             for group in &plan.moves {
-                assert!(self.map.groups[&group.group].members.iter().all(|m| group.members.contains(m)));
+                let old = &self.map.groups[&group.group].members;
+                assert!(old.iter().all(|m| group.members.contains(m)));
+                let changed = old.iter().zip(&group.members).filter(|(old, new)| old != new).count();
+                assert!(!is_coded(group) || changed <= 1, "the other stayers keep their shards");
                 assert_eq!(BTreeSet::from_iter(&group.members).len(), group.members.len(), "{group:?}");
                 self.moved += self.facts.size(group.group).len;
             }
@@ -84,7 +88,7 @@ impl World {
         let part = Size { block_count: block_count / count, len: len / count };
         self.facts.sizes.insert(old, part);
         for _ in 1..count {
-            let group = self.map.groups.keys().next_back().unwrap().next();
+            let group = self.map.groups_of(old.class()).next_back().unwrap().group.next();
             self.facts.sizes.insert(group, part);
             self.put(vec![Group { group, ..self.map.groups[&old].clone() }]);
         }
@@ -103,6 +107,47 @@ impl World {
 
 fn group(id: u32, members: &[u64]) -> Group {
     Group { group: GroupId(id), members: members.iter().copied().map(NodeId).collect() }
+}
+
+fn coded_groups(domains: &[&str]) -> Vec<Group> {
+    crate::placement::form_groups_in(&map_of(domains), "4+2".parse().unwrap(), |_| true)
+}
+
+/// With two shards in each of three racks, 4+2 outlasts the loss of a rack.
+#[test]
+fn shards_spread_evenly_over_too_few_domains_beside_replicas() {
+    let domains = ["a", "a", "a", "b", "b", "c", "c", "b", "c"];
+    let is_even = |map: &ClusterMap, group: &Group| {
+        ["a", "b", "c"]
+            .iter()
+            .all(|rack| group.members.iter().filter(|m| map.data[m].domain.0 == *rack).count() == 2)
+    };
+    assert!(coded_groups(&domains).iter().all(|group| is_even(&map_of(&domains), group)));
+    let groups = [coded_groups(&domains[..6]), form_groups(&map_of(&domains[..6]))].concat();
+    let mut world = World::of(map_of(&domains), groups, TOTAL / 20);
+    for lost in [None, Some(104)] {
+        lost.into_iter().for_each(|id| world.lose(id));
+        assert!(world.settle().homeless.is_empty() && world.facts.jobs(&world.map).is_empty());
+        for group in world.map.groups.values() {
+            assert!(
+                if is_coded(group) { is_even(&world.map, group) } else { group.members.len() == 3 },
+                "{group:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn only_an_empty_group_shrinks_when_its_class_is_too_wide() {
+    let domains = ["a", "b", "c", "d", "e", "f"];
+    for (len, lengths) in [(BLOCK, vec![]), (0, vec![5])] {
+        let mut world = World::of(map_of(&domains), coded_groups(&domains), len);
+        world.lose(101);
+        let moves = plan(&world.map, &world.facts).moves;
+        assert_eq!(Vec::from_iter(moves.iter().map(|group| group.members.len())), lengths);
+        world.put(moves);
+        assert_eq!(world.facts.jobs(&world.map).is_empty(), len == 0);
+    }
 }
 
 #[test]
@@ -206,7 +251,7 @@ fn fewer_replicas_copy_nothing_and_more_copy_each_block_once() {
     assert_eq!((world.moved, world.gap()), (0, 0));
     world.map.layout.replica_count = 3;
     world.settle();
-    assert_eq!(world.moved, world.facts.total_len());
+    assert_eq!(world.moved, world.facts.total_len(StorageClass::DEFAULT));
 }
 
 /// The figures of `docs/data-servers.md`.

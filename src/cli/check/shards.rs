@@ -1,0 +1,53 @@
+//! Judges a coded block by what the members of its group said about its shards.
+//!
+//! Holds: a shard counts once, on whichever member it lies, so a move is no problem.
+
+use crate::types::{BlockId, BlockRef, ClusterMap, NodeId};
+use crate::wire::message::ReplicaState;
+
+/// What a server said about a shard.
+pub(super) struct Found {
+    pub node: NodeId,
+    pub shard: BlockId,
+    pub state: ReplicaState,
+    pub is_readable: bool,
+}
+
+/// The state of a coded block.
+pub(super) struct Verdict {
+    pub good_count: u64,
+    /// The shards that are missing or damaged, each with a sentence about it.
+    pub bad: Vec<(ReplicaState, String)>,
+    pub is_readable: bool,
+}
+
+/// Which server to ask about which shard: its keeper, and during a move all members.
+pub(super) fn questions(map: &ClusterMap, block: BlockRef) -> Vec<(NodeId, BlockRef)> {
+    let members = || map.members(block.group).map(|member| member.node);
+    if members().count() == block.shards().count() {
+        return members().zip(block.shards()).collect();
+    }
+    members().flat_map(|node| block.shards().map(move |shard| (node, shard))).collect()
+}
+
+pub(super) fn judge(map: &ClusterMap, block: BlockRef, found: &[Found]) -> Verdict {
+    let about = |shard: BlockRef| found.iter().filter(move |found| found.shard == shard.id);
+    let is_good = |shard: &BlockRef| about(*shard).any(|found| found.state == ReplicaState::Good);
+    let (good_count, needed) = (block.shards().filter(is_good).count(), block.group.class().needed());
+    let bad =
+        block.shards().enumerate().filter(|(_, shard)| !is_good(shard)).filter_map(|(number, shard)| {
+            let (state, what) = match map.keeper(&shard) {
+                None => (ReplicaState::Missing, "has no server".to_owned()),
+                Some(keeper) => {
+                    // A keeper that did not answer is reported as not tested.
+                    let state = about(shard).find(|found| found.node == keeper.node)?.state;
+                    let word = if state == ReplicaState::Missing { "missing" } else { "corrupt" };
+                    (state, format!("on node {} is {word}", keeper.node))
+                }
+            };
+            let left = format!("{good_count} good shards are left, {needed} are needed");
+            Some((state, format!("block {}: shard {number} {what}; {left}", block.id)))
+        });
+    let readable = block.shards().filter(|shard| about(*shard).any(|found| found.is_readable));
+    Verdict { good_count: good_count as u64, bad: bad.collect(), is_readable: readable.count() >= needed }
+}

@@ -1,0 +1,199 @@
+//! Reads coded blocks from their shards: for clients, and to rebuild a shard (decision 0033).
+//!
+//! ```text
+//! the shards with the wanted bytes -> other shards, and decode -> look for shards on all servers
+//! ```
+//!
+//! Each step begins when the one before fails or takes long. Holds: the server of each shard has verified its
+//! bytes; a whole block is compared with its checksum, so a shard is never rebuilt from wrong bytes.
+//! Not here: storing, scrubbing and handing over shards, which are blocks to the rest of the server.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+
+use super::core::{Core, rpc_error};
+use super::search;
+use super::store::StoreError;
+use crate::placement::coding;
+use crate::runtime;
+use crate::types::{BLOCK_LEN_MAX, BlockRef, Checksum, Code, RUN_LEN, SECTOR_LEN};
+use crate::wire::RpcError;
+
+/// After this time without an answer, one more shard is asked for: many times what a disk needs for a shard.
+const HEDGE: Duration = Duration::from_millis(250);
+
+/// `len` bytes of a coded block from `offset`.
+pub(super) async fn read(core: &Core, block: BlockRef, offset: u32, len: u32) -> Result<Bytes, RpcError> {
+    let is_valid = len > 0 && block.len <= BLOCK_LEN_MAX && offset.saturating_add(len) <= block.len;
+    let Some(code) = block.code().filter(|_| is_valid) else {
+        let reason = format!("{len} bytes at offset {offset} are no range of a coded block of {}", block.len);
+        return Err(RpcError::Refused { reason });
+    };
+    let piece_len = block.piece_len();
+    let number_at = |offset: u32| (offset / piece_len) as usize;
+    let mut parts = Vec::new();
+    if len > piece_len {
+        let wanted = number_at(offset)..number_at(offset + len - 1) + 1;
+        let pieces = gather(core, block, code, wanted, 0..piece_len).await?;
+        parts.extend(
+            block.cut(offset, len).map(|(at, len)| slice(&pieces[&number_at(at)], at % piece_len, len)),
+        );
+    } else {
+        for (at, len) in block.cut(offset, len) {
+            let (number, start) = (number_at(at), at % piece_len);
+            let runs = start / RUN_LEN * RUN_LEN..(start + len).next_multiple_of(RUN_LEN);
+            let pieces = gather(core, block, code, number..number + 1, runs).await?;
+            parts.push(slice(&pieces[&number], start % RUN_LEN, len));
+        }
+    }
+    let bytes = if let [only] = &parts[..] { only.clone() } else { parts.concat().into() };
+    if len == block.len { verified(block, bytes) } else { Ok(bytes) }
+}
+
+/// Computes the bytes of `shard` from the other shards of `block`.
+pub(super) async fn rebuild(core: &Core, block: BlockRef, shard: BlockRef) -> Result<Bytes, RpcError> {
+    let bytes = match read(core, block, 0, block.len).await {
+        // Shards are seldom damaged in the same place.
+        Err(RpcError::BlockCorrupt { .. }) => {
+            let mut sectors = Vec::new();
+            for offset in (0..block.len).step_by(SECTOR_LEN as usize) {
+                sectors.push(read(core, block, offset, SECTOR_LEN.min(block.len - offset)).await?);
+            }
+            verified(block, sectors.concat().into())?
+        }
+        bytes => bytes?,
+    };
+    let all = runtime::blocking("encode", move || coding::encode(&block, &bytes)).await.map_err(internal)?;
+    let wanted = block.shards().zip(all).find(|(named, _)| *named == shard);
+    wanted.map(|(_, bytes)| bytes).ok_or(RpcError::BlockNotFound { block: shard.id })
+}
+
+fn slice(bytes: &Bytes, start: u32, len: u32) -> Bytes {
+    bytes.slice(start as usize..(start + len) as usize)
+}
+
+fn verified(block: BlockRef, bytes: Bytes) -> Result<Bytes, RpcError> {
+    if Checksum::of(&bytes) == block.checksum {
+        Ok(bytes)
+    } else {
+        Err(RpcError::BlockCorrupt { block: block.id })
+    }
+}
+
+fn internal(error: impl std::fmt::Display) -> RpcError {
+    RpcError::Internal { reason: format!("erasure coding failed: {error}") }
+}
+
+/// The same `range` of the `wanted` data shards, and perhaps of others, by their numbers.
+async fn gather(
+    core: &Core,
+    block: BlockRef,
+    code: Code,
+    wanted: Range<usize>,
+    range: Range<u32>,
+) -> Result<BTreeMap<usize, Bytes>, RpcError> {
+    let mut shards: Vec<(usize, BlockRef)> = block.shards().enumerate().collect();
+    shards.sort_by_key(|(number, _)| !wanted.contains(number));
+    if wanted.len() == 1
+        && let Ok(bytes) = read_here(core, shards[0].1, range.clone()).await
+    {
+        return Ok([(wanted.start, bytes)].into());
+    }
+    // Readers that wait for a permit must leave room for the requests of other servers for shards.
+    if core.gathers.available_permits() == 0
+        && 2 * core.server.in_flight() > core.config.limits.in_flight as usize
+    {
+        return Err(RpcError::TooMany {
+            peer: core.address.clone(),
+            reason: "too many readers wait for shards".into(),
+        });
+    }
+    let _permit = core.gathers.acquire().await.map_err(internal)?;
+    let needed = usize::from(code.data_count);
+    let (mut known, mut running) = (BTreeMap::new(), FuturesUnordered::new());
+    let mut attempts = 0..2 * shards.len();
+    let mut at_once = wanted.len();
+    let mut failure = RpcError::BlockNotFound { block: block.id };
+    while !wanted.clone().all(|number| known.contains_key(&number)) {
+        if known.len() >= needed {
+            drop(running);
+            return runtime::blocking("decode", move || coding::decode(code, known)).await.map_err(internal);
+        }
+        while known.len() + running.len() < at_once
+            && let Some(attempt) = attempts.next()
+        {
+            let ((number, shard), searches) = (shards[attempt % shards.len()], attempt >= shards.len());
+            let range = range.clone();
+            if !known.contains_key(&number) {
+                running.push(async move { (number, read_shard(core, shard, range, searches).await) });
+            }
+        }
+        match runtime::timeout(HEDGE, running.next()).await {
+            Ok(None) => return Err(failure),
+            Ok(Some((number, Ok(bytes)))) => drop(known.insert(number, bytes)),
+            Ok(Some((_, Err(error)))) => {
+                at_once = at_once.max(needed);
+                failure = worse(core, block, failure, &error);
+            }
+            Err(_) => at_once = at_once.max(needed) + 1,
+        }
+    }
+    Ok(known)
+}
+
+/// The error for the reader after one more shard has failed. Damage comes first, because the reader then
+/// tries smaller ranges; then silence, because the reader then asks again.
+fn worse(core: &Core, block: BlockRef, so_far: RpcError, error: &RpcError) -> RpcError {
+    match (&so_far, error) {
+        (RpcError::BlockCorrupt { .. }, _) | (_, RpcError::BlockNotFound { .. }) => so_far,
+        (_, RpcError::BlockCorrupt { .. }) => RpcError::BlockCorrupt { block: block.id },
+        _ => RpcError::TooMany {
+            peer: core.address.clone(),
+            reason: format!("too few shards of block {} can be read: {error}", block.id),
+        },
+    }
+}
+
+/// A range of a shard: from this server or from the shard's keeper; with `searches`, from any other server.
+async fn read_shard(
+    core: &Core,
+    shard: BlockRef,
+    range: Range<u32>,
+    searches: bool,
+) -> Result<Bytes, RpcError> {
+    let (offset, len) = (range.start, range.end - range.start);
+    if searches && let Some(bytes) = search::relay(core, shard, offset, len).await? {
+        return Ok(bytes);
+    }
+    // After a search too, because the shard may have moved to this server meanwhile.
+    let here = read_here(core, shard, range).await;
+    let map = core.map();
+    match map.keeper(&shard).filter(|keeper| keeper.node != core.node && keeper.state.answers()) {
+        Some(keeper) if here.is_err() && !searches => search::get(core, keeper, shard, offset, len).await,
+        _ => here,
+    }
+}
+
+async fn read_here(core: &Core, shard: BlockRef, range: Range<u32>) -> Result<Bytes, RpcError> {
+    if !core
+        .store
+        .stat(shard.id)
+        .is_ok_and(|stored| (stored.len, stored.checksum) == (shard.len, shard.checksum))
+    {
+        return Err(RpcError::BlockNotFound { block: shard.id });
+    }
+    let was_known = core.store.is_corrupt(shard.id);
+    if let Some(bytes) = core.store.get_first(shard.id, range.clone()).await {
+        return Ok(bytes);
+    }
+    let bytes = core.with_store("get", move |store| store.get(shard.id, range)).await;
+    if !was_known && matches!(bytes, Err(StoreError::BlockCorrupt { .. })) {
+        core.catch_up.call();
+    }
+    bytes.map_err(|error| rpc_error(error, &core.address))
+}
