@@ -35,6 +35,7 @@
 //! `tests/tidy.rs` checks the order.
 
 pub use client::{Client, ClientError, ClientOptions, File, FileCursor, OpenOptions};
+pub use net::Key;
 pub use types::NodeAddress;
 
 pub mod types;

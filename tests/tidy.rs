@@ -102,6 +102,8 @@ const CONFINED: &[(&str, &[&str], &str)] = &[
             "src/runtime/",
             // Names of sockets.
             "src/net/unix.rs",
+            // A simulation has its keys in memory.
+            "src/net/keys/file.rs",
             // sled opens its files by itself.
             "src/meta/state/engine.rs",
             // Files of the user or the kernel, not of a server.

@@ -113,11 +113,12 @@ impl Core {
         settle: mpsc::UnboundedSender<Ticket>,
     ) -> Self {
         let budget = Arc::new(Semaphore::new(super::blocks::budget::units(options.memory_max)));
+        let key = servers.key.clone();
         Self {
             home: Handle::current(),
             servers,
             beside: Beside::default(),
-            data: DataServers::new(options.label.clone(), Handle::current()),
+            data: DataServers::new(options.label.clone(), key, Handle::current()),
             budget,
             ahead: Arc::new(Semaphore::new(super::blocks::budget::units(options.read_ahead_max))),
             sectors: SectorCache::new(options.cache_max),

@@ -154,6 +154,7 @@ impl ClientError {
         match self {
             Self::Rpc { last, .. } if matches!(**last, RpcError::Refused { .. }) => EIO,
             Self::Rpc { last, .. } if matches!(**last, RpcError::LevelTooLow { .. }) => EOPNOTSUPP,
+            Self::Rpc { last, .. } if last.is_bad_key() => rustix::io::Errno::ACCESS.raw_os_error(),
             Self::Rpc { .. } | Self::Unsettled { .. } | Self::GivenUp { .. } => ETIMEDOUT,
             Self::Closed | Self::NoServers => ENOTCONN,
             Self::Io(e) if e.kind() == io::ErrorKind::InvalidInput => FsError::Invalid.errno(),

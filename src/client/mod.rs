@@ -35,6 +35,7 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
+use crate::net::Key;
 use crate::runtime;
 use crate::types::{ClusterMap, Cred, NodeAddress, NodeId, SessionId};
 use crate::wire::RpcError;
@@ -92,22 +93,41 @@ impl fmt::Debug for Client {
 
 impl Client {
     /// Connects to any of the metadata servers at `addresses`, opens a session and fetches the cluster map.
-    /// Must be called inside a runtime.
+    /// Shows the key whose file the variable `POHMELFS_KEY` names, if any. Must be called inside a runtime.
     ///
     /// # Errors
-    /// When no server answers within `options.connect_timeout`.
+    /// When no server answers within `options.connect_timeout`; when the key is unusable, missing or refused.
     pub async fn connect(addresses: &[NodeAddress], options: ClientOptions) -> Result<Self, ClientError> {
+        let key = Key::from_env().map_err(|e| std::io::Error::new(std::io::ErrorKind::InvalidInput, e))?;
+        Self::connect_with_key(addresses, options, key).await
+    }
+
+    /// Like [`Client::connect`], with this key or without one, whatever `POHMELFS_KEY` says.
+    ///
+    /// # Errors
+    /// Those of [`Client::connect`].
+    pub async fn connect_with_key(
+        addresses: &[NodeAddress],
+        options: ClientOptions,
+        key: Option<Key>,
+    ) -> Result<Self, ClientError> {
         if addresses.is_empty() {
             return Err(ClientError::NoServers);
         }
         let (settle, settling) = mpsc::unbounded_channel();
         let cred = Arc::new(options.cred.clone());
         let deadline = runtime::now() + options.connect_timeout;
-        let core = Arc::new(Core::new(MetaServers::new(addresses, &options), options, settle));
+        let core = Arc::new(Core::new(MetaServers::new(addresses, &options, key), options, settle));
         core.first_map(deadline).await?;
         core.session(deadline).await?;
         workers::start(&core, settling);
         Ok(Self { _owner: Arc::new(Owner(core.clone())), core, cred, umask: 0 })
+    }
+
+    /// The key that it shows, if it has one.
+    #[must_use]
+    pub fn key(&self) -> Option<&Key> {
+        self.core.servers.key.as_ref()
     }
 
     /// The same client with the rights of `cred`.

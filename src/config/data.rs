@@ -40,10 +40,19 @@ pub struct DataConfig {
     /// `advertise` if it listens on all addresses.
     #[serde(default)]
     pub http_advertise: String,
-    /// Whether the page lists files. Everybody who reaches the HTTP port then sees all names, sizes and
-    /// owners.
+    /// Whether the page lists files. Unless the server requires keys, everybody who reaches the HTTP port
+    /// then sees all names, sizes and owners.
     #[serde(default)]
     pub http_files: bool,
+    /// The file from `pohmelfs keys server`; a relative path begins at the directory of the configuration.
+    /// Empty: no key, so everybody who reaches this server may do everything.
+    #[serde(default)]
+    #[schema(value_type = String)]
+    pub key_file: PathBuf,
+    /// True: although this server has a key, it also talks to clients and servers without one. For the time
+    /// in which a running cluster moves over to keys.
+    #[serde(default)]
+    pub allow_keyless: bool,
     /// HOST:PORT of the metadata servers to register with. A name is resolved at every connect and need not
     /// resolve at the start.
     pub meta_servers: Vec<String>,
@@ -145,6 +154,8 @@ impl DataConfig {
             http_listen: "127.0.0.1:8101".to_owned(),
             http_advertise: "127.0.0.1:8101".to_owned(),
             http_files: true,
+            key_file: PathBuf::new(),
+            allow_keyless: false,
             meta_servers: (1..=3).map(|i| format!("127.0.0.1:{}", 7000 + i)).collect(),
             directories: vec![PathBuf::from("/var/lib/pohmelfs/data-1")],
             mode: DirectoryMode::Spread,

@@ -27,7 +27,7 @@ pub const ENV_PREFIX: &str = "POHMELFS_";
 /// Variables with this prefix that mean something else. A test in `cli` compares them with the variables that
 /// the command line reads.
 const ENV_RESERVED: &[&str] =
-    &["cluster", "http", "bin", "log", "log_format", "threads", "config", "pretend", "parent"];
+    &["cluster", "http", "bin", "log", "log_format", "threads", "config", "pretend", "parent", "key", "keys"];
 
 /// The sources of a configuration. Flags win over the environment, and the environment wins over the file.
 #[derive(Clone, Debug, Default)]
@@ -88,6 +88,11 @@ pub(super) fn load<T: Serialize + DeserializeOwned>(
     let variables = set_variables_and_flags(source, file, part, &mut tree, &mut found);
     replace_too_large(&mut tree, example, &keys, &mut found);
     fill_missing("", &mut tree, &keys, &mut found);
+    if let (Some(Value::String(key_file)), Some(config)) = (tree.get_mut("key_file"), &source.file)
+        && !key_file.is_empty()
+    {
+        *key_file = config.with_file_name(&*key_file).to_string_lossy().into_owned();
+    }
     let config = serde_json::from_value(Value::Object(tree)).map_err(|e| ConfigError::Read(e.to_string()))?;
     let mut of_values = Mistakes::default();
     check(&config, &mut of_values);

@@ -42,10 +42,19 @@ pub struct MetaConfig {
     /// which others reach this server if it listens on all addresses.
     #[serde(default)]
     pub http_advertise: String,
-    /// Whether the page lists files. Everybody who reaches the HTTP port then sees all names, sizes and
-    /// owners.
+    /// Whether the page lists files. Unless the server requires keys, everybody who reaches the HTTP port
+    /// then sees all names, sizes and owners.
     #[serde(default)]
     pub http_files: bool,
+    /// The file from `pohmelfs keys server`; a relative path begins at the directory of the configuration.
+    /// Empty: no key, so everybody who reaches this server may do everything.
+    #[serde(default)]
+    #[schema(value_type = String)]
+    pub key_file: PathBuf,
+    /// True: although this server has a key, it also talks to clients and servers without one. For the time
+    /// in which a running cluster moves over to keys.
+    #[serde(default)]
+    pub allow_keyless: bool,
     /// Where this server keeps its log, snapshots and database.
     #[schema(value_type = String)]
     pub directory: PathBuf,
@@ -222,6 +231,8 @@ impl MetaConfig {
             http_listen: "127.0.0.1:8001".to_owned(),
             http_advertise: "127.0.0.1:8001".to_owned(),
             http_files: true,
+            key_file: PathBuf::new(),
+            allow_keyless: false,
             directory: PathBuf::from("/var/lib/pohmelfs/meta-1"),
             peers: (1..=3).map(peer).collect(),
             join: false,

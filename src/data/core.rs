@@ -307,7 +307,7 @@ impl Core {
             cluster: self.store.cluster(),
             ..Hello::new(Role::Data, self.config.name.clone())
         };
-        let options = ChannelOptions { node: Some(peer.node), ..ChannelOptions::default() };
+        let options = ChannelOptions { node: Some(peer.node), ..ChannelOptions::with_key(self.server.key()) };
         let channel = Channel::new(peer.address.clone(), hello, Class::Bulk, options);
         peers.insert(peer.node, channel.clone());
         channel

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::net::{Channel, ChannelOptions};
+use crate::net::{Channel, ChannelOptions, Key};
 use crate::runtime;
 use crate::types::{ClusterId, ClusterMap, NodeAddress, NodeId, NodeSpec, RetryClass, codec};
 use crate::wire::message::{MetaReply, MetaRequest, kind};
@@ -26,6 +26,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(800);
 #[derive(Debug)]
 pub(super) struct MetaServers {
     state: Mutex<State>,
+    key: Option<Key>,
 }
 
 #[derive(Debug)]
@@ -36,8 +37,8 @@ struct State {
     channels: Vec<Channel>,
 }
 
-fn open(address: &NodeAddress, hello: &Hello) -> Channel {
-    Channel::new(address.clone(), hello.clone(), Class::Metadata, ChannelOptions::default())
+fn open(address: &NodeAddress, hello: &Hello, key: Option<&Key>) -> Channel {
+    Channel::new(address.clone(), hello.clone(), Class::Metadata, ChannelOptions::with_key(key))
 }
 
 impl MetaServers {
@@ -47,11 +48,12 @@ impl MetaServers {
         node: NodeId,
         name: &str,
         cluster: Option<ClusterId>,
+        key: Option<Key>,
     ) -> Self {
         runtime::shuffle(&mut given);
         let hello = Hello { node: Some(node), cluster, ..Hello::new(Role::Data, name) };
-        let channels = given.iter().map(|address| open(address, &hello)).collect();
-        Self { state: Mutex::new(State { hello, given, channels }) }
+        let channels = given.iter().map(|address| open(address, &hello, key.as_ref())).collect();
+        Self { state: Mutex::new(State { hello, given, channels }), key }
     }
 
     /// From now on, connects to servers of `cluster` only.
@@ -59,7 +61,8 @@ impl MetaServers {
         let mut state = self.state.lock();
         if state.hello.cluster != Some(cluster) {
             state.hello.cluster = Some(cluster);
-            state.channels = state.channels.iter().map(|c| open(c.address(), &state.hello)).collect();
+            state.channels =
+                state.channels.iter().map(|c| open(c.address(), &state.hello, self.key.as_ref())).collect();
         }
     }
 
@@ -77,7 +80,7 @@ impl MetaServers {
         channels.retain(|c| map.has_meta_at(c.address()) || (given.contains(c.address()) && !is_gone(c)));
         for meta in map.meta.values() {
             if !channels.iter().any(|c| is_known(c, &meta.address, meta.node)) {
-                channels.push(open(&meta.address, hello));
+                channels.push(open(&meta.address, hello, self.key.as_ref()));
             }
         }
     }
@@ -124,7 +127,7 @@ impl MetaServers {
         };
         for (address, _) in strangers.into_iter().filter(|(_, theirs)| !formerly.contains(theirs)) {
             let hello = Hello { cluster: None, ..self.state.lock().hello.clone() };
-            let channel = open(&address, &hello);
+            let channel = open(&address, &hello, self.key.as_ref());
             for life in cluster.into_iter().chain(formerly.iter().copied()) {
                 match call(&channel, &request(Some(life)), ATTEMPT_TIMEOUT).await {
                     Ok(reply) => return Ok((reply, address)),
@@ -230,7 +233,7 @@ mod tests {
         let any = NodeAddress("127.0.0.1:0".into());
         let server = Server::bind(&any, hello, Leaderless, Limits::default(), &tasks).await.unwrap();
         let given = NodeAddress(server.local_addr().to_string());
-        let servers = MetaServers::new(vec![given.clone()], NodeId(101), "data-1", None);
+        let servers = MetaServers::new(vec![given.clone()], NodeId(101), "data-1", None, None);
         let named = NodeAddress("127.0.0.1:1".into());
         let meta =
             MetaNode { node: NodeId(1), name: "meta-1".into(), address: named.clone(), http: any.clone() };

@@ -14,7 +14,7 @@ use super::status::{DataStatusSource, spread};
 use super::store::{BlockStore, Identity, StoreConfig, StoreError};
 use super::{catch_up, directories, hand_over, membership, reclaim, report, scrub, troubles};
 use crate::config::DataConfig;
-use crate::net::{Limits, Server};
+use crate::net::{Key, KeyError, Limits, Server};
 use crate::runtime::disk::{Disk, RealDisk};
 use crate::runtime::{self, Tasks};
 use crate::types::NodeAddress;
@@ -27,6 +27,9 @@ pub enum StartError {
     /// Its directories cannot be used; the text names one and says what to do.
     #[error(transparent)]
     Store(#[from] StoreError),
+    /// Its key cannot be used.
+    #[error(transparent)]
+    Key(#[from] KeyError),
     /// Its address cannot be bound.
     #[error("{reason}")]
     Listen {
@@ -59,7 +62,20 @@ impl DataServer {
     /// # Errors
     /// As [`DataServer::start`].
     pub async fn start_on(disk: Arc<dyn Disk>, config: DataConfig) -> Result<Self, StartError> {
-        Self::start_with(disk, config, None).await
+        let key = Key::of_server(&config.key_file, config.allow_keyless)?;
+        Self::start_with(disk, config, key, None).await
+    }
+
+    /// As [`DataServer::start_on`], with `key` instead of the key that the configuration names.
+    ///
+    /// # Errors
+    /// As [`DataServer::start`].
+    pub async fn start_with_key(
+        disk: Arc<dyn Disk>,
+        config: DataConfig,
+        key: Option<Key>,
+    ) -> Result<Self, StartError> {
+        Self::start_with(disk, config, key, None).await
     }
 
     /// As [`DataServer::start`], with a process of `program` that watches each directory, so that the server
@@ -68,16 +84,18 @@ impl DataServer {
     /// # Errors
     /// As [`DataServer::start`].
     pub async fn start_kept(program: PathBuf, config: DataConfig) -> Result<Self, StartError> {
-        Self::start_with(Arc::new(RealDisk), config, Some(program)).await
+        let key = Key::of_server(&config.key_file, config.allow_keyless)?;
+        Self::start_with(Arc::new(RealDisk), config, key, Some(program)).await
     }
 
-    async fn start_with(
+    pub(crate) async fn start_with(
         disk: Arc<dyn Disk>,
         config: DataConfig,
+        key: Option<Key>,
         keeper: Option<PathBuf>,
     ) -> Result<Self, StartError> {
         let tasks = Tasks::new();
-        match Self::start_in(disk, config, keeper, &tasks).await {
+        match Self::start_in(disk, config, key, keeper, &tasks).await {
             Ok(server) => Ok(server),
             Err(error) => {
                 tasks.stop().await;
@@ -89,6 +107,7 @@ impl DataServer {
     async fn start_in(
         disk: Arc<dyn Disk>,
         mut config: DataConfig,
+        key: Option<Key>,
         keeper: Option<PathBuf>,
         tasks: &Tasks,
     ) -> Result<Self, StartError> {
@@ -116,6 +135,7 @@ impl DataServer {
             unix_socket: config.unix_socket,
             // Only a put carries bytes, and the store verifies their checksum sector by sector.
             payload_verified_by_handler: true,
+            key: key.clone(),
             ..Limits::default()
         };
         // The core needs the bound address, and requests need the core: until it is set, they are refused.
@@ -129,7 +149,7 @@ impl DataServer {
             config.advertise = local.to_string();
         }
         let given = config.meta_servers.iter().cloned().map(NodeAddress).collect();
-        let meta = MetaServers::new(given, store.node(), &config.name, cluster);
+        let meta = MetaServers::new(given, store.node(), &config.name, cluster, key);
         let address = config.address();
         let core = Arc::new(Core::new(config, address, store, server, meta));
         if late.set(Entrance(core.clone())).is_err() {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::RwLock;
 
-use crate::net::{Channel, ChannelOptions};
+use crate::net::{Channel, ChannelOptions, Key};
 use crate::types::{ClusterId, LogIndex, NodeAddress, NodeId, codec};
 use crate::wire::message::{Introduction, MetaReply, MetaRequest, PeerRequest, Process, Pulse, Topic, kind};
 use crate::wire::status::report_in;
@@ -20,6 +20,7 @@ use crate::wire::{Class, Hello, Program, RpcError};
 /// The other metadata servers.
 pub struct Peers {
     own: NodeId,
+    key: Option<Key>,
     configured: BTreeMap<NodeId, NodeAddress>,
     state: RwLock<State>,
 }
@@ -29,19 +30,25 @@ struct State {
     channels: BTreeMap<NodeId, Channel>,
 }
 
-fn open(node: NodeId, address: &NodeAddress, hello: &Hello) -> Channel {
-    let options = ChannelOptions { node: Some(node), ..ChannelOptions::default() };
+fn open(node: NodeId, address: &NodeAddress, hello: &Hello, key: Option<&Key>) -> Channel {
+    let options = ChannelOptions { node: Some(node), ..ChannelOptions::with_key(key) };
     Channel::new(address.clone(), hello.clone(), Class::Metadata, options)
 }
 
 impl Peers {
     /// Channels to all `addresses` except that of `own`. They connect when they are first used.
     #[must_use]
-    pub fn new(own: NodeId, addresses: &BTreeMap<NodeId, NodeAddress>, hello: &Hello) -> Self {
+    pub fn new(
+        own: NodeId,
+        addresses: &BTreeMap<NodeId, NodeAddress>,
+        hello: &Hello,
+        key: Option<Key>,
+    ) -> Self {
         let others = addresses.iter().filter(|(node, _)| **node != own);
-        let channels = others.map(|(node, address)| (*node, open(*node, address, hello))).collect();
+        let channels =
+            others.map(|(node, address)| (*node, open(*node, address, hello, key.as_ref()))).collect();
         let state = RwLock::new(State { hello: hello.clone(), channels });
-        Self { own, configured: addresses.clone(), state }
+        Self { own, key, configured: addresses.clone(), state }
     }
 
     /// Makes the channels lead to these members from now on. Must be called inside a runtime.
@@ -52,9 +59,14 @@ impl Peers {
         for (node, address) in members.iter().filter(|(node, _)| **node != self.own) {
             let address = self.configured.get(node).unwrap_or(address);
             if channels.get(node).is_none_or(|channel| channel.address() != address) {
-                channels.insert(*node, open(*node, address, hello));
+                channels.insert(*node, open(*node, address, hello, self.key()));
             }
         }
+    }
+
+    /// The key of this server, if it has one.
+    pub fn key(&self) -> Option<&Key> {
+        self.key.as_ref()
     }
 
     /// Ids of the other servers.
@@ -139,8 +151,11 @@ impl Peers {
     ) -> Result<(Introduction, Program), RpcError> {
         let hello = self.state.read().hello.clone();
         // A refused connection fails at once, but a server that is still starting gets the whole time.
-        let options =
-            ChannelOptions { node: Some(node), connect_timeout: deadline, ..ChannelOptions::default() };
+        let options = ChannelOptions {
+            node: Some(node),
+            connect_timeout: deadline,
+            ..ChannelOptions::with_key(self.key())
+        };
         let channel = Channel::new(address.clone(), hello, Class::Metadata, options);
         let introduction = decode(&call(&channel, &PeerRequest::Introduce, deadline).await?)?;
         Ok((introduction, channel.peer_program().unwrap_or_default()))
@@ -213,7 +228,7 @@ mod tests {
     async fn channels_follow_the_members_and_a_configured_address_goes_first() {
         let address = |text: &str| NodeAddress(text.to_owned());
         let configured = BTreeMap::from([(NodeId(1), address("a:1")), (NodeId(2), address("moved:1"))]);
-        let peers = Peers::new(NodeId(1), &configured, &Hello::new(Role::Meta, "meta-1"));
+        let peers = Peers::new(NodeId(1), &configured, &Hello::new(Role::Meta, "meta-1"), None);
         assert_eq!(peers.ids(), [NodeId(2)]);
         let mut members: BTreeMap<_, _> =
             [(1, "a:1"), (2, "b:1"), (4, "d:1")].map(|(id, at)| (NodeId(id), address(at))).into();

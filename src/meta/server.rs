@@ -22,7 +22,7 @@ use super::status::MetaStatusSource;
 use super::worker::{self, LeaderConfig};
 use super::{Machine, StoreError};
 use crate::config::MetaConfig;
-use crate::net::{Limits, Server};
+use crate::net::{Key, Limits, Server};
 use crate::runtime::disk::{Disk, RealDisk};
 use crate::runtime::{self, Tasks};
 use crate::types::{ClusterId, Level, MetaNode, NodeAddress, NodeId};
@@ -57,8 +57,21 @@ impl MetaServer {
     /// # Errors
     /// As [`MetaServer::start`].
     pub async fn start_on(disk: Arc<dyn Disk>, config: MetaConfig) -> Result<Self, StoreError> {
+        let key = Key::of_server(&config.key_file, config.allow_keyless);
+        Self::start_with_key(disk, config, key.map_err(|e| StoreError::new("starting", e))?).await
+    }
+
+    /// As [`MetaServer::start_on`], with `key` instead of the key that the configuration names.
+    ///
+    /// # Errors
+    /// As [`MetaServer::start`].
+    pub async fn start_with_key(
+        disk: Arc<dyn Disk>,
+        config: MetaConfig,
+        key: Option<Key>,
+    ) -> Result<Self, StoreError> {
         let tasks = Tasks::new();
-        match Self::start_in(disk, config, &tasks).await {
+        match Box::pin(Self::start_in(disk, config, key, &tasks)).await {
             Ok(server) => Ok(server),
             Err(e) => {
                 tasks.stop().await;
@@ -67,7 +80,12 @@ impl MetaServer {
         }
     }
 
-    async fn start_in(disk: Arc<dyn Disk>, config: MetaConfig, tasks: &Tasks) -> Result<Self, StoreError> {
+    async fn start_in(
+        disk: Arc<dyn Disk>,
+        config: MetaConfig,
+        key: Option<Key>,
+        tasks: &Tasks,
+    ) -> Result<Self, StoreError> {
         let node = config.node_id();
         let configured = config.servers();
         let addresses: BTreeMap<NodeId, NodeAddress> =
@@ -86,13 +104,13 @@ impl MetaServer {
         // Set from the beginning, so that a peer of another cluster neither takes our log nor sends us its
         // own.
         hello.cluster = identity.cluster();
-        let channels = PeerChannels::new(node, &addresses, &hello);
+        let channels = PeerChannels::new(node, &addresses, &hello, key.clone());
         refuse_misfits(&config, identity.cluster(), &channels).await?;
 
         let state_config = state_config(&config, disk.clone());
         let state = runtime::blocking("open-state", move || State::open(state_config)).await?;
 
-        let peers = Peers { addresses: addresses.clone(), hello: hello.clone() };
+        let peers = Peers { addresses: addresses.clone(), hello: hello.clone(), key: key.clone() };
         let machine: Arc<dyn Machine> = Arc::new(state.clone());
         let consensus = Consensus::start(raft_config(&config, disk), machine, peers, tasks).await?;
 
@@ -114,7 +132,7 @@ impl MetaServer {
             identity.adopt(cluster)?;
         }
         hello.cluster = identity.cluster();
-        let server = Server::bind(&listen, hello, Entrance(service.clone()), limits(&config), tasks)
+        let server = Server::bind(&listen, hello, Entrance(service.clone()), limits(&config, key), tasks)
             .await
             .map_err(|e| StoreError::new("starting", e))?;
         let local = server.local_addr();
@@ -225,7 +243,7 @@ fn bounds(config: &MetaConfig) -> Bounds {
     }
 }
 
-fn limits(config: &MetaConfig) -> Limits {
+fn limits(config: &MetaConfig, key: Option<Key>) -> Limits {
     Limits {
         connections_max: usize::try_from(config.limits.connection_count).unwrap_or(usize::MAX),
         in_flight_max: usize::try_from(config.limits.in_flight).unwrap_or(usize::MAX),
@@ -233,6 +251,7 @@ fn limits(config: &MetaConfig) -> Limits {
         rate_max: config.limits.requests_per_second,
         frame_limit,
         unix_socket: config.unix_socket,
+        key,
         ..Limits::default()
     }
 }

@@ -24,6 +24,7 @@ use crate::wire::{Applied, Class, Hello, Program, RpcError};
 use super::Reply;
 use super::calls::Answer;
 use super::connector::{self, Connection, Shared, Standing};
+use super::keys::Key;
 
 /// The first protocol version with a flag for requests that wait. A peer that agreed on an older version
 /// would break the connection over this flag, so it gets such requests as ordinary ones.
@@ -47,6 +48,16 @@ pub struct ChannelOptions {
     pub told_max: Duration,
     /// Decides which failures of this peer are logged. Channels to the same peer share it.
     pub failures: Arc<Failures>,
+    /// The key that the channel shows. The peer then has to show a server's key of the same cluster.
+    pub key: Option<Key>,
+}
+
+impl ChannelOptions {
+    /// The default options, with this key.
+    #[must_use]
+    pub fn with_key(key: Option<&Key>) -> Self {
+        Self { key: key.cloned(), ..Self::default() }
+    }
 }
 
 impl Default for ChannelOptions {
@@ -59,6 +70,7 @@ impl Default for ChannelOptions {
             node: None,
             told_max: Duration::MAX,
             failures: Arc::default(),
+            key: None,
         }
     }
 }

@@ -27,7 +27,9 @@ use crate::wire::frame::{Decoder, Flags, Frame, FrameError, Header, KIND_HELLO, 
 use crate::wire::{Applied, Class, Greeting, Hello, PROTOCOL_VERSION, Program, Role, RpcError};
 
 use super::calls::{Answer, Calls};
+use super::handshake::{self, Failed, Shown};
 use super::link::{Broken, Link, Outbox, Side};
+use super::pipe::Pipe;
 use super::{ChannelOptions, Reply, socket};
 
 /// A connection is broken if one side stops in the middle of a frame for this long. That is far longer than a
@@ -124,7 +126,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
             });
         }
         match attempt(&shared).await {
-            Ok((mut link, connection)) => {
+            Ok((mut link, connection, shown)) => {
                 let since = now();
                 match shared.options.failures.ended() {
                     Some((failures, lasted)) => {
@@ -133,7 +135,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
                     None => tracing::debug!(peer = %shared.address, class = ?shared.class, "connected"),
                 }
                 shared.standing.send_replace(Standing::Up(connection.clone()));
-                let broken = drive(&shared, &mut link, &connection).await;
+                let broken = drive(&shared, &mut link, &connection, shown.as_ref()).await;
                 // The state changes before the calls fail: a caller that is woken must not find the broken
                 // connection.
                 shared.standing.send_replace(Standing::Connecting);
@@ -178,25 +180,46 @@ async fn pause(shared: &Shared, backoff: &mut Duration) {
     *backoff = (*backoff * 2).min(shared.options.backoff_max);
 }
 
-async fn attempt(shared: &Shared) -> Result<(Link, Arc<Connection>), RpcError> {
+async fn attempt(shared: &Shared) -> Result<(Link, Arc<Connection>, Option<Shown>), RpcError> {
     let bound = shared.options.connect_timeout;
-    let unreachable = |reason: String| RpcError::Unreachable { peer: shared.address.clone(), reason };
-    match timeout(bound, greet(shared)).await {
-        Ok(outcome) => outcome,
-        Err(_) => Err(unreachable(format!("could not connect and exchange hellos within {bound:?}"))),
+    let late = |_| RpcError::Unreachable {
+        peer: shared.address.clone(),
+        reason: format!("could not connect and exchange hellos within {bound:?}"),
+    };
+    let began = now();
+    let (pipe, shown) = timeout(bound, open(shared)).await.map_err(late)??;
+    // A handshake takes round trips of its own, and shows that the peer is alive.
+    let left = if shown.is_some() { bound } else { bound.saturating_sub(began.elapsed()) };
+    let (link, connection) = timeout(left, greet(shared, pipe)).await.map_err(late)??;
+    Ok((link, connection, shown))
+}
+
+/// Connects, and shows the key if the channel has one.
+async fn open(shared: &Shared) -> Result<(Pipe, Option<Shown>), RpcError> {
+    let mut pipe = connect(shared).await?;
+    let Some(key) = &shared.options.key else { return Ok((pipe, None)) };
+    match Box::pin(handshake::call(&mut pipe, key)).await {
+        Ok(shown) => Ok((pipe, Some(shown))),
+        Err(Failed::Keyless) if key.allows_keyless() => Ok((connect(shared).await?, None)),
+        Err(failed) => Err(failed.of_call(&shared.address)),
     }
 }
 
-/// Connects and exchanges hellos.
-async fn greet(shared: &Shared) -> Result<(Link, Arc<Connection>), RpcError> {
+async fn connect(shared: &Shared) -> Result<Pipe, RpcError> {
+    let turn = shared.turn.load(Ordering::Relaxed);
+    let stream = socket::connect(&shared.address, turn, shared.options.silence_timeout).await;
+    stream
+        .map(Pipe::new)
+        .map_err(|e| RpcError::Unreachable { peer: shared.address.clone(), reason: e.to_string() })
+}
+
+/// Exchanges hellos.
+async fn greet(shared: &Shared, pipe: Pipe) -> Result<(Link, Arc<Connection>), RpcError> {
     let peer = || shared.address.clone();
     let unreachable = |e: std::io::Error| RpcError::Unreachable { peer: peer(), reason: e.to_string() };
     let bad = |reason: String| RpcError::BadFrame { peer: peer(), reason };
-    let turn = shared.turn.load(Ordering::Relaxed);
-    let stream =
-        socket::connect(&shared.address, turn, shared.options.silence_timeout).await.map_err(unreachable)?;
     let decoder = Decoder::new(|_| (Greeting::LEN_MAX, 0));
-    let mut link = Link::new(stream, decoder, usize::MAX, STALL_TIMEOUT, 0);
+    let mut link = Link::new(pipe, decoder, usize::MAX, STALL_TIMEOUT, 0);
     let outbox = Outbox::default();
     let hello = shared.hello.lock().clone();
     let greeting = Greeting { hello, class: shared.class, credits: shared.options.in_flight_max }.encode();
@@ -255,13 +278,14 @@ fn admit(shared: &Shared, server: &Hello) -> Result<u16, RpcError> {
     Ok(version)
 }
 
-async fn drive(shared: &Shared, link: &mut Link, connection: &Connection) -> Broken {
+async fn drive(shared: &Shared, link: &mut Link, connection: &Connection, shown: Option<&Shown>) -> Broken {
     let mut side = Caller { connection, shared, answers: Vec::new(), wakers: Vec::new() };
-    // Dropping either half loses nothing: the connection ends with this function.
+    // Dropping a branch loses nothing: the connection ends with this function.
     tokio::select! {
         biased;
         outcome = link.run(&connection.outbox, &mut side) => outcome.err().unwrap_or(Broken::Closed),
         broken = sweep(shared, connection) => broken,
+        reason = handshake::outlived(shown) => Broken::Outlived(reason),
     }
 }
 

@@ -22,12 +22,12 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 
 use crate::runtime::{BUFFER_KEPT_MIN, Buffer, Instant, Interval, interval, now, timeout, yield_now};
 use crate::wire::frame::{Decoder, Frame, FrameError, HEADER_LEN, Header};
 
-use super::stream::{ReadHalf, Stream, WriteHalf};
+use super::pipe::Pipe;
 
 /// Room for a read. Small frames are slices of it. 64 KiB is what a loopback socket delivers at once.
 const READ_LEN: usize = 64 << 10;
@@ -176,6 +176,9 @@ pub(super) enum Broken {
     /// The peer stopped in the middle of a frame, or takes nothing from us.
     #[error("no progress for {0:?}")]
     Stalled(Duration),
+    /// The key of one end was replaced or revoked, or has expired.
+    #[error("{0}")]
+    Outlived(String),
 }
 
 enum Event {
@@ -194,8 +197,7 @@ struct Body {
 
 /// One connection and its buffers.
 pub(super) struct Link {
-    read: ReadHalf,
-    write: WriteHalf,
+    pipe: Pipe,
     input: BytesMut,
     body: Option<Body>,
     decoder: Decoder,
@@ -221,17 +223,15 @@ pub(super) struct Link {
 
 impl Link {
     pub(super) fn new(
-        stream: Stream,
+        pipe: Pipe,
         decoder: Decoder,
         pause_above: usize,
         stall: Duration,
         page_offset: usize,
     ) -> Self {
-        let (read, write) = stream.into_split();
         let at = now();
         Self {
-            read,
-            write,
+            pipe,
             input: BytesMut::with_capacity(READ_LEN),
             body: None,
             decoder,
@@ -275,16 +275,7 @@ impl Link {
     /// Closes our direction after a last error, then reads and discards bytes for at most `bound`. Closing
     /// with unread bytes would reset the connection, and the peer could lose that last error.
     pub(super) async fn linger(&mut self, bound: Duration) {
-        let drained = async {
-            self.write.shutdown().await?;
-            loop {
-                self.input.clear();
-                if self.read.read_buf(&mut self.input).await? == 0 {
-                    return Ok::<(), io::Error>(());
-                }
-            }
-        };
-        match timeout(bound, drained).await {
+        match timeout(bound, self.pipe.drain()).await {
             Ok(Ok(())) | Err(_) => {}
             Ok(Err(error)) => tracing::debug!(%error, "connection broke at its end"),
         }
@@ -387,9 +378,9 @@ impl Link {
 
     /// Reads what has arrived, into the body of a large frame if one is under way, else into `input`.
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        let Some(body) = &mut self.body else { return pin!(self.read.read_buf(&mut self.input)).poll(cx) };
+        let Some(body) = &mut self.body else { return pin!(self.pipe.read_buf(&mut self.input)).poll(cx) };
         let mut room = ReadBuf::new(&mut body.memory[body.filled..]);
-        std::task::ready!(Pin::new(&mut self.read).poll_read(cx, &mut room))?;
+        std::task::ready!(Pin::new(&mut self.pipe).poll_read(cx, &mut room))?;
         let len = room.filled().len();
         body.filled += len;
         Poll::Ready(Ok(len))
@@ -484,8 +475,7 @@ impl Link {
                 *slice = IoSlice::new(part);
                 count += 1;
             }
-            let Poll::Ready(written) = Pin::new(&mut self.write).poll_write_vectored(cx, &slices[..count])
-            else {
+            let Poll::Ready(written) = self.pipe.poll_write(cx, &slices[..count]) else {
                 if moved {
                     self.written_at = now();
                 }

@@ -8,10 +8,14 @@
 mod calls;
 mod channel;
 mod connector;
+mod handshake;
+mod keys;
 mod link;
+mod lobby;
 mod local;
 mod meter;
 mod origin;
+mod pipe;
 mod serve;
 mod server;
 #[cfg(feature = "simulation")]
@@ -21,6 +25,11 @@ mod stream;
 mod unix;
 
 pub use channel::{Channel, ChannelOptions};
+pub use handshake::TLS_FIRST_BYTE;
+#[cfg(feature = "server")]
+pub use keys::Authority;
+pub use keys::{Key, KeyError, read_secret};
+pub use lobby::{Guest, Lobby};
 pub use server::{Handler, Limits, PeerInfo, Proof, Request, Server};
 pub use socket::{is_free, is_this_machine};
 pub use unix::{ROOT_SOCKETS, UnixSocket, make_own};

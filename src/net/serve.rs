@@ -34,11 +34,14 @@ use crate::wire::{Class, Greeting, PROTOCOL_VERSION, Role, RpcError};
 
 use super::Reply;
 use super::channel::WAITS_SINCE;
+use super::handshake::{self, Failed, Shown};
+use super::keys::Key;
 use super::link::{Broken, Link, Outbox, Side};
+use super::lobby::Guest;
 use super::meter::{Account, Stopwatch};
 use super::origin::{Place, Seat};
-use super::server::{Counted, Handler, PeerInfo, Proof, Request, Shared};
-use super::stream::Stream;
+use super::pipe::Pipe;
+use super::server::{Counted, Handler, PeerInfo, Proof, REFUSED_MAX, Request, Shared};
 
 /// How long a stopping server waits for the handlers of a connection.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -48,29 +51,97 @@ const FAREWELL_TIMEOUT: Duration = Duration::from_millis(500);
 /// busy.
 const BACKLOG_MAX: usize = 16 << 20;
 
-/// Tells a client that the server has too many connections.
-pub(super) async fn refuse(stream: Stream, shared: Arc<Shared>, _place: Counted) {
-    let stall = shared.limits.stall_timeout;
-    let mut link = Link::new(stream, Decoder::new(|_| (Greeting::LEN_MAX, 0)), BACKLOG_MAX, stall, HEAD_ROOM);
+/// Tells a client that the server has too many connections. `None`: too many are being told so, and this
+/// client only sees that the connection ends.
+pub(super) fn refuse(pipe: Pipe, shared: &Arc<Shared>) -> Option<impl Future<Output = ()> + use<>> {
+    let place = Counted::below(REFUSED_MAX, shared, |s| &s.refused)?;
     let busy = RpcError::Busy { peer: shared.address.clone() };
-    farewell(&mut link, &Outbox::default(), PROTOCOL_VERSION, 0, &busy).await;
+    Some(turn_away(pipe, busy).map(move |()| drop(place)))
 }
 
-/// Serves one accepted connection until it ends.
-pub(super) async fn connection<H: Handler>(
-    stream: Stream,
+async fn turn_away(pipe: Pipe, error: RpcError) {
+    let mut link = Link::new(pipe, Decoder::new(|_| (0, 0)), BACKLOG_MAX, FAREWELL_TIMEOUT, HEAD_ROOM);
+    farewell(&mut link, &Outbox::default(), PROTOCOL_VERSION, 0, &error).await;
+}
+
+/// Serves one accepted connection of a server that has a key. It gets a seat only after it was let in.
+pub(super) async fn guarded<H: Handler>(
+    pipe: Pipe,
     remote: SocketAddr,
+    key: Key,
+    guest: Guest,
+    shared: Arc<Shared>,
+    handler: Arc<H>,
+    stopping: StopSignal,
+) {
+    // Dropping the handshake closes the connection.
+    let entered = tokio::select! {
+        () = stopping.stopped() => return,
+        () = guest.displaced() => return,
+        entered = timeout(shared.limits.stall_timeout, Box::pin(let_in(pipe, remote, &key, &shared))) => entered,
+    };
+    let Ok(Some((pipe, shown))) = entered else { return };
+    if let Some(seat) = Seat::take(&shared, remote.ip()) {
+        Box::pin(connection(pipe, remote, shown, shared, handler, stopping, seat)).await;
+    } else if let Some(refusal) = refuse(pipe, &shared) {
+        refusal.await;
+    }
+}
+
+/// Asks the caller for its key. `None`: it has left, or was refused and told why.
+async fn let_in(
+    mut pipe: Pipe,
+    remote: SocketAddr,
+    key: &Key,
+    shared: &Shared,
+) -> Option<(Pipe, Option<Shown>)> {
+    let log = |error: &str| {
+        if let Some(failures) = shared.failures.failed(error) {
+            tracing::warn!(%remote, local = %shared.address, error, failures, "connection refused");
+        }
+    };
+    match handshake::answer(&mut pipe, key).await {
+        Ok(None) if !pipe.is_local && !key.allows_keyless() => {
+            log("it has no key");
+            let text = "this cluster needs a key: name its file with --key, -o key= or POHMELFS_KEY, for a \
+                        server with `key_file`";
+            turn_away(pipe, RpcError::bad_key(text.to_owned())).await;
+        }
+        Ok(shown) => return Some((pipe, shown)),
+        Err(Failed::Io(error)) => tracing::debug!(%remote, %error, "connection ended during its handshake"),
+        Err(failed) => {
+            log(&failed.to_string());
+            // This only gives the alert time to arrive.
+            let _ = timeout(FAREWELL_TIMEOUT, pipe.drain()).await;
+        }
+    }
+    None
+}
+
+fn proof(pipe: &Pipe, shown: Option<&Shown>, shared: &Shared) -> Proof {
+    match shown {
+        Some(shown) => Proof::Key(shown.info.clone()),
+        None if pipe.is_local && shared.limits.key.is_some() => Proof::LocalRoot,
+        None => Proof::Keyless,
+    }
+}
+
+/// Serves one connection that was let in, until it ends.
+pub(super) async fn connection<H: Handler>(
+    pipe: Pipe,
+    remote: SocketAddr,
+    shown: Option<Shown>,
     shared: Arc<Shared>,
     handler: Arc<H>,
     stopping: StopSignal,
     _seat: Seat,
 ) {
-    let stall = shared.limits.stall_timeout;
-    let mut link = Link::new(stream, Decoder::new(|_| (Greeting::LEN_MAX, 0)), BACKLOG_MAX, stall, HEAD_ROOM);
+    let (stall, proof) = (shared.limits.stall_timeout, proof(&pipe, shown.as_ref(), &shared));
+    let mut link = Link::new(pipe, Decoder::new(|_| (Greeting::LEN_MAX, 0)), BACKLOG_MAX, stall, HEAD_ROOM);
     let outbox = Arc::new(Outbox::default());
     let welcomed = tokio::select! {
         () = stopping.stopped() => return,
-        welcomed = timeout(stall, welcome(&mut link, &outbox, remote, &shared)) => welcomed,
+        welcomed = timeout(stall, welcome(&mut link, &outbox, remote, proof, &shared)) => welcomed,
     };
     let (peer, credits, version) = match welcomed {
         Ok(Ok(welcomed)) => welcomed,
@@ -109,7 +180,15 @@ pub(super) async fn connection<H: Handler>(
     let broken = tokio::select! {
         outcome = link.run(&outbox, &mut side) => outcome.err(),
         () = stopping.stopped() => None,
+        reason = handshake::outlived(shown.as_ref()) => Some(Broken::Outlived(reason)),
     };
+    end(link, side, broken).await;
+}
+
+/// Closes a connection. `broken` is none if the server stops.
+async fn end<H: Handler>(mut link: Link, mut side: Callee<H>, broken: Option<Broken>) {
+    let (outbox, shared) = (side.outbox.clone(), side.shared.clone());
+    let (remote, version) = (side.peer.remote, side.version);
     match broken {
         None => {
             link.stop_reading();
@@ -156,6 +235,7 @@ async fn welcome(
     link: &mut Link,
     outbox: &Outbox,
     remote: SocketAddr,
+    proof: Proof,
     shared: &Shared,
 ) -> Result<(PeerInfo, u32, u16), Option<RpcError>> {
     let bad = |reason: String| Some(bad_frame(remote, reason));
@@ -188,7 +268,7 @@ async fn welcome(
         name: hello.name,
         program: hello.program,
         version,
-        proof: Proof::Keyless,
+        proof,
     };
     Ok((peer, credits, version))
 }

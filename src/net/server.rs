@@ -20,8 +20,11 @@ use crate::wire::frame::{FrameLimit, WAITS_MAX, widest};
 use crate::wire::traffic::Traffic;
 use crate::wire::{Class, Hello, Program, Role, RpcError};
 
+use super::keys::Key;
+use super::lobby::Lobby;
 use super::meter::Meter;
 use super::origin::{Origins, Seat};
+use super::pipe::Pipe;
 use super::stream::Listener;
 use super::{Reply, serve, socket};
 
@@ -30,7 +33,9 @@ use super::{Reply, serve, socket};
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Most surplus connections that are told at the same time that there are too many. Each takes a second and
 /// some memory.
-const REFUSED_MAX: usize = 64;
+pub(super) const REFUSED_MAX: usize = 64;
+/// Most connections that have not shown a key yet: as many as may wait to be accepted. Each takes some KiB.
+const LOBBY_MAX: usize = super::BACKLOG as usize;
 /// Wait after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
@@ -133,6 +138,8 @@ pub struct Limits {
     /// The handler checks every payload against a checksum in the message, so the checksum of the frame is
     /// not compared: computing a second checksum of a block costs as much as the first.
     pub payload_verified_by_handler: bool,
+    /// The key of the server. Callers then have to show a key of the same cluster.
+    pub key: Option<Key>,
 }
 
 impl Default for Limits {
@@ -151,6 +158,7 @@ impl Default for Limits {
             frame_limit: widest,
             unix_socket: false,
             payload_verified_by_handler: false,
+            key: None,
         }
     }
 }
@@ -252,6 +260,12 @@ impl Server {
         self.shared.hello.lock().cluster = Some(cluster);
     }
 
+    /// Its key, if it has one.
+    #[must_use]
+    pub fn key(&self) -> Option<&Key> {
+        self.shared.limits.key.as_ref()
+    }
+
     /// What clients ask of this server.
     #[must_use]
     pub fn traffic(&self) -> Traffic {
@@ -272,6 +286,7 @@ impl Server {
 }
 
 async fn accept<H: Handler>(listener: Listener, shared: Arc<Shared>, handler: Arc<H>, tasks: Tasks) {
+    let lobby = Lobby::new(LOBBY_MAX);
     let stopping = tasks.stopping();
     loop {
         // Dropping `accept` loses no client: connections that only the kernel has accepted are reset with the
@@ -296,15 +311,21 @@ async fn accept<H: Handler>(listener: Listener, shared: Arc<Shared>, handler: Ar
             tracing::debug!(%remote, %error, "the connection ended before its first frame");
             continue;
         }
+        let (pipe, shared, handler) = (Pipe::new(stream), shared.clone(), handler.clone());
+        if let Some(key) = shared.limits.key.clone() {
+            let guest = lobby.enter(remote.ip());
+            let stopping = tasks.stopping();
+            tasks
+                .spawn("net-connection", serve::guarded(pipe, remote, key, guest, shared, handler, stopping));
+            continue;
+        }
         let Some(seat) = Seat::take(&shared, remote.ip()) else {
-            // Beyond this number clients only see that the connection ends.
-            if let Some(place) = Counted::below(REFUSED_MAX, &shared, |s| &s.refused) {
-                tasks.spawn("net-refusal", serve::refuse(stream, shared.clone(), place));
+            if let Some(refusal) = serve::refuse(pipe, &shared) {
+                tasks.spawn("net-refusal", refusal);
             }
             continue;
         };
-        let connection =
-            serve::connection(stream, remote, shared.clone(), handler.clone(), tasks.stopping(), seat);
+        let connection = serve::connection(pipe, remote, None, shared, handler, tasks.stopping(), seat);
         tasks.spawn("net-connection", connection);
     }
 }

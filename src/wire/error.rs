@@ -192,7 +192,23 @@ pub enum RpcError {
     },
 }
 
+/// The code of [`RpcError::bad_key`].
+const BAD_KEY: u16 = 2014;
+
 impl RpcError {
+    /// One end has no key, or refuses the key of the other. Released programs match all variants, so this
+    /// error has none of its own.
+    #[must_use]
+    pub const fn bad_key(text: String) -> Self {
+        Self::Other { code: BAD_KEY, text, retry: RetryClass::Never, applied: Applied::No }
+    }
+
+    /// True for an error of [`RpcError::bad_key`].
+    #[must_use]
+    pub const fn is_bad_key(&self) -> bool {
+        self.code() == BAD_KEY
+    }
+
     /// Error code on the wire and in JSON: 2xxx exchange, 3xxx metadata server, 4xxx data server.
     #[must_use]
     pub const fn code(&self) -> u16 {
@@ -232,7 +248,7 @@ impl RpcError {
     /// address is wrong then, and others may be right.
     #[must_use]
     pub const fn is_by_stranger(&self) -> bool {
-        matches!(self, Self::WrongCluster { .. } | Self::WrongService { .. })
+        matches!(self, Self::WrongCluster { .. } | Self::WrongService { .. }) || self.is_bad_key()
     }
 
     /// Where to try again.

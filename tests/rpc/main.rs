@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![allow(clippy::cast_possible_truncation, reason = "patterns of bytes are cut to bytes")]
 
+mod keys;
 mod limits;
 
 use std::sync::Arc;
@@ -35,6 +36,8 @@ const TOO_LONG: u16 = 0x106;
 const TINY: u16 = 0x107;
 /// Answers with the address of the caller.
 const WHENCE: u16 = 0x10a;
+/// Answers with what the caller has proved.
+const PROOF: u16 = 0x10b;
 /// Answer with one MiB, at once or after a moment.
 const LARGE: u16 = 0x108;
 const LARGE_LATER: u16 = 0x109;
@@ -64,6 +67,7 @@ impl Handler for Rig {
             WHENCE => {
                 return Ok(Reply { meta: from.remote.to_string().into_bytes().into(), ..Reply::default() });
             }
+            PROOF => return Ok(Reply { meta: format!("{:?}", from.proof).into(), ..Reply::default() }),
             ECHO_LATER => yield_now().await,
             GATED => {
                 self.0.waiting.fetch_add(1, Ordering::SeqCst);

@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::net::{Channel, ChannelOptions, Reply};
+use crate::net::{Channel, ChannelOptions, Key, Reply};
 use crate::runtime::{self, Failures, Handle, Instant};
 use crate::types::{Checksum, ClusterMap, DataNode, NodeAddress, NodeId, codec};
 use crate::wire::message::{DataReply, DataRequest, kind};
@@ -252,14 +252,15 @@ impl Way {
 #[derive(Debug)]
 pub(in crate::client) struct DataServers {
     label: String,
+    key: Option<Key>,
     home: Handle,
     open: Mutex<HashMap<NodeId, Arc<DataServer>>>,
 }
 
 impl DataServers {
     /// Starts without connections. New ones live in the runtime `home`.
-    pub(in crate::client) fn new(label: String, home: Handle) -> Self {
-        Self { label, home, open: Mutex::new(HashMap::new()) }
+    pub(in crate::client) fn new(label: String, key: Option<Key>, home: Handle) -> Self {
+        Self { label, key, home, open: Mutex::new(HashMap::new()) }
     }
 
     /// The connection to a data server; it is established at the first call.
@@ -270,8 +271,11 @@ impl DataServers {
         }
         let hello = Hello { cluster: Some(map.cluster), ..Hello::new(Role::Client, self.label.clone()) };
         let _home = self.home.enter();
-        let options =
-            ChannelOptions { node: Some(node.node), told_max: HEARD_MAX, ..ChannelOptions::default() };
+        let options = ChannelOptions {
+            node: Some(node.node),
+            told_max: HEARD_MAX,
+            ..ChannelOptions::with_key(self.key.as_ref())
+        };
         let server = Arc::new(DataServer {
             node: node.node,
             address: node.address.clone(),

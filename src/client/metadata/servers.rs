@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 
-use crate::net::{Channel, ChannelOptions};
+use crate::net::{Channel, ChannelOptions, Key};
 use crate::runtime::{self, Failures, Instant, Rounds, RuntimeId, current_runtime};
 use crate::types::{ClusterId, ClusterMap, InodeId, LogIndex, MetaNode, NodeAddress, NodeId, codec};
 use crate::wire::message::{MetaReply, MetaRequest, kind};
@@ -87,8 +87,8 @@ pub(in crate::client) struct MetaServer {
 }
 
 impl MetaServer {
-    fn new(address: NodeAddress, hello: &Hello, channel_count: usize) -> Self {
-        let options = ChannelOptions::default();
+    fn new(address: NodeAddress, hello: &Hello, channel_count: usize, key: Option<&Key>) -> Self {
+        let options = ChannelOptions::with_key(key);
         Self {
             home: Arc::new(Line::new(&address, hello, channel_count, &options)),
             others: RwLock::default(),
@@ -243,6 +243,7 @@ pub(in crate::client) struct Majority {
 
 /// All metadata servers that a client knows.
 pub(in crate::client) struct MetaServers {
+    pub(in crate::client) key: Option<Key>,
     hello: Mutex<Hello>,
     channel_count: usize,
     spread: Spread,
@@ -264,15 +265,22 @@ pub(in crate::client) struct MetaServers {
 
 impl MetaServers {
     /// The servers at `addresses`, in random order, so that clients spread over the servers.
-    pub(in crate::client) fn new(addresses: &[NodeAddress], options: &ClientOptions) -> Self {
+    pub(in crate::client) fn new(
+        addresses: &[NodeAddress],
+        options: &ClientOptions,
+        key: Option<Key>,
+    ) -> Self {
         let mut given = addresses.to_vec();
         given.sort();
         given.dedup();
         runtime::shuffle(&mut given);
         let hello = Hello::new(Role::Client, options.label.clone());
-        let open = |a: &NodeAddress| Arc::new(MetaServer::new(a.clone(), &hello, options.channel_count));
+        let open = |a: &NodeAddress| {
+            Arc::new(MetaServer::new(a.clone(), &hello, options.channel_count, key.as_ref()))
+        };
         let list = given.iter().map(open).collect();
         Self {
+            key,
             hello: Mutex::new(hello),
             channel_count: options.channel_count,
             spread: options.spread,
@@ -443,7 +451,8 @@ impl MetaServers {
             // probe finds out and not a call.
             let is_silent = new.iter().any(|s| s.is_suspect() && s.node() == Some(meta.node));
             new.push(kept.unwrap_or_else(|| {
-                let server = MetaServer::new(meta.address.clone(), &hello, self.channel_count);
+                let server =
+                    MetaServer::new(meta.address.clone(), &hello, self.channel_count, self.key.as_ref());
                 server.suspect.store(is_silent, Ordering::Relaxed);
                 Arc::new(server)
             }));
@@ -466,7 +475,7 @@ mod tests {
     #[tokio::test]
     async fn a_suspect_gets_calls_only_when_all_are() {
         let options = ClientOptions { spread: Spread::Even, ..ClientOptions::default() };
-        let servers = MetaServers::new(&addresses(&["a:1", "b:1", "c:1"]), &options);
+        let servers = MetaServers::new(&addresses(&["a:1", "b:1", "c:1"]), &options, None);
         let bad = servers.list()[1].clone();
         assert!(bad.failed(&RpcError::NoLeader));
         for _ in 0..9 {
@@ -482,7 +491,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_pinned_client_moves_once_a_failure() {
-        let servers = MetaServers::new(&addresses(&["a:1", "b:1"]), &ClientOptions::default());
+        let servers = MetaServers::new(&addresses(&["a:1", "b:1"]), &ClientOptions::default(), None);
         let start = servers.start();
         servers.leave(start);
         servers.leave(start);
@@ -491,7 +500,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_map_adds_servers_and_keeps_the_given_ones() {
-        let servers = MetaServers::new(&addresses(&["a:1"]), &ClientOptions::default());
+        let servers = MetaServers::new(&addresses(&["a:1"]), &ClientOptions::default(), None);
         let mut map = ClusterMap::default();
         for (node, address) in [(1, "a:1"), (2, "b:1"), (3, "c:1")] {
             let address = NodeAddress(address.into());
@@ -512,7 +521,7 @@ mod tests {
     #[tokio::test]
     async fn a_server_that_moved_is_asked_where_the_map_says() {
         let fake = Fake::start(1, 0).await;
-        let servers = MetaServers::new(&fake.addresses(), &ClientOptions::default());
+        let servers = MetaServers::new(&fake.addresses(), &ClientOptions::default(), None);
         let given = servers.list()[0].clone();
         // On a slow machine the first attempts may time out.
         let heard = async {
@@ -539,7 +548,7 @@ mod tests {
     /// Addresses from the options may be other names of servers in the map, until they fail to answer.
     #[tokio::test]
     async fn silent_addresses_make_room_for_addresses_of_the_map() {
-        let servers = MetaServers::new(&addresses(&["x:1", "y:1"]), &ClientOptions::default());
+        let servers = MetaServers::new(&addresses(&["x:1", "y:1"]), &ClientOptions::default(), None);
         let mut map = ClusterMap::default();
         for (node, address) in [(4, "d:1"), (5, "e:1")] {
             let address = NodeAddress(address.into());

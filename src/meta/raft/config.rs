@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::net::Key;
 use crate::runtime::disk::{Disk, RealDisk};
 use crate::types::{NodeAddress, NodeId};
 use crate::wire::Hello;
@@ -145,4 +146,6 @@ pub struct Peers {
     pub addresses: BTreeMap<NodeId, NodeAddress>,
     /// Sent first on each connection.
     pub hello: Hello,
+    /// The key of this server, if it has one.
+    pub key: Option<Key>,
 }

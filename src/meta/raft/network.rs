@@ -106,7 +106,10 @@ impl Network {
     pub(super) fn channel(&self, node: u64, address: &NodeAddress, lane: Lane) -> Channel {
         let mut channels = self.channels.lock();
         let channel = channels.entry((node, lane)).or_insert_with(|| {
-            let mut options = ChannelOptions { node: Some(NodeId(node)), ..ChannelOptions::default() };
+            let mut options = ChannelOptions {
+                node: Some(NodeId(node)),
+                ..ChannelOptions::with_key(self.peers.key.as_ref())
+            };
             let class = if lane == Lane::Bulk {
                 Class::Bulk
             } else {

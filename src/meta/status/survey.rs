@@ -14,7 +14,7 @@ use tokio::sync::Mutex;
 
 use super::super::peers::Peers;
 use crate::namespace::SessionInfo;
-use crate::net::{Channel, ChannelOptions};
+use crate::net::{Channel, ChannelOptions, Key};
 use crate::runtime::{self, Instant};
 use crate::types::{ClusterMap, DataNode, NodeId, NodeState, codec};
 use crate::wire::message::{DataReply, DataRequest, kind};
@@ -52,7 +52,7 @@ impl Surveyor {
         if let Some((_, answers)) = state.last.as_ref().filter(|(at, _)| at.elapsed() < FRESH) {
             return answers.clone();
         }
-        state.follow(map, &own.name);
+        state.follow(map, &own.name, peers.key());
         let channels = &state.channels;
         let data = map.data.values().filter(|server| server.state != NodeState::Removed);
         let data = data.map(|server| async move {
@@ -78,14 +78,14 @@ impl Surveyor {
 }
 
 impl State {
-    fn follow(&mut self, map: &ClusterMap, name: &str) {
+    fn follow(&mut self, map: &ClusterMap, name: &str, key: Option<&Key>) {
         let mut before = std::mem::take(&mut self.channels);
         let asked = map.data.values().filter(|s| !matches!(s.state, NodeState::Down | NodeState::Removed));
         for DataNode { node, address, .. } in asked {
             let channel = before.remove(node).filter(|channel| channel.address() == address);
             let channel = channel.unwrap_or_else(|| {
                 let hello = Hello { cluster: Some(map.cluster), ..Hello::new(Role::Tool, name) };
-                let options = ChannelOptions { node: Some(*node), ..ChannelOptions::default() };
+                let options = ChannelOptions { node: Some(*node), ..ChannelOptions::with_key(key) };
                 Channel::new(address.clone(), hello, Class::Bulk, options)
             });
             self.channels.insert(*node, channel);

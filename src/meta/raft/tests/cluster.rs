@@ -209,7 +209,7 @@ async fn start(
     let deadline = runtime::now() + DEADLINE;
     let (consensus, machine) = loop {
         let machine = Arc::new(MemMachine::new(&dir.join("state")));
-        let peers = Peers { addresses: addresses.clone(), hello: hello.clone() };
+        let peers = Peers { addresses: addresses.clone(), hello: hello.clone(), key: None };
         match Consensus::start(config.clone(), machine.clone(), peers, tasks).await {
             Ok(consensus) => break (consensus, machine),
             // The killed node has not released its log yet.

@@ -61,7 +61,8 @@ async fn openrafts_own_suite_passes() {
 async fn run_alone(config: &RaftConfig, machine: &Arc<MemMachine>, commands: &[&'static str]) {
     let servers = [(NodeId(1), NodeAddress("127.0.0.1:1".into()))];
     let tasks = Tasks::new();
-    let peers = Peers { addresses: servers.clone().into(), hello: Hello::new(Role::Meta, "alone") };
+    let peers =
+        Peers { addresses: servers.clone().into(), hello: Hello::new(Role::Meta, "alone"), key: None };
     let consensus = Consensus::start(config.clone(), machine.clone(), peers, &tasks).await.unwrap();
     consensus.bootstrap(servers.into(), true).await.unwrap();
     until("a leader", || consensus.leader()).await;

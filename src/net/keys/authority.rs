@@ -1,0 +1,183 @@
+//! [`Authority`]: signs the keys of one cluster.
+//!
+//! `pohmelfs keys` keeps it in a file; no server needs it. Holds: each key gets a new private key; a key
+//! cannot sign other keys; only a server's key is valid for answering calls.
+
+use std::time::Duration;
+
+use rcgen::{
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose, SanType, SerialNumber, SignatureAlgorithm,
+};
+
+use crate::runtime::{random_u64, random_u128};
+use crate::types::{KeyInfo, KeyRole, KeySerial, Timestamp, codec};
+
+use super::certificate::{self, URI_PREFIX};
+use super::contents::SERVER_NAME;
+use super::file::KeyError;
+use super::key::Key;
+
+const BEGIN: &str = "-----BEGIN ";
+/// Most host names of a server, and most bytes of one. They keep a handshake within its limit.
+const HOSTS_MAX: usize = 32;
+const HOST_LEN_MAX: usize = 253;
+
+/// The certificate authority of a cluster.
+pub struct Authority {
+    /// Its certificate. All certificates here are PEM.
+    own: String,
+    /// While it replaces another authority: its certificate signed by that one, and that one's own.
+    former: Option<(String, String)>,
+    issuer: Issuer<'static, KeyPair>,
+}
+
+impl From<rcgen::Error> for KeyError {
+    fn from(error: rcgen::Error) -> Self {
+        Self::new(format!("cannot make a certificate: {error}"))
+    }
+}
+
+impl Authority {
+    /// A new authority. It signs with ECDSA on the curve P-256, which browsers accept too.
+    ///
+    /// # Errors
+    /// The system gives no random bytes.
+    pub fn new() -> Result<Self, KeyError> {
+        Self::make(&rcgen::PKCS_ECDSA_P256_SHA256, None)
+    }
+
+    /// A new authority that signs with Ed25519. All its signatures have one length, so a simulation repeats.
+    ///
+    /// # Errors
+    /// As [`Authority::new`].
+    pub fn for_simulation() -> Result<Self, KeyError> {
+        Self::make(&rcgen::PKCS_ED25519, None)
+    }
+
+    /// A new authority whose keys work together with the keys of this one.
+    ///
+    /// # Errors
+    /// As [`Authority::new`].
+    pub fn successor(&self) -> Result<Self, KeyError> {
+        Self::make(self.issuer.key().algorithm(), Some(self))
+    }
+
+    /// True if its keys also believe the authority before it.
+    #[must_use]
+    pub fn has_former(&self) -> bool {
+        self.former.is_some()
+    }
+
+    /// The same authority, whose keys no longer believe the one before it.
+    #[must_use]
+    pub fn without_former(self) -> Self {
+        Self { former: None, ..self }
+    }
+
+    fn make(algorithm: &'static SignatureAlgorithm, former: Option<&Self>) -> Result<Self, KeyError> {
+        let pair = KeyPair::generate_for(algorithm)?;
+        let name = format!("POHMELFS authority {:016x}", random_u64());
+        let mut params = params(&name, Timestamp(0), Timestamp(i64::MAX));
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+        let former = match former {
+            Some(former) => Some((params.signed_by(&pair, &former.issuer)?.pem(), former.own.clone())),
+            None => None,
+        };
+        Ok(Self { own: params.self_signed(&pair)?.pem(), former, issuer: Issuer::new(params, pair) })
+    }
+
+    /// Reads what [`Authority::to_text`] gave.
+    ///
+    /// # Errors
+    /// The text is something else.
+    pub fn from_text(text: &[u8]) -> Result<Self, KeyError> {
+        let broken = || KeyError::new("it is not the authority that `pohmelfs keys init` has made");
+        let text = String::from_utf8_lossy(text);
+        let blocks: Vec<String> = text.split(BEGIN).skip(1).map(|rest| format!("{BEGIN}{rest}")).collect();
+        let (own, former, private) = match &blocks[..] {
+            [own, private] => (own, None, private),
+            [own, bridge, former, private] => (own, Some((bridge.clone(), former.clone())), private),
+            _ => return Err(broken()),
+        };
+        let pair = KeyPair::from_pem(private).map_err(|_| broken())?;
+        let issuer = Issuer::from_ca_cert_pem(own, pair).map_err(|_| broken())?;
+        let authority = Self { own: own.clone(), former, issuer };
+        authority.key(&KeyInfo::new(KeySerial(0), "probe", KeyRole::Client)).map_err(|_| broken())?;
+        Ok(authority)
+    }
+
+    /// The text of its file, with its private key.
+    #[must_use]
+    pub fn to_text(&self) -> String {
+        let (bridge, former) = self.former.clone().unwrap_or_default();
+        let (own, private) = (&self.own, self.issuer.key().serialize_pem());
+        format!("# The authority of a POHMELFS cluster. Keep it secret.\n{own}{bridge}{former}{private}")
+    }
+
+    /// The certificates with which a browser verifies the servers. They are not secret.
+    #[must_use]
+    pub fn certificates(&self) -> String {
+        format!("{}{}", self.own, self.former.as_ref().map_or("", |(_, former)| former))
+    }
+
+    /// A new key in memory.
+    ///
+    /// # Errors
+    /// As [`Authority::issue`].
+    pub fn key(&self, info: &KeyInfo) -> Result<Key, KeyError> {
+        Key::from_text(self.issue(info)?)
+    }
+
+    /// The text of a new key file.
+    ///
+    /// # Errors
+    /// The name or the path is not allowed.
+    pub fn issue(&self, info: &KeyInfo) -> Result<String, KeyError> {
+        self.issue_for(info, &[])
+    }
+
+    /// As [`Authority::issue`], for a server that browsers reach under these names or IP addresses.
+    ///
+    /// # Errors
+    /// The name, the path or a host is not allowed.
+    pub fn issue_for(&self, info: &KeyInfo, hosts: &[String]) -> Result<String, KeyError> {
+        certificate::check(info).map_err(KeyError::new)?;
+        if hosts.len() > HOSTS_MAX || hosts.iter().any(|host| host.len() > HOST_LEN_MAX) {
+            return Err(KeyError::new(format!(
+                "a key names up to {HOSTS_MAX} hosts of {HOST_LEN_MAX} bytes"
+            )));
+        }
+        let KeyInfo { name, role, serial, .. } = info;
+        let mut params = params(&format!("POHMELFS {role} {serial}"), info.begins, info.expires);
+        params.is_ca = IsCa::ExplicitNoCa;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        if *role == KeyRole::Server {
+            params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
+            let names = [hosts, &[SERVER_NAME.to_owned()]].concat();
+            params.subject_alt_names = CertificateParams::new(names)?.subject_alt_names;
+        }
+        let said = certificate::to_hex(&codec::encode(info).map_err(KeyError::new)?);
+        params.subject_alt_names.push(SanType::URI(format!("{URI_PREFIX}{said}").try_into()?));
+        let pair = KeyPair::generate_for(self.issuer.key().algorithm())?;
+        let (holder, private) = (params.signed_by(&pair, &self.issuer)?.pem(), pair.serialize_pem());
+        let (bridge, believed) = (self.former.as_ref().map_or("", |(bridge, _)| bridge), self.certificates());
+        let head = format!("# POHMELFS {role} key {name}, serial {serial}. Keep it secret.");
+        Ok(format!("{head}\n{holder}{bridge}{believed}{private}"))
+    }
+}
+
+fn params(name: &str, begins: Timestamp, expires: Timestamp) -> CertificateParams {
+    let date = |at: Timestamp| {
+        rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(u64::try_from(at.secs()).unwrap_or(0))
+    };
+    let mut params = CertificateParams::default();
+    params.distinguished_name.push(DnType::CommonName, name);
+    (params.not_before, params.not_after) = (date(begins), date(expires));
+    // With the highest bit set, all numbers have one length.
+    params.serial_number = Some(SerialNumber::from_slice(&(random_u128() | (1 << 127)).to_be_bytes()));
+    params.use_authority_key_identifier_extension = true;
+    params
+}

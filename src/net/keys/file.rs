@@ -1,0 +1,59 @@
+//! Reads files that hold a secret.
+//!
+//! Holds: a file that other users may read or write is refused; a pipe or a huge file holds nothing up.
+
+use std::fs::File;
+use std::io::Read;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use rustix::fs::{Mode, OFlags};
+
+/// Longest file. A key has about 2 KB.
+const LEN_MAX: u64 = 64 << 10;
+
+/// Why a key cannot be made or used, and what to do.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct KeyError(String);
+
+impl KeyError {
+    pub(super) fn new(reason: impl ToString) -> Self {
+        Self(reason.to_string())
+    }
+
+    /// The same error with the file that it is about.
+    #[must_use]
+    pub fn at(self, path: &Path) -> Self {
+        Self(format!("key file {}: {self}", path.display()))
+    }
+}
+
+/// The bytes of a file that only its owner may read.
+///
+/// # Errors
+/// It cannot be read, is no small regular file, or is open to other users.
+pub fn read_secret(path: &Path) -> Result<Vec<u8>, KeyError> {
+    // The message must not repeat such a name.
+    if path.to_string_lossy().contains("-----BEGIN") {
+        return Err(KeyError::new("give the name of the key file, not its contents"));
+    }
+    read(path).map_err(|error| KeyError::new(error).at(path))
+}
+
+fn read(path: &Path) -> std::io::Result<Vec<u8>> {
+    let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let file = File::from(rustix::fs::open(path, flags, Mode::empty())?);
+    let found = file.metadata()?;
+    if !found.is_file() || found.len() > LEN_MAX {
+        return Err(std::io::Error::other("it is not a file that `pohmelfs keys` has made"));
+    }
+    if found.mode() & 0o077 != 0 {
+        let (mode, path) = (found.mode() & 0o777, path.display());
+        let reason = format!("its mode {mode:o} opens it to other users: run `chmod 600 {path}`");
+        return Err(std::io::Error::other(reason));
+    }
+    let mut bytes = Vec::new();
+    file.take(LEN_MAX).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}

@@ -1,0 +1,222 @@
+//! [`Key`]: a key while a program uses it.
+//!
+//! All channels and listeners of a program share one. Holds: a file that has changed is read again within
+//! seconds; a file that has become unusable leaves the old key in use; a disk that hangs stops no connection.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::RwLock;
+use rustls::CertificateError;
+use rustls::pki_types::CertificateDer;
+use xxhash_rust::xxh3::xxh3_128;
+
+use crate::runtime::{Failures, Instant, blocking, now, sleep, timeout, wall_clock};
+use crate::types::{KeyInfo, KeyRole, KeySerial};
+
+use super::contents::{Contents, explain};
+use super::file::{KeyError, read_secret};
+
+/// Time between two looks at the file, and at the key of each peer.
+const LOOK_PERIOD: Duration = Duration::from_secs(1);
+/// Longest wait for the file: a small part of the time in which a connection has to be made.
+const READ_PATIENCE: Duration = Duration::from_millis(100);
+
+/// The key with which a program proves that it belongs to a cluster. Clones are cheap and share it.
+#[derive(Clone)]
+pub struct Key {
+    shared: Arc<Shared>,
+    allows_keyless: bool,
+}
+
+struct Shared {
+    path: Option<PathBuf>,
+    /// With the hash of the text.
+    contents: RwLock<(Arc<Contents>, u128)>,
+    revoked: RwLock<BTreeSet<KeySerial>>,
+    /// When the file was last read. Locked while it is read.
+    read_at: Arc<tokio::sync::Mutex<Option<Instant>>>,
+    failures: Failures,
+}
+
+impl fmt::Debug for Key {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Key").field("info", &self.info()).field("path", &self.path()).finish_non_exhaustive()
+    }
+}
+
+impl Key {
+    /// Reads a key file, and reads it again whenever it changes.
+    ///
+    /// # Errors
+    /// The file cannot be read, is open to other users, or holds no key that is valid now.
+    pub fn load(path: impl AsRef<Path>) -> Result<Self, KeyError> {
+        let path = path.as_ref();
+        let text = read_secret(path)?;
+        let contents = valid_now(&text).map_err(|e| e.at(path))?;
+        let path = std::path::absolute(path).map_err(|e| KeyError::new(e).at(path))?;
+        Ok(Self::new(contents, &text, Some(path)))
+    }
+
+    /// The key in the file that the variable `POHMELFS_KEY` names; none if it is empty or not set.
+    ///
+    /// # Errors
+    /// Those of [`Key::load`].
+    pub fn from_env() -> Result<Option<Self>, KeyError> {
+        std::env::var_os("POHMELFS_KEY").filter(|path| !path.is_empty()).map(Self::load).transpose()
+    }
+
+    /// The key that the configuration of a server names; none if `path` is empty.
+    ///
+    /// # Errors
+    /// Those of [`Key::load`]; it is not a server's key.
+    pub fn of_server(path: &Path, allows_keyless: bool) -> Result<Option<Self>, KeyError> {
+        if path.as_os_str().is_empty() {
+            return Ok(None);
+        }
+        let key = Self::load(path)?;
+        if key.info().role != KeyRole::Server {
+            let reason = explain(&CertificateError::InvalidPurpose.into());
+            return Err(KeyError::new(format!("it {reason}")).at(path));
+        }
+        Ok(Some(key.allowing_keyless(allows_keyless)))
+    }
+
+    /// The key with this text of a key file. It may have expired.
+    ///
+    /// # Errors
+    /// The text is not a whole key.
+    pub fn from_text(text: impl AsRef<[u8]>) -> Result<Self, KeyError> {
+        Ok(Self::new(Contents::parse(text.as_ref())?, text.as_ref(), None))
+    }
+
+    fn new(contents: Contents, text: &[u8], path: Option<PathBuf>) -> Self {
+        let shared = Shared {
+            path,
+            contents: RwLock::new((Arc::new(contents), xxh3_128(text))),
+            revoked: RwLock::default(),
+            read_at: Arc::default(),
+            failures: Failures::new(),
+        };
+        Self { shared: Arc::new(shared), allows_keyless: false }
+    }
+
+    /// The same key for the time in which a cluster moves over to keys. If `allows`, its holder also talks to
+    /// peers without a key, so it protects nothing yet.
+    #[must_use]
+    pub fn allowing_keyless(self, allows: bool) -> Self {
+        Self { allows_keyless: allows, ..self }
+    }
+
+    /// True if its holder also talks to peers without a key.
+    #[must_use]
+    pub fn allows_keyless(&self) -> bool {
+        self.allows_keyless
+    }
+
+    /// What it says about its holder.
+    #[must_use]
+    pub fn info(&self) -> Arc<KeyInfo> {
+        self.contents().info.clone()
+    }
+
+    /// Its file, if it has one.
+    #[must_use]
+    pub fn path(&self) -> Option<&Path> {
+        self.shared.path.as_deref()
+    }
+
+    /// True if it believes two authorities, because the cluster changes from one to the other.
+    #[must_use]
+    pub fn has_two_authorities(&self) -> bool {
+        self.contents().authorities.len() > 1
+    }
+
+    /// From now on refuses the peers with these keys. Their connections end within a second.
+    pub fn set_revoked(&self, serials: BTreeSet<KeySerial>) {
+        *self.shared.revoked.write() = serials;
+    }
+
+    pub(in crate::net) fn contents(&self) -> Arc<Contents> {
+        self.shared.contents.read().0.clone()
+    }
+
+    /// The contents, after a look at the file if the last one was a while ago.
+    pub(in crate::net) async fn fresh(&self) -> Arc<Contents> {
+        if let Some(path) = &self.shared.path
+            && let Ok(mut read_at) = self.shared.read_at.clone().try_lock_owned()
+            && read_at.is_none_or(|at| at.elapsed() >= LOOK_PERIOD)
+        {
+            *read_at = Some(now());
+            let (key, path) = (self.clone(), path.clone());
+            let read = move || {
+                if let Err(error) = key.read_again(&path)
+                    && let Some(failures) = key.shared.failures.failed(&error)
+                {
+                    tracing::warn!(%error, failures, "the key that was read before stays in use");
+                }
+                drop(read_at);
+            };
+            // After a timeout the read goes on, and later connections get its result.
+            let _ = timeout(READ_PATIENCE, blocking("read-key", read)).await;
+        }
+        self.contents()
+    }
+
+    fn read_again(&self, path: &Path) -> Result<(), KeyError> {
+        let text = read_secret(path)?;
+        let hash = xxh3_128(&text);
+        if hash == self.shared.contents.read().1 {
+            return Ok(());
+        }
+        let contents = valid_now(&text).map_err(|e| e.at(path))?;
+        let rights = |info: &KeyInfo| (info.role, info.path.clone(), info.read_only, info.users);
+        if rights(&contents.info) != rights(&self.info()) {
+            return Err(KeyError::new("it has other rights now: restart this program to use it").at(path));
+        }
+        tracing::info!(file = %path.display(), key = %contents.info.name, "the key file has changed");
+        *self.shared.contents.write() = (Arc::new(contents), hash);
+        Ok(())
+    }
+
+    /// What the certificates of a peer say, if they are valid now and not revoked.
+    pub(in crate::net) fn judge(&self, chain: &[CertificateDer<'_>]) -> Result<KeyInfo, rustls::Error> {
+        let info = self.contents().verify(chain, wall_clock())?;
+        self.check(&info).map(|()| info)
+    }
+
+    fn check(&self, peer: &KeyInfo) -> Result<(), rustls::Error> {
+        if self.shared.revoked.read().contains(&peer.serial) {
+            return Err(CertificateError::Revoked.into());
+        }
+        if wall_clock().secs() > peer.expires.secs() {
+            return Err(CertificateError::Expired.into());
+        }
+        Ok(())
+    }
+
+    /// Returns, with the reason, when a connection to `peer` that began under the contents `since` must end.
+    /// After a change of the file all connections are made again, so that both ends judge the present keys.
+    pub(in crate::net) async fn outlived(&self, since: &Arc<Contents>, peer: &KeyInfo) -> String {
+        loop {
+            sleep(LOOK_PERIOD).await;
+            if !Arc::ptr_eq(since, &self.fresh().await) {
+                return "the key file has changed".to_owned();
+            }
+            if let Err(error) = self.check(peer) {
+                return format!("the key {} {}", peer.name, explain(&error));
+            }
+        }
+    }
+}
+
+fn valid_now(text: &[u8]) -> Result<Contents, KeyError> {
+    let contents = Contents::parse(text)?;
+    match contents.verify(&contents.own.cert, wall_clock()) {
+        Ok(_) => Ok(contents),
+        Err(error) => Err(KeyError::new(format!("it {}", explain(&error)))),
+    }
+}

@@ -1,0 +1,88 @@
+//! [`Lobby`]: the connections that have not shown a key yet.
+//!
+//! Holds: their number is limited, and they take no place from connections that have shown one. A newcomer
+//! always gets in: it displaces the oldest connection of the address that has the most. So handshakes that
+//! are held open keep nobody out.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+/// Connections that wait to be let in.
+#[derive(Debug)]
+pub struct Lobby {
+    max: usize,
+    state: Arc<Mutex<State>>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// By address and number of arrival. Dropping a sender displaces its guest.
+    guests: BTreeMap<IpAddr, BTreeMap<u64, oneshot::Sender<()>>>,
+    count: usize,
+    arrivals: u64,
+}
+
+impl State {
+    fn remove(&mut self, address: IpAddr, number: u64) {
+        let Some(guests) = self.guests.get_mut(&address) else { return };
+        self.count -= usize::from(guests.remove(&number).is_some());
+        if guests.is_empty() {
+            self.guests.remove(&address);
+        }
+    }
+}
+
+/// One place in a [`Lobby`], given back when dropped.
+#[derive(Debug)]
+pub struct Guest {
+    state: Arc<Mutex<State>>,
+    address: IpAddr,
+    number: u64,
+    displaced: oneshot::Receiver<()>,
+}
+
+impl Lobby {
+    /// A lobby with `max` places.
+    #[must_use]
+    pub fn new(max: usize) -> Self {
+        Self { max, state: Arc::default() }
+    }
+
+    /// A place for a connection from `address`.
+    #[must_use]
+    pub fn enter(&self, address: IpAddr) -> Guest {
+        let mut state = self.state.lock();
+        if state.count >= self.max {
+            let each = state.guests.iter();
+            let oldest =
+                each.filter_map(|(from, all)| Some((all.len(), Reverse(*all.keys().next()?), *from)));
+            if let Some((_, Reverse(number), from)) = oldest.max() {
+                state.remove(from, number);
+            }
+        }
+        state.count += 1;
+        state.arrivals += 1;
+        let (number, (sender, displaced)) = (state.arrivals, oneshot::channel());
+        state.guests.entry(address).or_default().insert(number, sender);
+        Guest { state: self.state.clone(), address, number, displaced }
+    }
+}
+
+impl Guest {
+    /// Returns when a newcomer has taken this place.
+    pub async fn displaced(mut self) {
+        // Nothing is ever sent.
+        let _ = (&mut self.displaced).await;
+    }
+}
+
+impl Drop for Guest {
+    fn drop(&mut self) {
+        self.state.lock().remove(self.address, self.number);
+    }
+}

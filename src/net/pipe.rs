@@ -1,0 +1,181 @@
+//! [`Pipe`]: the bytes of one connection, as they are or through TLS.
+//!
+//! `handshake` prepares it, and `link` moves frames through it. Holds: a byte counts as written only when the
+//! socket has taken it, so nothing waits here for a flush; one system call moves many TLS records.
+
+use std::io::{self, BufRead, IoSlice, Write};
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll, ready};
+
+use bytes::{Buf, BytesMut};
+use rustls::Connection;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+
+use super::stream::{ReadHalf, Stream, WriteHalf};
+
+/// Most bytes that are encrypted for one write, or read for decryption: 16 records. They stay in the cache of
+/// the processor between the cipher and the socket.
+const BATCH_LEN: usize = 256 << 10;
+/// Room for the first read. It doubles whenever a read fills it, so idle connections stay small.
+const READ_LEN_MIN: usize = 4 << 10;
+
+/// Both directions of a connection.
+pub(super) struct Pipe {
+    read: ReadHalf,
+    write: WriteHalf,
+    tls: Option<Box<Connection>>,
+    /// Bytes from the socket that nobody has taken yet.
+    ahead: BytesMut,
+    read_len: usize,
+    /// Bytes that are encrypted, but not yet reported as written.
+    owed: usize,
+    /// It is a Unix socket.
+    pub(super) is_local: bool,
+}
+
+impl Pipe {
+    pub(super) fn new(stream: Stream) -> Self {
+        let is_local = matches!(stream, Stream::Unix(_));
+        let (read, write) = stream.into_split();
+        Self { read, write, tls: None, ahead: BytesMut::new(), read_len: READ_LEN_MIN, owed: 0, is_local }
+    }
+
+    /// The next `len` bytes of the socket. They stay until [`Pipe::skip`] or a read takes them.
+    pub(super) async fn peek(&mut self, len: usize) -> io::Result<&[u8]> {
+        while self.ahead.len() < len {
+            self.ahead.reserve(READ_LEN_MIN);
+            if self.read.read_buf(&mut self.ahead).await? == 0 {
+                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the peer closed the connection"));
+            }
+        }
+        Ok(&self.ahead[..len])
+    }
+
+    pub(super) fn skip(&mut self, len: usize) {
+        self.ahead.advance(len);
+    }
+
+    /// Sends what `tls` has to say during its handshake.
+    pub(super) async fn send(&mut self, tls: &mut Connection) -> io::Result<()> {
+        while tls.wants_write() {
+            std::future::poll_fn(|cx| poll_send(tls, &mut self.write, cx)).await?;
+        }
+        Ok(())
+    }
+
+    /// From now on all bytes go through `tls`, whose handshake is over.
+    pub(super) fn encrypt(&mut self, mut tls: Box<Connection>) {
+        tls.set_buffer_limit(Some(BATCH_LEN));
+        self.tls = Some(tls);
+    }
+
+    /// Writes some of `parts`. The next call must begin with the first byte that was not reported as written.
+    pub(super) fn poll_write(
+        &mut self,
+        cx: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let Some(tls) = &mut self.tls else {
+            return Pin::new(&mut self.write).poll_write_vectored(cx, parts);
+        };
+        loop {
+            if self.owed == 0 {
+                self.owed = tls.writer().write_vectored(parts)?;
+            }
+            let sent = ready!(poll_send(tls, &mut self.write, cx))?;
+            // Records are longer than their contents. One byte stays owed until they have left.
+            let done = if tls.wants_write() { sent.min(self.owed.saturating_sub(1)) } else { self.owed };
+            if done > 0 {
+                self.owed -= done;
+                return Poll::Ready(Ok(done));
+            }
+        }
+    }
+
+    /// Closes our direction, then discards bytes until the peer closes its own. The caller limits the time.
+    pub(super) async fn drain(&mut self) -> io::Result<()> {
+        self.write.shutdown().await?;
+        loop {
+            self.ahead.clear();
+            self.ahead.reserve(READ_LEN_MIN);
+            if self.read.read_buf(&mut self.ahead).await? == 0 {
+                return Ok(());
+            }
+        }
+    }
+}
+
+impl AsyncRead for Pipe {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, room: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let Self { read, tls, ahead, read_len, .. } = self.get_mut();
+        let Some(tls) = tls else {
+            if ahead.is_empty() {
+                return Pin::new(read).poll_read(cx, room);
+            }
+            room.put_slice(&ahead.split_to(ahead.len().min(room.remaining())));
+            return Poll::Ready(Ok(()));
+        };
+        let before = room.remaining();
+        while room.remaining() > 0 {
+            let mut reader = tls.reader();
+            match reader.fill_buf() {
+                Ok([]) => break,
+                Ok(plain) => {
+                    let len = plain.len().min(room.remaining());
+                    room.put_slice(&plain[..len]);
+                    reader.consume(len);
+                    continue;
+                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                Err(error) => return Poll::Ready(Err(error)),
+            }
+            if ahead.is_empty() {
+                if room.remaining() < before {
+                    break;
+                }
+                ahead.reserve(*read_len);
+                match ready!(pin!(read.read_buf(ahead)).poll(cx))? {
+                    // Frames have lengths, so an end without the notice of TLS cuts nothing off unseen.
+                    0 => break,
+                    len if len >= *read_len => *read_len = (*read_len * 2).min(BATCH_LEN),
+                    _ => {}
+                }
+            }
+            tls.read_tls(&mut (&mut *ahead).reader())?;
+            tls.process_new_packets().map_err(io::Error::other)?;
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+/// Hands waiting records to the socket, and says how many bytes it took.
+fn poll_send(tls: &mut Connection, socket: &mut WriteHalf, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+    match tls.write_tls(&mut Polled { socket, cx }) {
+        Ok(0) => Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Poll::Pending,
+        sent => Poll::Ready(sent),
+    }
+}
+
+/// A socket as rustls wants it: it says `WouldBlock` instead of `Pending`.
+struct Polled<'a, 'b> {
+    socket: &'a mut WriteHalf,
+    cx: &'a mut Context<'b>,
+}
+
+impl Write for Polled<'_, '_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.write_vectored(&[IoSlice::new(bytes)])
+    }
+
+    fn write_vectored(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
+        match Pin::new(&mut *self.socket).poll_write_vectored(self.cx, parts) {
+            Poll::Ready(written) => written,
+            Poll::Pending => Err(io::ErrorKind::WouldBlock.into()),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
