@@ -103,7 +103,8 @@ macro_rules! decoders {
 }
 
 decoders! {
-    frame hello rpc_error meta_request meta_reply data_message consensus commands updates namespace_records
+    frame hello rpc_error meta_request meta_reply data_message tokens
+    consensus commands updates namespace_records
     log_record log_segment snapshot dump view_record block_file identity config
 }
 

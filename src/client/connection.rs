@@ -20,6 +20,7 @@ use crate::types::{
 };
 use crate::wire::claims::ClaimsRequest;
 use crate::wire::message::{MetaReply, MetaRequest, Reading, UpdateRequest};
+use crate::wire::needs::Need;
 use crate::wire::{Applied, RpcError};
 
 use super::blocks::budget::FailedLen;
@@ -34,6 +35,7 @@ use super::metadata::session::Session;
 use super::metadata::ticket::Ticket;
 use super::options::ClientOptions;
 use super::records::KeptRecords;
+use super::tokens::Tokens;
 
 /// Pause before an update is sent again that the cluster has put off ([`FsError::TooManyInFlight`]).
 const NO_ROOM_PAUSE: Duration = Duration::from_millis(20);
@@ -59,6 +61,7 @@ pub(super) struct Core {
     pub(super) home: Handle,
     pub(super) servers: MetaServers,
     beside: Beside,
+    pub(super) tokens: Arc<Tokens>,
     pub(super) data: DataServers,
     /// Free units of [`super::blocks::budget`] for blocks in flight.
     pub(super) budget: Arc<Semaphore>,
@@ -113,12 +116,13 @@ impl Core {
         settle: mpsc::UnboundedSender<Ticket>,
     ) -> Self {
         let budget = Arc::new(Semaphore::new(super::blocks::budget::units(options.memory_max)));
-        let key = servers.key.clone();
+        let (key, tokens) = (servers.key.clone(), servers.tokens.clone());
         Self {
             home: Handle::current(),
             servers,
             beside: Beside::default(),
-            data: DataServers::new(options.label.clone(), key, Handle::current()),
+            data: DataServers::new(options.label.clone(), key, tokens.clone(), Handle::current()),
+            tokens,
             budget,
             ahead: Arc::new(Semaphore::new(super::blocks::budget::units(options.read_ahead_max))),
             sectors: SectorCache::new(options.cache_max),
@@ -282,13 +286,14 @@ impl Core {
         deadline: Instant,
     ) -> Result<Answer, ClientError> {
         self.check_open()?;
+        self.require(Need::of_query(query))?;
         if let Some(result) = self.answer_by_records(cred, query).await {
             return Ok(Answer { result, epoch: self.epoch(), as_of: None, claims: Vec::new() });
         }
         let mut question = Question { cred, query: query.clone(), epoch: self.epoch(), since };
         // `LockWaits` is answered only after an event, long after the witnesses: comparing their log ends
-        // would prove nothing.
-        while !matches!(question.query, Query::LockWaits { .. }) {
+        // would prove nothing. For a confined key, the server proves by itself that its state is new.
+        while !matches!(question.query, Query::LockWaits { .. }) && !self.tokens.is_confined() {
             let beside = self.beside.ask(&self.servers, deadline, &question).await;
             if beside.suspects {
                 self.probe_wanted.notify_one();
@@ -397,7 +402,11 @@ impl Core {
     ) -> Result<UpdateReply, ClientError> {
         let began = runtime::now();
         loop {
-            let (result, epoch, then) = match self.exchange(deadline, Patience::Short, ticket).await? {
+            let reply = self.exchange(deadline, Patience::Short, ticket).await;
+            if reply.as_ref().is_err_and(|e| e.is_denial()) && ticket.is_refused_in_doubt(FsError::Denied) {
+                continue;
+            }
+            let (result, epoch, then) = match reply? {
                 MetaReply::Updated { result, epoch } => (result, epoch, None),
                 MetaReply::Changed { result, epoch, then } => (result, epoch, then),
                 MetaReply::SessionGone => (Err(FsError::SessionExpired), self.epoch(), None),
@@ -424,7 +433,7 @@ impl Core {
                     let (session, applied) = (ticket.session().id(), ticket.applied());
                     return Err(ClientError::SessionExpired { session, applied });
                 }
-                Err(FsError::NoSpace) if ticket.is_refused_in_doubt() => {}
+                Err(FsError::NoSpace) if ticket.is_refused_in_doubt(FsError::NoSpace) => {}
                 result => {
                     ticket.answered();
                     ticket.learn(&result, then);

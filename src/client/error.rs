@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::types::{BlockId, FsError, NodeAddress, NodeId, SessionId};
+use crate::wire::rights::Denial;
 use crate::wire::{Applied, RpcError};
 
 /// Why a call failed.
@@ -148,13 +149,15 @@ impl ClientError {
     #[must_use]
     pub fn errno(&self) -> i32 {
         const EIO: i32 = 5;
+        const EROFS: i32 = 30;
         const ETIMEDOUT: i32 = 110;
         const ENOTCONN: i32 = 107;
         const EOPNOTSUPP: i32 = 95;
         match self {
             Self::Rpc { last, .. } if matches!(**last, RpcError::Refused { .. }) => EIO,
             Self::Rpc { last, .. } if matches!(**last, RpcError::LevelTooLow { .. }) => EOPNOTSUPP,
-            Self::Rpc { last, .. } if last.is_bad_key() => rustix::io::Errno::ACCESS.raw_os_error(),
+            Self::Rpc { last, .. } if last.denial() == Some(Denial::ReadOnly) => EROFS,
+            Self::Rpc { last, .. } if last.is_about_key() => rustix::io::Errno::ACCESS.raw_os_error(),
             Self::Rpc { .. } | Self::Unsettled { .. } | Self::GivenUp { .. } => ETIMEDOUT,
             Self::Closed | Self::NoServers => ENOTCONN,
             Self::Io(e) if e.kind() == io::ErrorKind::InvalidInput => FsError::Invalid.errno(),
@@ -191,6 +194,16 @@ impl ClientError {
                 matches!(**last, RpcError::LevelTooLow { .. } | RpcError::Refused { .. })
             }
             Self::At { source, .. } | Self::Partial { source, .. } => source.is_unknown_to_servers(),
+            _ => false,
+        }
+    }
+
+    /// True if the servers refuse this client's key, or the key may not make the call.
+    #[must_use]
+    pub fn is_about_key(&self) -> bool {
+        match self {
+            Self::Rpc { last, .. } => last.is_about_key(),
+            Self::At { source, .. } | Self::Partial { source, .. } => source.is_about_key(),
             _ => false,
         }
     }

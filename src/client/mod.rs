@@ -21,7 +21,9 @@ mod metadata;
 mod names;
 mod options;
 mod records;
+mod rights;
 mod shortcuts;
+mod tokens;
 mod workers;
 
 #[cfg(test)]

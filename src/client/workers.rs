@@ -21,7 +21,7 @@ use super::connection::Core;
 use super::metadata::retry::Patience;
 use super::metadata::session::Session;
 use super::metadata::ticket::Ticket;
-use super::{claims, records};
+use super::{claims, records, rights};
 
 /// Keep-alives per ttl of a session: an election may take a second or two, and several keep-alives may be
 /// lost.
@@ -39,6 +39,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 pub(super) fn start(core: &Arc<Core>, settling: mpsc::UnboundedReceiver<Ticket>) {
     let tasks = &core.tasks;
     tasks.spawn("client-keep-alive", keep_alive(core.clone(), tasks.stopping()));
+    if core.tokens.is_confined() {
+        tasks.spawn("client-tokens", rights::renew(core.clone(), tasks.stopping()));
+    }
     tasks.spawn("client-map", follow_map(core.clone(), tasks.stopping()));
     tasks.spawn("client-settle", settle(core.clone(), settling, tasks.stopping()));
     tasks.spawn("client-recalls", records::watch(core.clone(), tasks.stopping()));
@@ -120,6 +123,12 @@ async fn keep_once(core: &Core, session: &Session, failures: &Failures) -> bool 
             }
             Ok(MetaReply::SessionGone) => {
                 tracing::warn!(session = session.id().0, "session has expired: its locks are gone");
+                session.set_gone();
+                return true;
+            }
+            // Otherwise later updates would wait for earlier ones that can never be settled.
+            Err(error) if error.is_about_key() && !session.surely_lives() => {
+                tracing::warn!(session = session.id().0, %error, "session has ended: the key is refused");
                 session.set_gone();
                 return true;
             }

@@ -12,6 +12,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Semaphore;
 
+use super::guard::Guard;
 use super::meta_servers::MetaServers;
 use super::store::{BlockStore, StoreError};
 use super::worker::Worker;
@@ -43,6 +44,7 @@ pub(super) struct Core {
     pub address: NodeAddress,
     pub store: Arc<BlockStore>,
     pub server: Server,
+    pub guard: Guard,
     /// Permits for threads that wait for the store: one for each request that may be in flight, so that a
     /// slow directory delays only its own requests. The threads that wait for the disks belong to the store.
     threads: Arc<Semaphore>,
@@ -164,6 +166,7 @@ impl Core {
         let at = runtime::now();
         Self {
             node: store.node(),
+            guard: Guard::new(server.key().cloned()),
             config,
             address,
             store,

@@ -12,6 +12,7 @@
 mod catch_up;
 mod core;
 mod directories;
+mod guard;
 mod hand_over;
 mod membership;
 mod meta_servers;

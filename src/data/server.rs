@@ -158,6 +158,8 @@ impl DataServer {
 
         let stop = || tasks.stopping();
         tasks.spawn("membership", membership::run(core.clone(), stop()));
+        let (guarded, stopping) = (core.clone(), stop());
+        tasks.spawn("guard", async move { guarded.guard.follow(&guarded.meta, stopping).await });
         tasks.spawn("reclaim", reclaim::run(core.clone(), stop()));
         tasks.spawn("catch-up", catch_up::run(core.clone(), stop()));
         tasks.spawn("hand-over", hand_over::run(core.clone(), stop()));

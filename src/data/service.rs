@@ -17,6 +17,7 @@ use super::{search, shards};
 use crate::net::{Handler, PeerInfo, Reply, Request};
 use crate::types::{BLOCK_LEN_MAX, BlockRef, codec};
 use crate::wire::message::{BLOCKS_MAX, DataReply, DataRequest, ReplicaState, kind};
+use crate::wire::rights::detach;
 use crate::wire::{Role, RpcError};
 
 /// Longest `meta` of a request, in bytes: a question about [`BLOCKS_MAX`] blocks, each of at most 40 bytes.
@@ -42,8 +43,8 @@ impl Handler for Entrance {
                 reason: format!("a data server does not take requests of kind {:#x}", request.kind),
             });
         }
-        let asked: DataRequest =
-            codec::decode(&request.meta).map_err(|e| RpcError::Refused { reason: e.to_string() })?;
+        let (asked, tokens) = detach(&request.meta)?;
+        self.0.guard.admit(&self.0.meta, from, &asked, tokens.first()).await?;
         // For a whole block, the checksum of the payload is that of the block, which the store has just
         // verified.
         let payload_crc = match &asked {

@@ -10,6 +10,7 @@
 //! The program itself never calls this folder.
 
 mod files;
+mod tokens;
 mod wire;
 mod world;
 
@@ -32,6 +33,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "meta_request", run: world::request, seeds: world::request_seeds },
     Target { name: "meta_reply", run: wire::meta_reply, seeds: wire::meta_reply_seeds },
     Target { name: "data_message", run: wire::data_message, seeds: wire::data_message_seeds },
+    Target { name: "tokens", run: tokens::tokens, seeds: tokens::seeds },
     Target { name: "consensus", run: wire::consensus, seeds: wire::consensus_seeds },
     Target { name: "commands", run: world::commands, seeds: world::commands_seeds },
     Target { name: "updates", run: world::updates, seeds: world::updates_seeds },

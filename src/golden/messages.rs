@@ -1,7 +1,7 @@
 //! Frozen bytes of the public types: log entries, and messages on a connection.
 
 use super::samples::*;
-use super::{check, covers, of, upkeep};
+use super::{check, covers, of, rights, upkeep};
 use crate::namespace::Command;
 use crate::types::*;
 use crate::wire::claims::ClaimsRequest;
@@ -136,7 +136,12 @@ fn golden_meta_messages() {
         let counted = RequestKind::of(kind::META, &codec::encode(request).unwrap());
         assert_eq!(counted.map(RequestKind::word), expected, "{request:?}");
     }
-    freeze("MetaRequest", "meta_request", "src/wire/message.rs", [requests, upkeep::requests()].concat());
+    freeze(
+        "MetaRequest",
+        "meta_request",
+        "src/wire/message.rs",
+        [requests, upkeep::requests(), rights::requests()].concat(),
+    );
     let addresses = vec![(node, NodeAddress(ADDRESS.into()))];
     let replies = vec![
         MetaReply::Updated { result: Ok(UpdateReply::Done), epoch: Epoch(4) },
@@ -173,6 +178,7 @@ fn golden_meta_messages() {
         MetaReply::Leased { result: Ok(QueryReply::Waits(true)), span_ms: 300 },
         MetaReply::FilesFree(Some(70_000)),
         MetaReply::Records(records_reply()),
+        rights::reply(),
         MetaReply::Watched(records_reply().terms),
         MetaReply::Changed { result: Ok(UpdateReply::Done), epoch: Epoch(4), then: Some(records_reply()) },
         MetaReply::Shown { http: 200, json: "{}".into() },

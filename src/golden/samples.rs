@@ -300,6 +300,7 @@ pub(super) fn ops() -> Vec<Op> {
         Op::RaiseLevel(Level(2)),
     ]);
     all.extend(restore_steps().into_iter().map(Op::Restore));
+    all.extend(super::rights::steps().map(Op::Rights));
     all.extend(super::upkeep::steps().map(Op::Upkeep));
     all.push(Op::EndClaims(claims()));
     all

@@ -21,6 +21,7 @@ use super::backup::restore::Restorer;
 use super::claims::Claims;
 use super::data_servers::{DataServers, bounded};
 use super::failover::{LEADER_PATIENCE, LEADER_POLL, another_leader, while_leading};
+use super::guard::{Admitted, Guard};
 use super::leader::Leader;
 use super::leases::Leases;
 use super::linearizer::{Linearizer, RoundCounts};
@@ -33,17 +34,20 @@ use super::raft::Consensus;
 use super::reader::{RESTORING, StateReader};
 use super::recalls::Recalls;
 use super::state::State;
+use super::trust::Trustee;
 use super::upkeep::Upkeep;
 use super::{admission, check, quorum};
 use crate::namespace::{self, View, ViewError};
-use crate::net::{Handler, PeerInfo, Reply, Request};
+use crate::net::{Handler, PeerInfo, Proof, Reply, Request};
 use crate::runtime::{self, Instant};
 use crate::types::{
-    ClusterId, ClusterMap, Cred, Epoch, Level, LogIndex, MetaNode, NodeId, Query, QueryReply, codec,
+    ClusterId, ClusterMap, Cred, Epoch, Level, LogIndex, MetaNode, NodeId, Query, QueryReply, Token, codec,
 };
 use crate::wire::message::{
     BLOCKS_MAX, ChangeRequest, Introduction, KeepAlive, MetaReply, MetaRequest, PeerRequest, Reading, kind,
 };
+use crate::wire::needs::Need;
+use crate::wire::rights::detach;
 use crate::wire::status::{StatusSource, report_reply};
 use crate::wire::{Applied, Program, Role, RpcError};
 
@@ -70,6 +74,8 @@ pub struct Service {
     pub(super) data_servers: DataServers,
     pub(super) dumps: Arc<Dumps>,
     restorer: Restorer,
+    guard: Guard,
+    pub(super) trustee: Trustee,
     pub(super) leases: Leases,
     pub(super) recalls: Arc<Recalls>,
     pub(super) claims: Claims,
@@ -143,6 +149,8 @@ impl Service {
             claims: Claims::new(reader.clone(), linearizer.clone(), proposer.clone()),
             dumps: Arc::new(Dumps::new(state.clone(), linearizer.clone())),
             restorer: Restorer::new(state.clone(), reader.clone(), membership.clone(), proposer.clone()),
+            guard: Guard::new(reader.clone(), linearizer.clone(), membership.clone()),
+            trustee: Trustee::new(reader.clone(), linearizer.clone(), proposer.clone()),
             own,
             program,
             bounds,
@@ -215,14 +223,34 @@ impl Service {
         caller: &PeerInfo,
         bytes: Bytes,
         deadline: Instant,
-    ) -> Result<MetaReply, RpcError> {
-        let request: MetaRequest =
-            codec::decode(&bytes).map_err(|e| RpcError::Refused { reason: e.to_string() })?;
+    ) -> Result<(MetaReply, Vec<Token>), RpcError> {
+        let (mut request, tokens) = detach(&bytes)?;
         if request != MetaRequest::Status {
             admission::admit(caller.cluster, &self.reader, &self.consensus, &self.pulses)?;
         }
+        let (bytes, pass) = match self.guard.admit(&caller.proof, &mut request, &tokens, deadline).await? {
+            Admitted::AsItIs if tokens.is_empty() => (bytes, None),
+            Admitted::AsItIs | Admitted::Changed => (encode(&request)?.into(), None),
+            Admitted::Confined(pass) => (encode(&request)?.into(), Some(pass)),
+            Admitted::Answered(reply, tokens) => return Ok((*reply, tokens)),
+        };
         // Checked here too: a leader with an older program would not know the command.
         self.membership.allow(level_of(&request), deadline).await?;
+        let reply = self.answer(caller, request, bytes, deadline).await?;
+        match pass {
+            Some(pass) => self.guard.sign(&pass, reply),
+            None => Ok((reply, Vec::new())),
+        }
+    }
+
+    /// Answers a request that was admitted; `bytes` is its encoding.
+    async fn answer(
+        self: &Arc<Self>,
+        caller: &PeerInfo,
+        request: MetaRequest,
+        bytes: Bytes,
+        deadline: Instant,
+    ) -> Result<MetaReply, RpcError> {
         match request {
             MetaRequest::Query { cred, query, epoch, reading } => {
                 self.query(caller, &cred, &query, epoch, &reading, deadline).await
@@ -269,6 +297,7 @@ impl Service {
             MetaRequest::FilesFree => {
                 Ok(MetaReply::FilesFree(self.pulses.disks(&self.consensus).files_free()))
             }
+            MetaRequest::Rights(ask) if !ask.changes() => self.trustee.tell(caller, &ask, deadline).await,
             MetaRequest::Dump(request) => Ok(MetaReply::Dump(self.dumps.answer(request, deadline).await?)),
             MetaRequest::Update(_)
             | MetaRequest::KeepAlive(_)
@@ -276,6 +305,7 @@ impl Service {
             | MetaRequest::Heartbeat(_)
             | MetaRequest::Members(_)
             | MetaRequest::Restore(_)
+            | MetaRequest::Rights(_)
             | MetaRequest::Grace { .. }
             | MetaRequest::Lease(_)
             | MetaRequest::Records(_)
@@ -462,6 +492,7 @@ impl Service {
             MetaRequest::Restore(step) => {
                 Ok(MetaReply::Restore(self.restorer.take(step, self.pulses.is_full()).await?))
             }
+            MetaRequest::Rights(request) => self.trustee.change(&request).await,
             MetaRequest::Grace { node, kept } => self.data_servers.keeps(&leader, node, kept),
             MetaRequest::Lease(request) => {
                 let began = runtime::now();
@@ -539,6 +570,7 @@ fn level_of(request: &MetaRequest) -> Level {
         MetaRequest::Update(update) | MetaRequest::Change(ChangeRequest { update, .. }) => {
             update.update.level()
         }
+        MetaRequest::Rights(request) if request.changes() => Level::RIGHTS,
         MetaRequest::Order(_) => Level::UPKEEP,
         _ => Level::FIRST,
     }
@@ -585,13 +617,18 @@ impl Handler for Entrance {
 
     async fn handle(&self, from: &PeerInfo, request: Request) -> Result<Reply, RpcError> {
         let Self(service) = self;
+        if let Proof::Key(key) = &from.proof {
+            // The guard decides about each `MetaRequest`. All other kinds pass between servers.
+            if request.kind == kind::META { Need::of_role(from.role) } else { Need::Server }.check(key)?;
+        }
         if let (Role::Data, Some(node)) = (from.role, from.node) {
             service.data_servers.note_caller(node, &from.program);
         }
         match request.kind {
             kind::META => {
-                let reply = service.meta(from, request.meta, request.deadline).await?;
-                Ok(Reply { meta: encode(&reply)?.into(), ..Reply::default() })
+                let (reply, tokens) = service.meta(from, request.meta, request.deadline).await?;
+                let payload = if tokens.is_empty() { Bytes::new() } else { encode(&tokens)?.into() };
+                Ok(Reply { meta: encode(&reply)?.into(), payload, ..Reply::default() })
             }
             kind::PEER | kind::RAFT_FIRST..=kind::RAFT_LAST if from.role != Role::Meta => {
                 Err(RpcError::Refused {

@@ -58,6 +58,11 @@ pub(super) fn start(
     let (pulses, consensus, peers) =
         (service.pulses.clone(), service.consensus.clone(), service.peers.clone());
     tasks.spawn("pulse", pulse::run(pulses, consensus, peers, tasks.stopping()));
+    if let Some(key) = service.peers.key() {
+        let (trustee, consensus) = (service.trustee.clone(), service.consensus.clone());
+        tasks.spawn("follow-revoked", trustee.clone().follow(key.clone(), tasks.stopping()));
+        tasks.spawn("keep-signing", trustee.keep_signing(consensus, service.node, tasks.stopping()));
+    }
     tasks.spawn("forget-dumps", dump::forget_idle(service.dumps.clone(), tasks.stopping()));
     tasks.spawn("forget-silent", recalls::forget_silent(service.recalls.clone(), tasks.stopping()));
     tasks.spawn("follow-members", follow_members(service.clone(), tasks.stopping()));

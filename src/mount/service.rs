@@ -80,7 +80,7 @@ impl Service {
             ..ClientOptions::default()
         };
         let client = Client::connect(&options.cluster, client_options).await.map_err(StartError::Cluster)?;
-        let started = Self::mount(&client, dir, &options).await;
+        let started = Self::mount(&client, dir, &within_key(&client, options)).await;
         if !matches!(&started, Ok(Self { behind: Behind::Own(_), .. })) {
             // The client is not needed.
             client.close().await;
@@ -98,7 +98,7 @@ impl Service {
         let may_share = !options.separate && rustix::process::geteuid().is_root();
         // Held until other mounts can find this one.
         let _turn = if may_share { Turn::wait().await } else { None };
-        let others = Others::find(client.map().cluster, options).await;
+        let others = Others::find(client, options).await;
         let (joined, mut warnings) = others.join(dir, options).await;
         warnings.extend(unreached);
         let behind = if let Some(joined) = joined {
@@ -173,6 +173,17 @@ impl Service {
     }
 }
 
+/// A mount shows the directory of its key, unless it names another one, and is read-only if the key is.
+fn within_key(client: &Client, mut options: MountOptions) -> MountOptions {
+    if let Some(key) = client.key().map(|key| key.info()) {
+        options.fuse.read_only |= key.read_only;
+        if let Some(path) = key.path.as_ref().filter(|_| options.subdir == Path::new("/")) {
+            options.subdir = path.into();
+        }
+    }
+    options
+}
+
 /// The parts that answer the kernel.
 #[derive(Debug)]
 struct Server {
@@ -188,7 +199,8 @@ impl Server {
         options: &MountOptions,
         root: InodeId,
     ) -> Result<Self, StartError> {
-        if root != ROOT_INODE && rustix::process::geteuid().is_root() {
+        let is_confined = client.key().is_some_and(|key| key.info().is_confined());
+        if root != ROOT_INODE && !is_confined && rustix::process::geteuid().is_root() {
             // The kernel then knows the whole cluster, so later mounts can show any of its directories.
             match Self::serve(client, dir, options, ROOT_INODE, &options.subdir).await {
                 Err(StartError::Mount(MountError::Subdir(error))) => {
@@ -263,6 +275,7 @@ impl Server {
             }
         }
         let mut settings = sharing::settings(options);
+        settings.extend(sharing::bound_key(self.fs.client()).map(|serial| (sharing::KEY.to_owned(), serial)));
         settings.insert("transport".to_owned(), mount.negotiated().transport.name().to_owned());
         let status = Status {
             stats: mount.stats(),

@@ -29,6 +29,7 @@ use super::fuse::mountinfo::{Changes, MountEntry, mounts};
 use super::fuse::{self, Errno, FS_TYPE, MountError};
 use super::options::MountOptions;
 use super::status::{self, MountStatus};
+use crate::client::Client;
 use crate::net::{ROOT_SOCKETS, UnixSocket, make_own};
 use crate::runtime::{self, StopSignal};
 use crate::types::ClusterId;
@@ -139,11 +140,20 @@ pub(super) fn settings(options: &MountOptions) -> BTreeMap<String, String> {
     all.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
 }
 
+/// The setting that names a bound key.
+pub(super) const KEY: &str = "key";
+
+/// The serial of a client's key, if the key is bound. A mount that joins another one gets that one's rights.
+pub(super) fn bound_key(client: &Client) -> Option<String> {
+    client.key().map(|key| key.info()).filter(|key| key.is_bound()).map(|key| key.serial.to_string())
+}
+
 /// A filesystem on this machine that shows the same cluster.
 struct Other {
     /// Its mounts, the oldest first; never empty.
     entries: Vec<MountEntry>,
     status: MountStatus,
+    has_same_rights: bool,
 }
 
 /// All such filesystems that this process can see.
@@ -152,7 +162,8 @@ pub(super) struct Others(Vec<Other>);
 impl Others {
     /// Asks all mounts for their cluster. A mount whose program has ended is ignored, because it shows no
     /// files.
-    pub(super) async fn find(cluster: ClusterId, options: &MountOptions) -> Self {
+    pub(super) async fn find(client: &Client, options: &MountOptions) -> Self {
+        let (cluster, key) = (client.map().cluster, bound_key(client));
         let mut filesystems: BTreeMap<String, Vec<MountEntry>> = BTreeMap::new();
         for entry in mounts().unwrap_or_default().into_iter().filter(|entry| entry.fs_type == FS_TYPE) {
             filesystems.entry(entry.device.clone()).or_default().push(entry);
@@ -161,7 +172,7 @@ impl Others {
             let status = status::ask(entries.first()?).await;
             let status =
                 status.inspect_err(|reason| tracing::info!(%reason, "another mount is ignored")).ok()?;
-            Some(Other { entries, status })
+            Some(Other { has_same_rights: status.settings.get(KEY) == key.as_ref(), entries, status })
         });
         let found = join_all(asked).await.into_iter().flatten();
         Self(found.filter(|other| other.is_of(cluster, options)).collect())
@@ -225,6 +236,9 @@ impl Other {
         }
         if owner != 0 {
             return Some(format!("user {owner} mounted {other}"));
+        }
+        if !self.has_same_rights {
+            return Some("their keys have different rights".to_owned());
         }
         if !self.status.shares {
             return Some(format!(

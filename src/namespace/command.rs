@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::{
     BlockId, Claim, ClusterId, Cred, Group, InodeId, Layout, Level, MetaNode, NodeId, NodeReport, NodeSpec,
-    NodeState, RequestId, RestoreStep, SessionId, Timestamp, Update, UpdateResult, UpkeepStep,
+    NodeState, RequestId, RestoreStep, RightsStep, SessionId, Timestamp, Update, UpdateResult, UpkeepStep,
 };
 
 /// One decided change.
@@ -78,6 +78,8 @@ pub enum Op {
     Upkeep(UpkeepStep),
     /// Claims that their clients have given back, or whose sessions have ended.
     EndClaims(Vec<Claim>),
+    /// A key is revoked, or tokens get a new signing key.
+    Rights(RightsStep),
 }
 
 impl Op {
@@ -99,6 +101,7 @@ impl Op {
             | Self::Reclaimed(_)
             | Self::RemoveMeta(_) => Level(1),
             Self::Restore(_) => Level(2),
+            Self::Rights(_) => Level::RIGHTS,
             Self::Upkeep(_) => Level::UPKEEP,
             Self::RaiseLevel(level) => *level,
         }

@@ -82,6 +82,8 @@ fn restores() -> Vec<Sample> {
 
 fn samples() -> Vec<Sample> {
     let upkeep = vec![
+        of("", &golden::rights::signing()),
+        of("", &super::ops::rights::Revoked { at: Timestamp(300) }),
         of("parts", &Route::Parts(vec![GroupId(2), GroupId(300)])),
         of("group", &Route::Group(GroupId(1))),
         of("", &golden::upkeep::orders()),
@@ -237,7 +239,7 @@ fn values() -> Vec<Sample> {
 
 /// Each table, and the name of a sample of its values. The format level has a file of its own
 /// (`ops/level.rs`).
-const TABLES: [(u8, &str); 21] = [
+const TABLES: [(u8, &str); 23] = [
     (keys::SUPERBLOCK[0], "superblock"),
     (keys::INODE, "inode (untouched)"),
     (keys::DENTRY, "dentry"),
@@ -255,6 +257,8 @@ const TABLES: [(u8, &str); 21] = [
     (keys::HEALTHY[0], "healthy groups"),
     (keys::LOCK, "lock (held)"),
     (keys::LOCK_COUNT, "lock count"),
+    (keys::SIGNING[0], "signing keys"),
+    (keys::REVOKED, "revoked key"),
     (keys::LABEL[0], "label"),
     (keys::LINEAGE[0], "lineage"),
     (keys::ROUTE, "route (parts)"),
@@ -334,6 +338,8 @@ fn golden_keys() {
         ("lock", keys::lock(InodeId(14), 15).to_vec()),
         ("lock count", keys::lock_count(SessionId(16), InodeId(17)).to_vec()),
         ("level", keys::LEVEL.to_vec()),
+        ("signing keys", keys::SIGNING.to_vec()),
+        ("revoked key", keys::revoked(19).to_vec()),
         ("label", keys::LABEL.to_vec()),
         ("lineage", keys::LINEAGE.to_vec()),
         ("route", keys::route(GroupId(18)).to_vec()),

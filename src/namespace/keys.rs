@@ -23,6 +23,8 @@
 //! 14                                clusters whose state was restored into this one
 //! 15 tag:4                          route from a tag to groups, once a group was split
 //! 16                                orders of operators for the upkeep, once there are any
+//! 17                                signing keys of tokens, in a cluster with keys
+//! 18 serial:8                       revoked key
 //! ```
 //!
 //! Numbers are big-endian, so that keys sort in the order of their numbers. Tags from 0x80 on are free for
@@ -41,6 +43,7 @@ pub(super) const LEVEL: &[u8] = &[18];
 pub(super) const LABEL: &[u8] = &[19];
 pub(super) const LINEAGE: &[u8] = &[20];
 pub(super) const ORDERS: &[u8] = &[22];
+pub(super) const SIGNING: &[u8] = &[23];
 
 pub(super) const INODE: u8 = 2;
 pub(super) const DENTRY: u8 = 3;
@@ -58,6 +61,7 @@ pub(super) const RECLAIMED: u8 = 14;
 pub(super) const LOCK: u8 = 16;
 pub(super) const LOCK_COUNT: u8 = 17;
 pub(super) const ROUTE: u8 = 21;
+pub(super) const REVOKED: u8 = 24;
 
 /// Length of the keys of a table whose last number is handed out in sequence, so that records written
 /// together stand side by side. None for the other tables.
@@ -120,6 +124,10 @@ pub(super) fn session(id: SessionId) -> [u8; 9] {
 
 pub(super) fn reply(session: SessionId, request: RequestId) -> [u8; 17] {
     two(REPLY, session.0, request.0)
+}
+
+pub(super) fn revoked(serial: u64) -> [u8; 9] {
+    one(REVOKED, serial)
 }
 
 pub(super) fn data_node(id: NodeId) -> [u8; 9] {
@@ -236,6 +244,10 @@ pub(super) fn all_orphans() -> Range {
 
 pub(super) fn all_sessions() -> Range {
     Range::prefix(&[SESSION])
+}
+
+pub(super) fn all_revoked() -> Range {
+    Range::prefix(&[REVOKED])
 }
 
 pub(super) fn all_replies() -> Range {

@@ -7,6 +7,7 @@
 mod access;
 mod acl;
 mod apply;
+mod bounds;
 mod check;
 mod command;
 mod dentry;
@@ -33,6 +34,7 @@ mod usable;
 mod view;
 
 pub use apply::apply;
+pub use bounds::{Verdict, judge, told_by_answer, told_by_update};
 pub use check::check;
 pub use command::{Command, Op, Reply};
 pub use inspect::{
@@ -46,6 +48,7 @@ pub use memory::MemoryView;
 pub use ops::claim::{claim_on, claims_in};
 #[cfg(test)]
 pub(crate) use ops::fixture;
+pub use ops::rights::{Opener, is_revoked, revoked_keys, signing};
 pub use partial::{Footprint, Keeps, Lacking, Partial, leave_out_groups, subjects};
 pub use query::query;
 pub use recorder::Recorder;

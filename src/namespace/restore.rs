@@ -7,10 +7,10 @@
 //!
 //! ```text
 //! stored        inodes, dentries, attributes, extents, blocks, orphans, groups, routes, orders, label,
-//!               reclaim queue
+//!               reclaim queue, revoked keys
 //! changed       superblock (identity, counters, time), data servers (down until they register), lineage
 //! not replaced  this cluster's own metadata servers and format level
-//! dropped       sessions, remembered replies, bitmaps of reclaimed blocks, locks
+//! dropped       sessions, remembered replies, bitmaps of reclaimed blocks, locks, signing keys
 //! computed      the list of groups whose members are all up
 //! ```
 
@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::inspect::{SuperblockInfo, info};
 use super::ops::level;
+use super::ops::rights::Revoked;
 use super::records::{Block, Inode, Label, Orphan, Reclaim, Record, Slot, Superblock, read};
 use super::routes::Route;
 use super::view::corrupt;
@@ -99,7 +100,9 @@ pub(super) fn obstacles(view: &dyn View, inode_count: u64) -> Result<Option<Stri
         // The format level may stay: it belongs to the programs, not to what they store.
         let behind = [
             ([keys::HEALTHY, &[0]].concat(), keys::LEVEL.to_vec()),
-            ([keys::LEVEL, &[0]].concat(), vec![u8::MAX]),
+            ([keys::LEVEL, &[0]].concat(), keys::SIGNING.to_vec()),
+            // So may its signing keys and its revoked keys.
+            (vec![keys::REVOKED + 1], vec![u8::MAX]),
         ];
         for (from, to) in own.into_iter().chain(behind) {
             view.scan(&from, &to, &mut |key, _| {
@@ -203,7 +206,8 @@ impl Fate {
                 | keys::LOCK
                 | keys::LOCK_COUNT,
             ) => Ok(Self::Dropped),
-            _ if key == keys::HEALTHY => Ok(Self::Dropped),
+            Some(keys::REVOKED) => one().and_then(|_| Revoked::decode(value)).map(|_| Self::Kept),
+            _ if key == keys::HEALTHY || key == keys::SIGNING => Ok(Self::Dropped),
             _ if key == keys::LEVEL => match level::decode(value)?.0 {
                 level if level > Level::NEWEST => Err(corrupt(format!(
                     "the dump has format level {level}, but this program knows levels up to {}",

@@ -28,7 +28,7 @@ pub use addresses::connect_any;
 pub use buffers::{BUFFER_KEPT_MIN, Buffer, HEAD_ROOM};
 pub use failures::Failures;
 pub use process::{cannot_listen, processor_count, resident_bytes, umask};
-pub use random::{Dice, random_below, random_u64, random_u128, rng, shuffle};
+pub use random::{Dice, random_below, random_secret, random_u64, random_u128, rng, shuffle};
 pub use rounds::Rounds;
 pub use task::{STOP_TIMEOUT, StopSignal, Task, Tasks, blocking, spawn, yield_now};
 pub use time::{

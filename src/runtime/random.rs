@@ -55,6 +55,12 @@ pub fn random_u64() -> u64 {
     rng().random()
 }
 
+/// 256 random bits for a secret. The generator is a stream cipher that the system seeds.
+#[must_use]
+pub fn random_secret() -> [u8; 32] {
+    rng().random()
+}
+
 /// 128 random bits: enough for an identity that no server has to assign.
 #[must_use]
 pub fn random_u128() -> u128 {

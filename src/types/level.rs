@@ -31,6 +31,8 @@ impl Level {
     pub const PACKED: Self = Self(2);
     /// From this level on, a session may claim the files that it writes.
     pub const CLAIMS: Self = Self(3);
+    /// From this level on, the cluster revokes keys and signs tokens.
+    pub const RIGHTS: Self = Self(3);
     /// From this level on, the client's kernel may have checked a caller's rights, and a rename may leave a
     /// whiteout.
     pub const CALLERS: Self = Self(3);

@@ -26,8 +26,10 @@ mod room;
 mod shard;
 mod tally;
 mod time;
+mod token;
 mod update;
 mod upkeep;
+mod uses;
 
 pub use address::AddressError;
 pub use attr::{Attr, FileKind, MODE_BITS, SetAttr, SetTime};
@@ -62,8 +64,10 @@ pub use room::{Place, fitting};
 pub(crate) use shard::RUN_LEN;
 pub use tally::{StateHash, Tally};
 pub use time::Timestamp;
+pub use token::{Grant, RightsStep, Signing, SigningKey, Token};
 pub use update::{
     DirEntry, Found, FsTotals, Listed, Query, QueryReply, Seen, Unreferenced, Update, UpdateReply,
     UpdateResult,
 };
 pub use upkeep::{Drain, Job, Orders, UpkeepStep};
+pub use uses::Use;

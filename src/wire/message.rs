@@ -17,6 +17,7 @@ use crate::types::{
 use super::claims::ClaimsRequest;
 use super::dump::{DumpReply, DumpRequest, RestoreProgress, RestoreRefusal};
 use super::members::{MembersOutcome, MembersRequest, Refusal};
+use super::rights::{RightsRequest, Trust};
 pub use super::topic::Topic;
 use super::upkeep::{Duties, Home, Order, Ordered, Report};
 
@@ -182,6 +183,8 @@ pub enum MetaRequest {
     Order(Order),
     /// Watch, recall or end claims on files. Answered by [`MetaReply::Claims`], from the leader.
     Claims(ClaimsRequest),
+    /// Tokens and revoked keys. Answered by [`MetaReply::Trust`] or [`MetaReply::Done`].
+    Rights(RightsRequest),
 }
 
 /// Most troubles in one report of a data server.
@@ -471,6 +474,8 @@ pub enum MetaReply {
         /// As in `Answered`.
         as_of: Option<LogIndex>,
     },
+    /// To `Rights`.
+    Trust(Box<Trust>),
 }
 
 /// The time after a restore during which older blocks are kept although nothing refers to them, in case a

@@ -11,7 +11,9 @@ mod hello;
 pub mod members;
 pub mod message;
 pub mod metric;
+pub mod needs;
 mod program;
+pub mod rights;
 #[cfg(feature = "server")]
 pub mod status;
 mod topic;

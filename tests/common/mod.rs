@@ -11,6 +11,7 @@
 pub mod cluster;
 pub mod grpc;
 pub mod http;
+pub mod keyed;
 pub mod load;
 pub mod node;
 pub mod raw;

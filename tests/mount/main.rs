@@ -12,6 +12,7 @@ mod common;
 mod mounts;
 
 mod bad_input;
+mod bound_keys;
 mod callers;
 mod capabilities;
 mod copies;

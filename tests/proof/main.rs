@@ -20,6 +20,7 @@ mod majority;
 mod moved;
 mod orphans;
 mod power;
+mod rights;
 mod unmounted;
 mod watching;
 mod wipe;

@@ -20,6 +20,8 @@ use crate::types::{Checksum, ClusterMap, DataNode, NodeAddress, NodeId, codec};
 use crate::wire::message::{DataReply, DataRequest, kind};
 use crate::wire::{Class, Hello, Role, RpcError};
 
+use super::super::tokens::Tokens;
+
 /// How long a server that failed or stayed silent is avoided: longer than a restart takes, and short enough
 /// to notice soon that it is back.
 const AVOID: Duration = Duration::from_secs(5);
@@ -65,6 +67,7 @@ pub(in crate::client) struct DataServer {
     pub(super) node: NodeId,
     pub(super) address: NodeAddress,
     channel: Channel,
+    tokens: Arc<Tokens>,
     record: Mutex<Record>,
     failures: Failures,
     /// Failures to store a block.
@@ -84,11 +87,11 @@ impl DataServer {
         payload: Bytes,
         timeout: Duration,
     ) -> Result<Answer, RpcError> {
-        let meta = codec::encode(request).map_err(|e| RpcError::Refused { reason: e.to_string() })?;
+        let meta = self.tokens.encode(request)?;
         // The checksum of a block is that of the frame it travels in.
         let known = if let DataRequest::Put { checksum, .. } = request { Some(checksum.0) } else { None };
-        let Reply { meta, payload, payload_crc } =
-            self.channel.call_knowing(kind::DATA, meta, payload, known, timeout).await?;
+        let answer = self.channel.call_knowing(kind::DATA, meta, payload, known, timeout).await;
+        let Reply { meta, payload, payload_crc } = answer.inspect_err(|e| self.tokens.refused(request, e))?;
         let reply = codec::decode(&meta)
             .map_err(|e| RpcError::BadFrame { peer: self.address.clone(), reason: e.to_string() })?;
         Ok(Answer { reply, payload, payload_crc: payload_crc.map(Checksum) })
@@ -253,14 +256,15 @@ impl Way {
 pub(in crate::client) struct DataServers {
     label: String,
     key: Option<Key>,
+    tokens: Arc<Tokens>,
     home: Handle,
     open: Mutex<HashMap<NodeId, Arc<DataServer>>>,
 }
 
 impl DataServers {
     /// Starts without connections. New ones live in the runtime `home`.
-    pub(in crate::client) fn new(label: String, key: Option<Key>, home: Handle) -> Self {
-        Self { label, key, home, open: Mutex::new(HashMap::new()) }
+    pub(in crate::client) fn new(label: String, key: Option<Key>, tokens: Arc<Tokens>, home: Handle) -> Self {
+        Self { label, key, tokens, home, open: Mutex::new(HashMap::new()) }
     }
 
     /// The connection to a data server; it is established at the first call.
@@ -280,6 +284,7 @@ impl DataServers {
             node: node.node,
             address: node.address.clone(),
             channel: Channel::new(node.address.clone(), hello, Class::Bulk, options),
+            tokens: self.tokens.clone(),
             record: Mutex::new(Record::default()),
             failures: Failures::default(),
             refusals: Failures::default(),

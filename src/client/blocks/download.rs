@@ -104,6 +104,9 @@ impl Core {
         }
         let unread = match self.read_replica(block, offset, len, deadline).await {
             Err(unread) if unread.is_damaged => unread,
+            Err(_) if self.has_new_token(block.id, deadline).await => {
+                return Box::pin(self.read_replica(block, offset, len, deadline)).await;
+            }
             done => return done,
         };
         let Some(first) = first_part(offset, len) else { return Err(unread) };
@@ -234,7 +237,7 @@ impl Core {
                     );
                     unread.transient |= !definite;
                     unread.is_damaged |= matches!(error, RpcError::BlockCorrupt { .. });
-                    if !definite && !error.is_busy() {
+                    if !definite && !error.is_busy() && error.denial().is_none() {
                         server.avoid();
                     }
                     unread.tried.push((server.node, server.address.clone(), error.to_string()));

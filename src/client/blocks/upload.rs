@@ -141,6 +141,7 @@ impl Core {
             if session.is_gone() {
                 return Err(ClientError::SessionExpired { session: session.id(), applied: Applied::No });
             }
+            self.may_store(session, deadline).await?;
             if let Some(target) = self.target(demand, u64::from(len), &full) {
                 let id = ids.id(target.group, session);
                 let block = BlockRef { id, group: target.group, len, checksum };
@@ -314,6 +315,7 @@ async fn store(
                 attempt.last_error = Some(format!("node {} answered {other:?} to a put", server.node));
                 server.avoid();
             }
+            Err(error) if error.denial().is_some() => attempt.last_error = Some(error.to_string()),
             Err(error) => {
                 if let Some(failures) = server.refusals.failed(&error) {
                     tracing::warn!(block = %id, replica = server.node.0, step = "put", reason = %error, failures, "replica refused");

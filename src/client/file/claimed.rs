@@ -116,7 +116,9 @@ impl File {
         match self.flush_locked(&mut state).await {
             Ok(()) => {}
             // No metadata server answers. The recall comes again.
-            Err(ClientError::Rpc { .. } | ClientError::Unsettled { .. } | ClientError::GivenUp { .. }) => {
+            Err(
+                e @ (ClientError::Rpc { .. } | ClientError::Unsettled { .. } | ClientError::GivenUp { .. }),
+            ) if !e.is_about_key() => {
                 return;
             }
             // The file must stay readable and removable while data servers are full or away.

@@ -30,7 +30,11 @@ impl File {
 
     async fn publish_unnamed(&self, blocks: Vec<BlockRef>) -> Result<(), ClientError> {
         let client = self.0.client.with_cred(Cred::root());
-        let make = MakeUnnamed { parent: ROOT_INODE, mode: 0, umask: 0, linkable: false };
+        let parent = match self.core().tokens.path() {
+            Some(path) => client.stat(path).await?.inode,
+            None => ROOT_INODE,
+        };
+        let make = MakeUnnamed { parent, mode: 0, umask: 0, linkable: false };
         let (_, unnamed) = client.make_unnamed_shared(make).await?;
         if unnamed.session().id() != self.session().id() {
             // The blocks ended with their session.

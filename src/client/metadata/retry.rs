@@ -55,6 +55,13 @@ pub(in crate::client) struct Failure {
     pub(super) applied: Applied,
 }
 
+impl Failure {
+    /// True if the client's key may not make the request.
+    pub(in crate::client) fn is_denial(&self) -> bool {
+        self.last.denial().is_some()
+    }
+}
+
 impl From<Failure> for ClientError {
     fn from(f: Failure) -> Self {
         Self::Rpc { last: Box::new(f.last), attempts: f.attempts, after: f.after, applied: f.applied }
@@ -147,7 +154,7 @@ pub(in crate::client) async fn exchange(
         } else {
             attempt_timeout(attempts, server_count, patience, left)
         };
-        let error = match watch.encode() {
+        let error = match watch.encode().and_then(|meta| servers.tokens.attach(meta)) {
             Err(e) => RpcError::Refused { reason: e.to_string() },
             Ok(meta) if meta.len() > META_REQUEST_LEN_MAX as usize => {
                 let reason = format!(
@@ -172,7 +179,7 @@ pub(in crate::client) async fn exchange(
                     }
                 };
                 match answer {
-                    Ok(reply) => match codec::decode::<MetaReply>(&reply.meta) {
+                    Ok(reply) => match servers.tokens.learn(&reply.payload).and(codec::decode(&reply.meta)) {
                         Ok(reply) => {
                             server.answered();
                             if watch.is_update() {
@@ -219,6 +226,7 @@ pub(in crate::client) async fn exchange(
 /// True if calls should avoid this server for a while.
 pub(super) fn blames_server(error: &RpcError) -> bool {
     !error.is_busy()
+        && error.denial().is_none()
         && !matches!(error, RpcError::LeaderLost | RpcError::Refused { .. } | RpcError::LevelTooLow { .. })
 }
 

@@ -19,6 +19,7 @@ use crate::wire::message::{MetaReply, MetaRequest, kind};
 use crate::wire::{Class, Hello, Role, RpcError};
 
 use super::super::options::{ClientOptions, Spread};
+use super::super::tokens::Tokens;
 
 /// How many questions about the end of its log one server gets at a time.
 const ACCEPTED_ROUNDS_MAX: usize = 2;
@@ -247,6 +248,7 @@ pub(in crate::client) struct MetaServers {
     hello: Mutex<Hello>,
     channel_count: usize,
     spread: Spread,
+    pub(in crate::client) tokens: Arc<Tokens>,
     given: Vec<NodeAddress>,
     /// The number of voters in the newest map; 0: not known.
     voter_count: AtomicUsize,
@@ -280,6 +282,7 @@ impl MetaServers {
         };
         let list = given.iter().map(open).collect();
         Self {
+            tokens: Arc::new(Tokens::new(key.as_ref().map(Key::info))),
             key,
             hello: Mutex::new(hello),
             channel_count: options.channel_count,

@@ -257,6 +257,12 @@ impl Session {
         true
     }
 
+    /// True if this session or an older one has a handle on an inode.
+    pub(in crate::client) fn holds(&self, inode: InodeId) -> bool {
+        let holds = |session: &Self| session.handles.lock().held.contains_key(&inode);
+        holds(self) || self.older().any(|session| holds(&session))
+    }
+
     /// The locks of this session: an owner that is not listed has nothing to release.
     pub(in crate::client) const fn lockers(&self) -> &Lockers {
         &self.lockers

@@ -52,8 +52,8 @@ pub(in crate::client) struct Ticket {
     in_doubt: bool,
     /// The caller has left: only the settling worker and later updates wait for the answer.
     given_up: bool,
-    /// The update was refused, and a change without effect is sent in its place.
-    is_refused: bool,
+    /// Why the update was refused, if a change without effect is sent in its place.
+    refusal: Option<FsError>,
     /// The kept records that the update touches.
     updating: Option<Updating>,
     settle: mpsc::UnboundedSender<Ticket>,
@@ -87,21 +87,21 @@ impl Ticket {
             outcome: Outcome::None,
             in_doubt: false,
             given_up: false,
-            is_refused: false,
+            refusal: None,
             updating: None,
             settle: settle.clone(),
         }
     }
 
-    /// Called when the leader has no room for the update, which it says without the log. An earlier attempt
+    /// Called when a server refuses the update without the log: for space or rights. An earlier attempt
     /// may be in the log all the same: then a change without effect must be sent under the same id, and its
     /// answer tells which of the two took effect. False: no earlier attempt can be in the log.
-    pub(in crate::client) fn is_refused_in_doubt(&mut self) -> bool {
+    pub(in crate::client) fn is_refused_in_doubt(&mut self, why: FsError) -> bool {
         match &mut self.request {
-            Some(MetaRequest::Update(request)) if self.in_doubt && !self.is_refused => {
+            Some(MetaRequest::Update(request)) if self.in_doubt && self.refusal.is_none() => {
                 let update = std::mem::replace(&mut request.update, Update::CloseSession);
                 request.update = instead_of(update);
-                self.is_refused = true;
+                self.refusal = Some(why);
             }
             _ => return false,
         }
@@ -110,13 +110,11 @@ impl Ticket {
 
     /// What an answer means for the caller of the update.
     pub(in crate::client) fn meaning(&self, result: UpdateResult) -> UpdateResult {
-        match result {
-            // No update that can be refused for lack of space returns the attributes of the root, so this is
-            // the answer to the change without effect.
-            Ok(UpdateReply::Attr(attr)) if self.is_refused && attr.inode == ROOT_INODE => {
-                Err(FsError::NoSpace)
-            }
-            other => other,
+        match (result, self.refusal) {
+            // No update that can be allowed first and refused later returns the attributes of the root, so
+            // this is the answer to the change without effect.
+            (Ok(UpdateReply::Attr(attr)), Some(why)) if attr.inode == ROOT_INODE => Err(why),
+            (other, _) => other,
         }
     }
 
@@ -163,7 +161,9 @@ impl Ticket {
 impl Watch for Ticket {
     fn encode(&self) -> Result<Vec<u8>, codec::CodecError> {
         match (&self.request, &self.updating) {
-            (Some(MetaRequest::Update(request)), Some(updating)) if !self.given_up && !self.is_refused => {
+            (Some(MetaRequest::Update(request)), Some(updating))
+                if !self.given_up && self.refusal.is_none() =>
+            {
                 codec::encode(&MetaRequest::Change(updating.request(request.clone())))
             }
             (Some(request), _) => codec::encode(request),
@@ -203,7 +203,7 @@ impl Drop for Ticket {
                 outcome: Outcome::Unknown,
                 in_doubt: true,
                 given_up: true,
-                is_refused: false,
+                refusal: None,
                 updating: self.updating.take(),
                 settle: self.settle.clone(),
             };

@@ -52,6 +52,7 @@ impl Core {
     ) -> Result<Leased<QueryReply>, ClientError> {
         let asked = runtime::now();
         if !span.is_zero()
+            && !self.tokens.is_confined()
             && let Some((result, span)) = self.lease(cred, &query, span).await
         {
             let lease = Lease { asked, until: asked + span };

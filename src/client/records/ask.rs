@@ -80,6 +80,9 @@ impl Core {
     }
 
     async fn fetch_records(&self, asked: Asked, cred: &Cred, query: &Query) -> Option<FsResult<QueryReply>> {
+        if self.tokens.is_confined() {
+            return None;
+        }
         let (holder, epoch) = (asked.holder, asked.epoch);
         let request = RecordsRequest { holder, cred: cred.clone(), query: query.clone(), epoch };
         let meta = codec::encode(&MetaRequest::Records(request)).ok()?;

@@ -114,7 +114,7 @@ impl MountFs {
     /// Credentials for a change that only the owner of `inode` may make. `gid` is the new group, if the
     /// change sets one: the owner then counts as a member.
     fn for_owner<'c>(&self, caller: &'c Caller, inode: InodeId, gid: Option<u32>) -> ForOwner<'c> {
-        let owner = self.told_owner(inode);
+        let owner = self.told_owner(inode).filter(|_| self.acting.is_none());
         let is_owner = owner.is_some();
         let cred = owner.map(|owner| Cred { groups: gid.into_iter().collect(), ..owner });
         ForOwner { caller, cred: cred.unwrap_or_else(|| caller::cred(caller)), is_owner }
@@ -126,7 +126,7 @@ impl MountFs {
         if name == ACCESS_LIST || name == DEFAULT_LIST {
             return self.for_owner(caller, inode, None);
         }
-        ForOwner { caller, cred: Cred::root(), is_owner: false }
+        ForOwner { caller, cred: self.client().cred().clone(), is_owner: false }
     }
 
     /// True if a change gives the inode to another user, and the kernel has allowed that for the current
@@ -185,7 +185,8 @@ impl MountFs {
         };
         let changed = if set.size.is_some() {
             // The kernel has checked the permission to write, or the file was opened for writing.
-            change(caller::cred(&caller::without_privileges(caller, kills)), true).await
+            let by_handle = self.acting.is_none() || handle.is_some();
+            change(caller::cred(&caller::without_privileges(caller, kills)), by_handle).await
         } else if self.gives_away(&caller, inode, set.uid).await.map_err(|e| errno(&e))? {
             change(Cred::root(), false).await
         } else {
@@ -220,7 +221,7 @@ impl MountFs {
     }
 
     pub(super) async fn getxattr(&self, inode: InodeId, name: Bytes) -> Result<Answer, Errno> {
-        let client = &self.shared.client;
+        let client = self.client();
         // Read before the query: if the writes are published meanwhile, the query runs twice, which is
         // harmless.
         let unpublished = self.unpublished(inode).filter(|_| name == CAPABILITY);

@@ -15,7 +15,7 @@ use super::places::{Next, Places};
 use super::{MountFs, caller};
 use crate::client::{Client, ClientError};
 use crate::runtime::{self, Task};
-use crate::types::{Cookie, FileKind, InodeId, Name};
+use crate::types::{Access, Cookie, FileKind, InodeId, Name};
 
 /// Most entries fetched at a time: about 150 KiB with their attributes.
 const PAGE: u32 = 1000;
@@ -130,6 +130,9 @@ async fn read_page(
 
 impl MountFs {
     pub(super) async fn opendir(&self, caller: Caller, inode: InodeId, flags: u32) -> Result<Answer, Errno> {
+        if let Some(client) = &self.acting {
+            client.access(inode, Access::READ).await.map_err(|e| errno(&e))?;
+        }
         let is_long = self.shared.options.long_cookies || goes_on_elsewhere(&caller, flags);
         let places = if is_long { Places::long() } else { Places::default() };
         let reader = Mutex::new(Reader { places, at: 0, ahead: Ahead::default() });
@@ -245,7 +248,7 @@ impl MountFs {
         if inode == self.shared.options.root {
             return Ok(self.number(inode));
         }
-        let parent = self.shared.client.parent_of(inode).await.map_err(|e| errno(&e))?;
+        let parent = self.client().parent_of(inode).await.map_err(|e| errno(&e))?;
         Ok(self.number(parent.attr.inode))
     }
 }

@@ -36,7 +36,7 @@ use futures::future::BoxFuture;
 
 use crate::client::Client;
 use crate::runtime::{self, Handle};
-use crate::types::{InodeId, Name};
+use crate::types::{InodeId, KeyUsers, Name};
 
 use super::fuse::{Answer, Errno, Filesystem, Interrupt, LockKind, Notification, Notifier, Op, Request};
 
@@ -76,11 +76,15 @@ pub struct FsOptions {
 #[derive(Clone, Debug)]
 pub struct MountFs {
     shared: Arc<Shared>,
+    /// During a request with a key that is bound to users: the client with the rights of the caller.
+    acting: Option<Client>,
 }
 
 #[derive(Debug)]
 struct Shared {
     client: Client,
+    /// The key is bound to users, so the cluster does not rely on the checks of the kernel.
+    maps_users: bool,
     /// The runtime of tasks that outlive their request.
     home: Handle,
     options: FsOptions,
@@ -98,6 +102,7 @@ impl MountFs {
     #[must_use]
     pub fn new(client: Client, options: FsOptions, notifier: Notifier) -> Self {
         let shared = Shared {
+            maps_users: client.key().is_some_and(|key| key.info().users != KeyUsers::Any),
             client,
             home: Handle::current(),
             options,
@@ -108,19 +113,28 @@ impl MountFs {
             owners: Owners::default(),
             dirs: Handles::default(),
         };
-        Self { shared: Arc::new(shared) }
+        Self { shared: Arc::new(shared), acting: None }
     }
 
     /// The client of this mount.
     #[must_use]
     pub fn client(&self) -> &Client {
-        &self.shared.client
+        self.acting.as_ref().unwrap_or(&self.shared.client)
     }
 
     /// Numbers of open files and open directories.
     #[must_use]
     pub fn open_counts(&self) -> (usize, usize) {
         (self.shared.files.len(), self.shared.dirs.len())
+    }
+
+    /// The filesystem that asks with the caller's own rights, if the key does not let the mount ask as root.
+    fn acting_for(&self, request: &Request) -> Option<Self> {
+        let is_checked = self.shared.maps_users && !matches!(request.op, Op::Read { .. } | Op::Write { .. });
+        is_checked.then(|| Self {
+            shared: self.shared.clone(),
+            acting: Some(self.shared.client.with_cred(caller::cred(&request.caller))),
+        })
     }
 
     /// The inode that the kernel knows by `number`.
@@ -308,7 +322,8 @@ impl MountFs {
         }
         let moves_bytes = self.moves_bytes(&request);
         let mut out_of_time = pin!(self.out_of_time(moves_bytes));
-        let mut running = self.dispatch(request);
+        let acting = self.acting_for(&request);
+        let mut running = acting.as_ref().unwrap_or(self).dispatch(request);
         // A dropped operation may have an update on its way; the client makes sure that it takes effect at
         // most once.
         tokio::select! {

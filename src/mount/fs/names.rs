@@ -34,9 +34,9 @@ impl MountFs {
         let attr = match &of[..] {
             b"." => self.shared.client.getattr(parent).await,
             b".." if parent == self.shared.options.root => self.shared.client.getattr(parent).await,
-            b".." => self.shared.client.parent_of(parent).await.map(|found| found.attr),
+            b".." => self.client().parent_of(parent).await.map(|found| found.attr),
             _ => {
-                let found = self.shared.client.shown_child_at(parent, name(&of)?).await;
+                let found = self.client().shown_child_at(parent, name(&of)?).await;
                 let (attr, ttl) = found.map_err(|e| errno(&e))?;
                 let entry = self.entry(&self.with_own_writes(attr).await?);
                 let attr_ttl = self.ttl_of(entry.inode, ttl);
@@ -109,18 +109,18 @@ impl MountFs {
     }
 
     pub(super) async fn link(&self, inode: InodeId, parent: InodeId, of: Bytes) -> Result<Answer, Errno> {
-        let linked = self.shared.client.link_at(inode, parent, name(&of)?).await;
+        let linked = self.client().link_at(inode, parent, name(&of)?).await;
         let attr = linked.map_err(|e| errno(&e))?;
         Ok(Answer::Entry(self.entry(&self.with_own_writes(attr).await?)))
     }
 
     pub(super) async fn unlink(&self, parent: InodeId, of: Bytes) -> Result<Answer, Errno> {
-        let removed = self.shared.client.unlink_at(parent, name(&of)?).await;
+        let removed = self.client().unlink_at(parent, name(&of)?).await;
         removed.map(|_| Answer::Done).map_err(|e| errno(&e))
     }
 
     pub(super) async fn rmdir(&self, parent: InodeId, of: Bytes) -> Result<Answer, Errno> {
-        let removed = self.shared.client.rmdir_at(parent, name(&of)?).await;
+        let removed = self.client().rmdir_at(parent, name(&of)?).await;
         removed.map(|()| Answer::Done).map_err(|e| errno(&e))
     }
 
@@ -145,7 +145,7 @@ impl MountFs {
             // The caller will own the new whiteout.
             self.client_of_maker(&caller).rename_with_whiteout_at(rename).await
         } else {
-            self.shared.client.rename_at(rename).await
+            self.client().rename_at(rename).await
         };
         match renamed {
             Ok(_) => Ok(Answer::Done),

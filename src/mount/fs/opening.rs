@@ -25,6 +25,8 @@ use crate::types::{
 pub(super) mod flag {
     pub(in super::super) const ACCESS_MODE: u32 = 0o3;
     pub(in super::super) const WRITE_ONLY: u32 = 0o1;
+    /// `__FMODE_EXEC`: the kernel opens a program to run it.
+    pub(in super::super) const TO_RUN: u32 = 0o40;
     pub(in super::super) const EXCLUSIVE: u32 = 0o200;
     pub(in super::super) const TRUNCATE: u32 = 0o1000;
     pub(in super::super) const APPEND: u32 = 0o2000;
@@ -127,6 +129,10 @@ impl MountFs {
     }
 
     pub(super) async fn open(&self, caller: Caller, inode: InodeId, flags: u32) -> Result<Answer, Errno> {
+        if let Some(client) = &self.acting {
+            let access = if flags & flag::TO_RUN == 0 { wanted(flags) } else { Access::EXEC };
+            client.access(inode, access).await.map_err(|e| errno(&e))?;
+        }
         // The handle exists before the query: if another mount unlinks the file from now on, the inode stays.
         let opening = self.begin(inode).await?;
         let attr = self.shared.client.getattr(inode).await.map_err(|e| errno(&e))?;

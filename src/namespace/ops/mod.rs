@@ -16,6 +16,7 @@ pub(super) mod publish;
 pub(super) mod range;
 pub(super) mod rename;
 pub(super) mod restore;
+pub(super) mod rights;
 pub(super) mod session;
 pub(super) mod set_attrs;
 pub(super) mod unlink;

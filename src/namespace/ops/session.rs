@@ -37,7 +37,7 @@ const TTL_MS_MIN: u32 = 1_000;
 /// Longest ttl, in milliseconds: this long the handles of a dead client can keep orphans.
 const TTL_MS_MAX: u32 = 600_000;
 /// Longest label, in bytes.
-const LABEL_LEN_MAX: usize = 128;
+pub(super) const LABEL_LEN_MAX: usize = 128;
 
 pub(crate) fn open(txn: &mut Txn<'_>, at: Timestamp, open: &OpenSession) -> Step<UpdateReply> {
     if open.label.len() > LABEL_LEN_MAX {

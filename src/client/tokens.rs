@@ -1,0 +1,164 @@
+//! The tokens that metadata servers gave this client, and which of them go with a request.
+//!
+//! `metadata/retry` and `blocks/data_servers` call it for every request. Holds: without a client's key it
+//! keeps and sends nothing; its memory is bounded. Not here: asking for tokens (`rights`).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use crate::types::{Grant, InodeId, KeyInfo, KeyRole, SessionId, Token, codec};
+use crate::wire::RpcError;
+use crate::wire::message::{DataRequest, MetaRequest};
+use crate::wire::needs::{Need, uses_of};
+use crate::wire::rights::{Denial, RightsRequest, attach};
+
+/// So many tokens of files and blocks are kept, about 30 MB. Beyond that the older half goes, but for those
+/// of open files. A lookup or a read brings a token back.
+const KEPT_MAX: usize = 131_072;
+/// Sessions whose tokens are kept. Files may still read unpublished blocks of the last but one.
+const SESSIONS_MAX: usize = 4;
+
+/// The tokens of one client.
+#[derive(Debug, Default)]
+pub(super) struct Tokens {
+    /// The client's key, if its role needs tokens.
+    key: Option<Arc<KeyInfo>>,
+    kept: Mutex<Kept>,
+    /// Locked during a renewal.
+    pub(super) renewal: tokio::sync::Mutex<()>,
+}
+
+#[derive(Debug, Default)]
+struct Kept {
+    /// Tokens of files and blocks, each with the number of its arrival.
+    told: BTreeMap<Grant, (Token, usize)>,
+    arrivals: usize,
+    /// None: the cluster gives no tokens.
+    sessions: BTreeMap<SessionId, Option<Token>>,
+    /// The newest generation of any token.
+    generation: u64,
+    /// The tokens that go with the next renewal.
+    renewing: Vec<Token>,
+}
+
+impl Tokens {
+    pub(super) fn new(key: Option<Arc<KeyInfo>>) -> Self {
+        Self { key: key.filter(|key| key.role == KeyRole::Client), ..Self::default() }
+    }
+
+    /// True if the key is bound to a directory or to users. Then the cluster lends no records.
+    pub(super) fn is_confined(&self) -> bool {
+        self.key.as_deref().is_some_and(KeyInfo::is_confined)
+    }
+
+    /// The directory to which the key is bound.
+    pub(super) fn path(&self) -> Option<&str> {
+        self.key.as_ref()?.path.as_deref()
+    }
+
+    /// The refusal that a server would give.
+    pub(super) fn check(&self, need: Need) -> Result<(), RpcError> {
+        self.key.as_ref().map_or(Ok(()), |key| need.check(key))
+    }
+
+    /// Adds its tokens to an encoded request for a metadata server.
+    pub(super) fn attach(&self, encoded: Vec<u8>) -> Result<Vec<u8>, codec::CodecError> {
+        if !self.is_confined() {
+            return Ok(encoded);
+        }
+        let request: MetaRequest = codec::decode(&encoded)?;
+        let kept = self.kept.lock();
+        if matches!(request, MetaRequest::Rights(RightsRequest::Tokens(_))) {
+            return attach(encoded, &kept.renewing);
+        }
+        let uses = uses_of(&request).unwrap_or_default();
+        let tokens = uses.iter().filter_map(|(inode, _)| kept.told.get(&Grant::File(*inode)));
+        attach(encoded, &tokens.map(|(token, _)| *token).collect::<Vec<_>>())
+    }
+
+    /// Keeps the tokens in the payload of a metadata server's reply.
+    pub(super) fn learn(&self, payload: &[u8]) -> Result<(), codec::CodecError> {
+        if payload.is_empty() || self.key.is_none() {
+            return Ok(());
+        }
+        let tokens: Vec<Token> = codec::decode(payload)?;
+        let kept = &mut *self.kept.lock();
+        for token in tokens {
+            kept.generation = kept.generation.max(token.generation);
+            if let Grant::Session(session) = token.grant {
+                kept.sessions.insert(session, Some(token));
+            } else {
+                kept.arrivals += 1;
+                kept.told.insert(token.grant, (token, kept.arrivals));
+            }
+        }
+        Ok(())
+    }
+
+    /// Encodes a request for a data server with its token.
+    pub(super) fn encode(&self, request: &DataRequest) -> Result<Vec<u8>, RpcError> {
+        let token = match (&self.key, request) {
+            (Some(_), DataRequest::Put { id, .. }) => {
+                self.kept.lock().sessions.get(&id.session).copied().flatten()
+            }
+            (Some(key), DataRequest::Get { block, offset, len }) if key.is_confined() => {
+                let kept = self.kept.lock();
+                let edge = |from, to| Grant::Bytes { block: block.id, from, to };
+                let told =
+                    kept.told.range(edge(0, 0)..=edge(*offset, u32::MAX)).map(|(_, (token, _))| *token);
+                let own = kept.sessions.get(&block.id.session).copied().flatten();
+                let fitting = told.chain(own).filter(|token| token.grant.lets_read(block.id, *offset, *len));
+                let lacking = || Denial::NoToken.of(key, format!("has no token for block {}", block.id));
+                Some(fitting.max_by_key(|token| token.generation).ok_or_else(lacking)?)
+            }
+            _ => None,
+        };
+        let encoded = codec::encode(request).and_then(|encoded| attach(encoded, token.as_slice()));
+        encoded.map_err(|e| RpcError::Refused { reason: e.to_string() })
+    }
+
+    /// Notes a data server's error. If it refused the key or its token, the next attempt gets a new token.
+    pub(super) fn refused(&self, request: &DataRequest, error: &RpcError) {
+        let session = match request {
+            DataRequest::Put { id, .. } => id.session,
+            DataRequest::Get { block, .. } => block.id.session,
+            _ => return,
+        };
+        if error.is_about_key() {
+            self.kept.lock().sessions.remove(&session);
+        }
+    }
+
+    /// True if the cluster must be asked for the token of a session.
+    pub(super) fn lacks(&self, session: SessionId) -> bool {
+        self.key.is_some() && !self.kept.lock().sessions.contains_key(&session)
+    }
+
+    /// Notes that the cluster was asked for the token of a session, whether or not it gave one.
+    pub(super) fn asked(&self, session: SessionId) {
+        let sessions = &mut self.kept.lock().sessions;
+        sessions.entry(session).or_default();
+        while sessions.len() > SESSIONS_MAX {
+            sessions.pop_first();
+        }
+    }
+
+    /// Drops the tokens that have ended or are too many. Returns those of files that should be renewed.
+    pub(super) fn tidy(&self, is_open: impl Fn(InodeId) -> bool) -> Vec<Token> {
+        let Kept { told, arrivals, generation, .. } = &mut *self.kept.lock();
+        let oldest = if told.len() > KEPT_MAX { *arrivals - KEPT_MAX / 2 } else { 0 };
+        told.retain(|grant, (token, arrival)| {
+            let is_wanted = *arrival >= oldest || matches!(grant, Grant::File(inode) if is_open(*inode));
+            is_wanted && *generation - token.generation <= 1
+        });
+        let is_due = |token: &Token| matches!(token.grant, Grant::File(_)) && token.generation < *generation;
+        told.values().map(|(token, _)| *token).filter(is_due).collect()
+    }
+
+    /// Makes `tokens` go with the next requests for the token of a session.
+    pub(super) fn set_renewing(&self, tokens: &[Token]) {
+        self.kept.lock().renewing = tokens.to_vec();
+    }
+}

@@ -1,0 +1,135 @@
+//! Decides whether the caller's key may make a request, and follows which keys and tokens count.
+//!
+//! Holds: a client stores blocks only under the ids of its own sessions; a confined key reads only bytes that
+//! a metadata server has told it of. A server that demands keys serves no block to clients and admins until
+//! it has heard which keys are revoked. The signing keys stay in memory. (Decision 0030.)
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::RwLock;
+
+use super::meta_servers::{MetaServers, unexpected};
+use crate::net::{Key, PeerInfo, Proof};
+use crate::runtime::{self, Instant, StopSignal};
+use crate::types::{Grant, KeyInfo, KeyRole, Token};
+use crate::wire::RpcError;
+use crate::wire::message::{DataRequest, MetaReply, MetaRequest};
+use crate::wire::needs::Need;
+use crate::wire::rights::{Denial, RightsRequest, Trust};
+
+/// Time between two questions to the metadata servers: so long a revoked key may still be served.
+const ASK_PERIOD: Duration = Duration::from_secs(1);
+/// Least time between two questions that requests cause, so that forged tokens make little work.
+const ASK_PAUSE: Duration = Duration::from_millis(50);
+
+/// Which keys and tokens count, as the metadata servers last said.
+#[derive(Debug)]
+pub(super) struct Guard {
+    /// This server's own key.
+    own: Option<Key>,
+    trust: RwLock<Option<Arc<Trust>>>,
+    /// When the last question began. Locked during a question.
+    asked: tokio::sync::Mutex<Option<Instant>>,
+}
+
+impl Guard {
+    pub(super) fn new(own: Option<Key>) -> Self {
+        Self { own, trust: RwLock::default(), asked: tokio::sync::Mutex::default() }
+    }
+
+    pub(super) async fn admit(
+        &self,
+        meta: &MetaServers,
+        from: &PeerInfo,
+        request: &DataRequest,
+        token: Option<&Token>,
+    ) -> Result<(), RpcError> {
+        let Proof::Key(key) = &from.proof else { return Ok(()) };
+        Need::of_role(from.role).check(key)?;
+        Need::of_data(request).check(key)?;
+        // While a cluster moves over to keys, the metadata servers may not give tokens yet.
+        let is_open = !key.is_confined() && self.own.as_ref().is_some_and(Key::allows_keyless);
+        if key.role == KeyRole::Server || is_open || *request == DataRequest::Status {
+            return Ok(());
+        }
+        let generation = token.map_or(0, |token| token.generation);
+        let known = || self.trust.read().clone().filter(|trust| trust.generation >= generation);
+        if known().is_none() {
+            Box::pin(self.ask(meta)).await;
+        }
+        let reason = "it has not heard from the metadata servers which keys and tokens count";
+        let trust = known().ok_or_else(|| RpcError::NotReady { reason: reason.into() })?;
+        judge(&trust, key, request, token)
+    }
+
+    /// Asks the metadata servers, unless another question began after this call.
+    async fn ask(&self, meta: &MetaServers) {
+        let called = runtime::now();
+        let mut asked = self.asked.lock().await;
+        match *asked {
+            Some(at) if at > called => return,
+            Some(at) => runtime::sleep_until(at + ASK_PAUSE).await,
+            None => {}
+        }
+        *asked = Some(runtime::now());
+        let answer = meta.ask(&MetaRequest::Rights(RightsRequest::Signing)).await;
+        let trust = answer.and_then(|(reply, _)| match reply {
+            MetaReply::Trust(trust) => Ok(Arc::<Trust>::from(trust)),
+            other => Err(unexpected(&other)),
+        });
+        match trust {
+            Ok(trust) => {
+                let old = self.trust.write().replace(trust.clone());
+                if let Some(own) = &self.own
+                    && old.is_none_or(|old| old.revoked != trust.revoked)
+                {
+                    own.set_revoked(trust.revoked.iter().copied().collect());
+                }
+            }
+            // `membership` warns of metadata servers that do not answer.
+            Err(error) => tracing::debug!(%error, "no news of revoked keys"),
+        }
+    }
+
+    /// Follows the metadata servers until the server stops, if it has a key.
+    pub(super) async fn follow(&self, meta: &MetaServers, stop: StopSignal) {
+        while self.own.is_some() {
+            let round = async {
+                self.ask(meta).await;
+                runtime::sleep(ASK_PERIOD).await;
+            };
+            tokio::select! {
+                // Nothing is lost: the question changes nothing.
+                () = stop.stopped() => return,
+                () = round => {}
+            }
+        }
+    }
+}
+
+fn judge(trust: &Trust, key: &KeyInfo, request: &DataRequest, token: Option<&Token>) -> Result<(), RpcError> {
+    if trust.revoked.binary_search(&key.serial).is_ok() {
+        return Err(Denial::Forbidden.of(key, "is revoked: ask an admin for a new one"));
+    }
+    let grant =
+        || token.filter(|token| trust.signing.as_ref().is_some_and(|s| s.verifies(key.serial, token)));
+    let grant = || grant().map(|token| token.grant);
+    let lacking = match request {
+        _ if key.role != KeyRole::Client => None,
+        // Below format level 3 there are no tokens.
+        DataRequest::Put { .. } if trust.generation == 0 && !key.is_confined() => None,
+        DataRequest::Put { id, .. } => (grant() != Some(Grant::Session(id.session))).then_some(*id),
+        // This key could ask for the token of any file's block.
+        DataRequest::Get { .. } if !key.is_confined() => None,
+        DataRequest::Get { block, offset, len } => {
+            grant().is_none_or(|grant| !grant.lets_read(block.id, *offset, *len)).then_some(block.id)
+        }
+        DataRequest::Stat { .. }
+        | DataRequest::Verify { .. }
+        | DataRequest::List { .. }
+        | DataRequest::Status => None,
+    };
+    lacking
+        .map_or(Ok(()), |block| Err(Denial::NoToken.of(key, format!("has no valid token for block {block}"))))
+}

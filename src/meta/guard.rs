@@ -1,0 +1,272 @@
+//! Decides whether the caller's key may make a request, and signs the tokens that the answer earns.
+//!
+//! The server that a client asks decides, before it answers or forwards the request. Only a server's key may
+//! forward, so the leader does not decide again. Holds: every decision follows from the key, the tokens and
+//! the replicated state, so a failover changes none. (Decision 0030.)
+//! Not here: the rules themselves (`wire/needs`, `namespace/bounds`).
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::linearizer::Linearizer;
+use super::membership::execute::Membership;
+use super::reader::StateReader;
+use crate::namespace::{self, Opener, Verdict};
+use crate::net::Proof;
+use crate::runtime::Instant;
+use crate::types::{
+    ExtentSource, FsError, Grant, InodeId, KeyInfo, KeyRole, KeySerial, KeyUsers, Level, Query, SessionId,
+    Signing, Token, Update, Use,
+};
+use crate::wire::RpcError;
+use crate::wire::claims::ClaimsRequest;
+use crate::wire::message::{ChangeRequest, MetaReply, MetaRequest, Reading, UpdateRequest};
+use crate::wire::needs::{Need, sessions_of, uses_of};
+use crate::wire::rights::{Denial, RightsRequest};
+
+/// Decides about the requests of callers with keys.
+pub(super) struct Guard {
+    reader: Arc<StateReader>,
+    linearizer: Arc<Linearizer>,
+    membership: Arc<Membership>,
+}
+
+/// What becomes of a request that its key may make.
+pub(super) enum Admitted {
+    /// It is carried out as it came.
+    AsItIs,
+    /// The guard has changed it.
+    Changed,
+    /// The guard has changed it, and its answer goes through [`Guard::sign`].
+    Confined(Box<Pass>),
+    /// The guard has answered it.
+    Answered(Box<MetaReply>, Vec<Token>),
+}
+
+impl Admitted {
+    fn answered(reply: MetaReply) -> Self {
+        Self::Answered(Box::new(reply), Vec::new())
+    }
+}
+
+/// What is known of a request of a confined key until it is answered.
+pub(super) struct Pass {
+    key: Arc<KeyInfo>,
+    signing: Signing,
+    reached: BTreeSet<InodeId>,
+    query: Option<Query>,
+}
+
+impl Guard {
+    pub(super) const fn new(
+        reader: Arc<StateReader>,
+        linearizer: Arc<Linearizer>,
+        membership: Arc<Membership>,
+    ) -> Self {
+        Self { reader, linearizer, membership }
+    }
+
+    pub(super) async fn admit(
+        &self,
+        proof: &Proof,
+        request: &mut MetaRequest,
+        tokens: &[Token],
+        deadline: Instant,
+    ) -> Result<Admitted, RpcError> {
+        let key = match proof {
+            Proof::Keyless => return Ok(Admitted::AsItIs),
+            Proof::LocalRoot => return Ok(mark_opener(request, KeySerial::default())),
+            Proof::Key(key) => key,
+        };
+        Need::of_meta(request).check(key)?;
+        if key.role != KeyRole::Client {
+            return Ok(mark_opener(request, key.serial));
+        }
+        let sessions = sessions_of(request);
+        if !self.are_own(key, &sessions)? {
+            // This server may lag. A session that does not exist is not passed on, because its number may be
+            // given to another key a moment later.
+            self.linearizer.linearize(deadline).await?;
+            // A claim of a session that has ended is worth nothing to anybody.
+            if !self.are_own(key, &sessions)?
+                && !matches!(request, MetaRequest::Claims(ClaimsRequest::End(_)))
+            {
+                return Ok(Admitted::answered(MetaReply::SessionGone));
+            }
+        }
+        if let MetaRequest::Rights(RightsRequest::Tokens(session)) = request {
+            return Box::pin(self.renew(key, *session, tokens, deadline)).await;
+        }
+        match mark_opener(request, key.serial) {
+            Admitted::AsItIs if key.is_confined() => {
+                Box::pin(self.confine(key, request, tokens, deadline)).await
+            }
+            admitted => Ok(admitted),
+        }
+    }
+
+    /// False if one of the sessions is not open; an error if another key has opened one.
+    fn are_own(&self, key: &KeyInfo, sessions: &[SessionId]) -> Result<bool, RpcError> {
+        let mut are_open = true;
+        for session in sessions.chunk_by(PartialEq::eq).map(|run| run[0]) {
+            match self.reader.read(|view, _| Opener::of(view, session))? {
+                None => are_open = false,
+                Some(Opener::Key(serial)) if serial == key.serial => {}
+                // While a cluster moves over to keys, a client may open its session at a server without one.
+                Some(Opener::Keyless) if !key.is_bound() => {}
+                Some(_) => return Err(Denial::Forbidden.of(key, format!("has not opened session {session}"))),
+            }
+        }
+        Ok(are_open)
+    }
+
+    /// The newest signing keys. A revoked key gets no token, even before its connection is closed.
+    async fn signing_for(&self, key: &KeyInfo, deadline: Instant) -> Result<Option<Signing>, RpcError> {
+        self.linearizer.linearize(deadline).await?;
+        if self.reader.read(|view, _| namespace::is_revoked(view, key.serial))? {
+            return Err(Denial::Forbidden.of(key, "is revoked: ask an admin for a new one"));
+        }
+        self.reader.read(|view, _| namespace::signing(view))
+    }
+
+    async fn renew(
+        &self,
+        key: &KeyInfo,
+        session: SessionId,
+        tokens: &[Token],
+        deadline: Instant,
+    ) -> Result<Admitted, RpcError> {
+        let renewed = self.signing_for(key, deadline).await?.map(|signing| {
+            let files = reached(&signing, key, tokens).into_iter().map(Grant::File);
+            signing.sign(key.serial, files.chain([Grant::Session(session)]))
+        });
+        Ok(Admitted::Answered(Box::new(MetaReply::Done), renewed.unwrap_or_default()))
+    }
+
+    async fn confine(
+        &self,
+        key: &Arc<KeyInfo>,
+        request: &mut MetaRequest,
+        tokens: &[Token],
+        deadline: Instant,
+    ) -> Result<Admitted, RpcError> {
+        match request {
+            MetaRequest::Query { cred, .. } => *cred = key.users.map(cred),
+            MetaRequest::Update(update) => {
+                update.cred = key.users.map(&update.cred);
+                require_own_blocks(key, update)?;
+            }
+            _ => {}
+        }
+        let uses = uses_of(request).ok_or_else(|| Denial::Forbidden.of(key, "may not make this request"))?;
+        if uses.is_empty() {
+            return Ok(Admitted::Changed);
+        }
+        let Some(signing) = self.signing_for(key, deadline).await? else {
+            self.membership.allowed(Level::RIGHTS)?;
+            return Err(RpcError::NotReady {
+                reason: "no leader with a key has made a signing key yet".into(),
+            });
+        };
+        let mut pass =
+            Pass { key: key.clone(), reached: reached(&signing, key, tokens), signing, query: None };
+        let verdict = self.judge(&pass, &uses)?;
+        if verdict != Verdict::Allowed && !self.is_answered(request)? {
+            let epoch = self.reader.map()?.epoch;
+            return match (verdict, request) {
+                (Verdict::Gone, MetaRequest::Update(_)) => {
+                    Ok(Admitted::answered(MetaReply::Updated { result: Err(FsError::Stale), epoch }))
+                }
+                (Verdict::Gone, MetaRequest::Query { .. }) => self.stale().map(Admitted::answered),
+                _ => Err(objection(key, verdict)),
+            };
+        }
+        if let MetaRequest::Query { query, reading, .. } = request {
+            // The state has just been proved new enough.
+            (*reading, pass.query) = (Reading::Stale, Some(query.clone()));
+        }
+        Ok(Admitted::Confined(Box::new(pass)))
+    }
+
+    fn judge(&self, pass: &Pass, uses: &[(InodeId, Use<'_>)]) -> Result<Verdict, RpcError> {
+        self.reader.read(|view, _| namespace::judge(view, &pass.key, uses, &pass.reached))
+    }
+
+    /// True for an update that was sent before. The log repeats its answer and does nothing else.
+    fn is_answered(&self, request: &MetaRequest) -> Result<bool, RpcError> {
+        let MetaRequest::Update(update) = request else { return Ok(false) };
+        self.reader.read(|view, _| Ok(namespace::remembered(view, update.session, update.request)?.is_some()))
+    }
+
+    fn stale(&self) -> Result<MetaReply, RpcError> {
+        let epoch = self.reader.map()?.epoch;
+        Ok(MetaReply::Answered { result: Err(FsError::Stale), epoch, addresses: Vec::new(), as_of: None })
+    }
+
+    /// The answer for a confined key, with the tokens for what it names.
+    pub(super) fn sign(&self, pass: &Pass, reply: MetaReply) -> Result<(MetaReply, Vec<Token>), RpcError> {
+        // The answer may come from a later state than the verdict, in which a directory has moved.
+        if let Some(used) = pass.query.as_ref().and_then(Query::uses) {
+            match self.judge(pass, &[used])? {
+                Verdict::Allowed => {}
+                Verdict::Gone => return Ok((self.stale()?, Vec::new())),
+                verdict => return Err(objection(&pass.key, verdict)),
+            }
+        }
+        let grants = match &reply {
+            MetaReply::Answered { result: Ok(reply), .. } | MetaReply::Claimed { reply, .. } => {
+                namespace::told_by_answer(reply)
+            }
+            MetaReply::Updated { result: Ok(reply), .. } => Vec::from_iter(namespace::told_by_update(reply)),
+            _ => Vec::new(),
+        };
+        Ok((reply, pass.signing.sign(pass.key.serial, grants)))
+    }
+}
+
+/// If the request opens a session, notes in it which key does so.
+fn mark_opener(request: &mut MetaRequest, serial: KeySerial) -> Admitted {
+    if let MetaRequest::Update(request) | MetaRequest::Change(ChangeRequest { update: request, .. }) = request
+        && let Update::OpenSession(open) = &mut request.update
+    {
+        open.label = Opener::label(serial, &open.label);
+        return Admitted::Changed;
+    }
+    Admitted::AsItIs
+}
+
+/// The files that have valid tokens.
+fn reached(signing: &Signing, key: &KeyInfo, tokens: &[Token]) -> BTreeSet<InodeId> {
+    let file = |token: &Token| if let Grant::File(inode) = token.grant { Some(inode) } else { None };
+    tokens.iter().filter(|token| signing.verifies(key.serial, token)).filter_map(file).collect()
+}
+
+/// A foreign block in a file of the caller would earn it a token for that block.
+fn require_own_blocks(key: &KeyInfo, request: &UpdateRequest) -> Result<(), RpcError> {
+    let Update::Publish(publish) = &request.update else { return Ok(()) };
+    for extent in &publish.extents {
+        if let ExtentSource::Block { block, .. } = &extent.source
+            && block.id.session != request.session
+        {
+            return Err(
+                Denial::Forbidden.of(key, format!("has not stored block {} in this session", block.id))
+            );
+        }
+    }
+    Ok(())
+}
+
+fn objection(key: &KeyInfo, verdict: Verdict) -> RpcError {
+    let path = key.path.as_deref().unwrap_or("/");
+    let users = match key.users {
+        KeyUsers::Any => String::new(),
+        KeyUsers::SquashRoot => " for all users but root".to_owned(),
+        KeyUsers::Only { uid, .. } => format!(" for user {uid}"),
+    };
+    let why = match verdict {
+        Verdict::NoDirectory => "but there is no such directory: make it with another key",
+        Verdict::NoPermission => "and the permissions of this file forbid it",
+        Verdict::Outside | Verdict::Gone | Verdict::Allowed => "and has not reached this from there",
+    };
+    Denial::Forbidden.of(key, format!("is bound to {path}{users}, {why} (EACCES)"))
+}

@@ -1,0 +1,150 @@
+//! Revokes keys and replaces the signing key through the log, and tells who may know of them.
+//!
+//! Holds: the signing keys go only to a server's key and to root of this machine. A clock decides only when
+//! the leader proposes a new signing key, never whether a token counts.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::linearizer::Linearizer;
+use super::proposer::Proposer;
+use super::raft::Consensus;
+use super::reader::StateReader;
+use crate::namespace::{self, Op};
+use crate::net::{Key, PeerInfo, Proof};
+use crate::runtime::{self, Failures, Instant, StopSignal};
+use crate::types::{FsError, Level, NodeId, RightsStep, SigningKey};
+use crate::wire::RpcError;
+use crate::wire::message::MetaReply;
+use crate::wire::rights::{RightsRequest, Trust};
+
+/// Time between two looks at the revoked keys and the signing key.
+const LOOK_PERIOD: Duration = Duration::from_millis(250);
+/// Time between two signing keys: no shorter than the longest transfer of a block, whose token is verified at
+/// its end.
+const SIGNING_PERIOD: Duration = Duration::from_secs(3600);
+
+/// Reads and changes which keys and tokens count.
+#[derive(Clone)]
+pub(super) struct Trustee {
+    reader: Arc<StateReader>,
+    linearizer: Arc<Linearizer>,
+    proposer: Proposer,
+}
+
+impl Trustee {
+    pub(super) const fn new(
+        reader: Arc<StateReader>,
+        linearizer: Arc<Linearizer>,
+        proposer: Proposer,
+    ) -> Self {
+        Self { reader, linearizer, proposer }
+    }
+
+    fn trust(&self) -> Result<Trust, RpcError> {
+        self.reader.read(|view, _| {
+            let signing = namespace::signing(view)?;
+            let generation = signing.as_ref().map_or(0, |signing| signing.generation);
+            Ok(Trust { revoked: namespace::revoked_keys(view)?, generation, signing })
+        })
+    }
+
+    /// Answers a request that changes nothing. The guard has admitted it.
+    pub(super) async fn tell(
+        &self,
+        caller: &PeerInfo,
+        request: &RightsRequest,
+        deadline: Instant,
+    ) -> Result<MetaReply, RpcError> {
+        if matches!(request, RightsRequest::Tokens(_)) {
+            // The guard answers the callers that need tokens.
+            return Ok(MetaReply::Done);
+        }
+        self.linearizer.linearize(deadline).await?;
+        let mut trust = self.trust()?;
+        if *request != RightsRequest::Signing || caller.proof == Proof::Keyless {
+            trust.signing = None;
+        }
+        Ok(MetaReply::Trust(Box::new(trust)))
+    }
+
+    /// Carries out a change, on the leader.
+    pub(super) async fn change(&self, request: &RightsRequest) -> Result<MetaReply, RpcError> {
+        let step = match *request {
+            RightsRequest::Revoke(serial) => RightsStep::Revoke(serial),
+            RightsRequest::Replace(after) => {
+                RightsStep::Replace { after, key: SigningKey(runtime::random_secret()) }
+            }
+            RightsRequest::Tokens(_) | RightsRequest::Revoked | RightsRequest::Signing => {
+                return Err(RpcError::Refused { reason: format!("{request:?} is not for the leader") });
+            }
+        };
+        match self.proposer.submit(Op::Rights(step.clone())).await? {
+            Ok(_) => {}
+            Err(FsError::Quota) => {
+                let reason =
+                    format!("{} keys are revoked: change the authority instead", RightsStep::REVOKED_MAX);
+                return Err(RpcError::Refused { reason });
+            }
+            Err(error) => return Err(RpcError::NotReady { reason: error.to_string() }),
+        }
+        match step {
+            RightsStep::Revoke(serial) => tracing::info!(%serial, "a key is revoked"),
+            RightsStep::Replace { after, .. } => tracing::info!(after, "tokens have a new signing key"),
+        }
+        Ok(MetaReply::Done)
+    }
+
+    /// Tells this server's connections which keys are revoked.
+    pub(super) async fn follow(self, key: Key, stop: StopSignal) {
+        let (mut known, failures) = (Vec::new(), Failures::new());
+        loop {
+            match self.trust() {
+                Ok(trust) if trust.revoked != known => {
+                    known = trust.revoked;
+                    key.set_revoked(known.iter().copied().collect());
+                }
+                // During a restore the server answers nobody.
+                Ok(_) | Err(RpcError::NotReady { .. }) => {}
+                Err(error) => {
+                    if let Some(failures) = failures.failed(&error) {
+                        tracing::warn!(%error, failures, "the revoked keys cannot be read");
+                    }
+                }
+            }
+            tokio::select! {
+                () = stop.stopped() => return,
+                () = runtime::sleep(LOOK_PERIOD) => {}
+            }
+        }
+    }
+
+    /// Makes the first signing key and replaces it regularly, whenever `own` leads.
+    pub(super) async fn keep_signing(self, consensus: Consensus, own: NodeId, stop: StopSignal) {
+        // The newest generation, and since when this server knows it.
+        let mut newest = (0, runtime::now());
+        loop {
+            let look = async {
+                runtime::sleep(LOOK_PERIOD).await;
+                let signing = self.reader.read(|view, _| namespace::signing(view))?;
+                let generation = signing.map_or(0, |signing| signing.generation);
+                if generation != newest.0 {
+                    newest = (generation, runtime::now());
+                }
+                let is_due = generation == 0 || newest.1.elapsed() >= SIGNING_PERIOD;
+                let leads = consensus.leader().is_some_and(|leader| leader.node == own);
+                if is_due && leads && self.reader.level()? >= Level::RIGHTS {
+                    self.change(&RightsRequest::Replace(generation)).await?;
+                }
+                Ok::<_, RpcError>(())
+            };
+            tokio::select! {
+                // The next leader makes up for a dropped change.
+                () = stop.stopped() => return,
+                looked = look => if let Err(error) = looked {
+                    tracing::debug!(%error, "the signing key stays until the next look");
+                },
+            }
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! Which inodes a confined key may use, and which tokens an answer earns it (decision 0030).
+//!
+//! ```text
+//! /           on the way: attributes, and the next name of the key's path
+//! /photos     inside: a directory whose parents lead here
+//! /photos/a   a file: only with a token from an answer that named it
+//! ```
+//!
+//! Holds: an inode that does not exist is never allowed, because its number may be given out a moment later.
+//! Not here: signatures (`types/token`), and the permissions that queries and updates check themselves.
+
+use std::collections::BTreeSet;
+
+use super::lookup::{hash_rule, usable};
+use super::records::Inode;
+use super::txn::{Step, Stop};
+use super::{View, ViewError, access, dentry};
+use crate::types::{
+    Access, Attr, Cred, Extent, ExtentSource, FileKind, Grant, InodeId, KeyInfo, KeyUsers, Name, QueryReply,
+    ROOT_INODE, UpdateReply, Use,
+};
+
+/// Most directories that are read for one request: twice as many as fit into a path of Linux.
+const DEPTH_MAX: usize = 4096;
+
+/// Whether a key may use inodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// It may.
+    Allowed,
+    /// An inode does not exist.
+    Gone,
+    /// The key's path does not lead to a directory.
+    NoDirectory,
+    /// An inode was not reached from the key's directory.
+    Outside,
+    /// None of the key's users has the permission.
+    NoPermission,
+}
+
+/// Judges the `uses` of one request. `reached` are the files for which the caller has shown valid tokens.
+///
+/// # Errors
+/// When the view cannot be read.
+pub fn judge(
+    view: &dyn View,
+    key: &KeyInfo,
+    uses: &[(InodeId, Use<'_>)],
+    reached: &BTreeSet<InodeId>,
+) -> Result<Verdict, ViewError> {
+    let first_objection = || {
+        // Clients settle their updates at the root, even if the key's directory is gone.
+        if matches!(uses, [] | [(ROOT_INODE, Use::Walk([]))]) {
+            return Ok(Verdict::Allowed);
+        }
+        let Some(mut bounds) = Bounds::of(view, key)? else { return Ok(Verdict::NoDirectory) };
+        for (id, used) in uses {
+            match bounds.judge(*id, *used, reached.contains(id))? {
+                Verdict::Allowed => {}
+                objection => return Ok(objection),
+            }
+        }
+        Ok(Verdict::Allowed)
+    };
+    match first_objection() {
+        Ok(verdict) => Ok(verdict),
+        Err(Stop::Fs(_)) => Ok(Verdict::Gone),
+        Err(Stop::View(error)) => Err(error),
+    }
+}
+
+struct Bounds<'v> {
+    view: &'v dyn View,
+    users: KeyUsers,
+    /// The directories above the key's own, each with the name that leads on.
+    way: Vec<(InodeId, Name)>,
+    /// The key's directory.
+    top: InodeId,
+    /// Parents that were read so far.
+    climbed: usize,
+}
+
+impl<'v> Bounds<'v> {
+    /// Follows the key's path, but no symlink.
+    fn of(view: &'v dyn View, key: &KeyInfo) -> Step<Option<Self>> {
+        let (mut way, mut top, rule) = (Vec::new(), ROOT_INODE, hash_rule(view)?);
+        for name in key.path.iter().flat_map(|path| path.split('/')).filter(|name| !name.is_empty()) {
+            let Ok(name) = Name::new(name) else { return Ok(None) };
+            let entry = dentry::find(view, rule, top, &name)?.map(|(_, entry)| entry);
+            let Some(entry) = entry.filter(|entry| entry.kind == FileKind::Dir) else { return Ok(None) };
+            way.push((top, name));
+            top = entry.inode;
+        }
+        Ok(Some(Self { view, users: key.users, way, top, climbed: 0 }))
+    }
+
+    fn judge(&mut self, id: InodeId, used: Use<'_>, has_token: bool) -> Step<Verdict> {
+        if let Some(depth) = self.way.iter().position(|(dir, _)| *dir == id) {
+            let follows = |names: &[Name]| names.iter().zip(&self.way[depth..]).all(|(a, (_, b))| a == b);
+            let is_on_the_way = matches!(used, Use::Walk(names) if follows(names));
+            return Ok(if is_on_the_way { Verdict::Allowed } else { Verdict::Outside });
+        }
+        let inode = match usable(self.view, id) {
+            // The inode did exist, so its number is not given out again. The namespace answers for it.
+            Err(Stop::Fs(_)) if has_token => return Ok(Verdict::Allowed),
+            found => found?,
+        };
+        let is_reached = if inode.is_dir() { self.is_inside(id, inode.parent)? } else { has_token };
+        if !is_reached {
+            return Ok(Verdict::Outside);
+        }
+        let may = |access| may(self.users, &inode, access);
+        let is_permitted = match used {
+            Use::Walk(_) | Use::Checked => true,
+            // A listing earns tokens, as a lookup does.
+            Use::Read if inode.is_dir() => may(Access::READ.and(Access::EXEC)),
+            // A program must be read to be run.
+            Use::Read => may(Access::READ) || may(Access::EXEC),
+            Use::Write => may(Access::WRITE),
+            Use::Lock => may(Access::READ) || may(Access::WRITE),
+        };
+        Ok(if is_permitted { Verdict::Allowed } else { Verdict::NoPermission })
+    }
+
+    /// True if the key's users can walk from the key's directory to `dir`.
+    fn is_inside(&mut self, mut dir: InodeId, mut parent: InodeId) -> Step<bool> {
+        while dir != self.top {
+            let above = usable(self.view, parent)?;
+            self.climbed += 1;
+            if dir == ROOT_INODE || self.climbed > DEPTH_MAX || !may(self.users, &above, Access::EXEC) {
+                return Ok(false);
+            }
+            (dir, parent) = (parent, above.parent);
+        }
+        Ok(true)
+    }
+}
+
+/// True if one of `users` has a permission. An owner always has it, as in NFS: an open file stays usable
+/// after a chmod, and the owner could change the mode anyway.
+fn may(users: KeyUsers, inode: &Inode, access: Access) -> bool {
+    let permits = |uid, gid| {
+        let cred = users.map(&Cred { uid, gid, groups: Vec::new() });
+        access::owns(inode, &cred) || access::may(inode, &cred, access)
+    };
+    // The client may state any caller, so these are all the cases that the inode tells apart.
+    permits(0, 0)
+        || permits(inode.uid, inode.gid)
+        || inode.acl.as_ref().is_some_and(|acl| {
+            acl.users.iter().any(|user| permits(user.id, 0))
+                || acl.groups.iter().any(|group| permits(0, group.id))
+        })
+}
+
+/// What a confined key is told of by the answer to a query.
+#[must_use]
+pub fn told_by_answer(reply: &QueryReply) -> Vec<Grant> {
+    match reply {
+        QueryReply::Page { entries, .. } => entries
+            .iter()
+            .filter(|entry| entry.kind != FileKind::Dir)
+            .map(|entry| Grant::File(entry.inode))
+            .collect(),
+        QueryReply::Extents { extents, .. } => extents.iter().filter_map(bytes_of).collect(),
+        other => other.attrs().into_iter().filter_map(file_of).collect(),
+    }
+}
+
+/// The same for the answer to an update.
+#[must_use]
+pub fn told_by_update(reply: &UpdateReply) -> Option<Grant> {
+    if let UpdateReply::Made { attr, .. } = reply { file_of(attr) } else { None }
+}
+
+fn file_of(attr: &Attr) -> Option<Grant> {
+    (attr.kind != FileKind::Dir).then_some(Grant::File(attr.inode))
+}
+
+fn bytes_of(extent: &Extent) -> Option<Grant> {
+    let ExtentSource::Block { block, block_offset } = &extent.source else { return None };
+    let to = block_offset.checked_add(u32::try_from(extent.len).ok()?)?;
+    Some(Grant::Bytes { block: block.id, from: *block_offset, to })
+}

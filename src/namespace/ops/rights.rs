@@ -1,0 +1,104 @@
+//! Revoked keys, the signing keys of tokens, and the key that opened a session.
+//!
+//! Holds: a revocation is never taken back, and survives dump and restore. Signing keys do not.
+
+use std::ops::ControlFlow;
+
+use serde::{Deserialize, Serialize};
+
+use super::super::records::{Record, Session, read};
+use super::super::txn::Step;
+use super::super::view::{corrupt, scan};
+use super::super::{Txn, View, ViewError, keys};
+use super::session::LABEL_LEN_MAX;
+use crate::types::{FsError, KeySerial, RightsStep, SessionId, Signing, Timestamp, UpdateReply};
+
+/// A revoked key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Revoked {
+    pub(crate) at: Timestamp,
+}
+
+impl Record for Revoked {
+    const NAME: &'static str = "revoked key";
+}
+
+impl Record for Signing {
+    const NAME: &'static str = "signing keys";
+}
+
+pub(crate) fn step(txn: &mut Txn<'_>, at: Timestamp, step: &RightsStep) -> Step<UpdateReply> {
+    match step {
+        RightsStep::Revoke(serial) if is_revoked(&txn.records, *serial)? => {}
+        RightsStep::Revoke(_) if revoked_keys(&txn.records)?.len() >= RightsStep::REVOKED_MAX => {
+            return Err(FsError::Quota.into());
+        }
+        RightsStep::Revoke(serial) => txn.records.put(&keys::revoked(serial.0), &Revoked { at })?,
+        RightsStep::Replace { after, key } => {
+            let old = signing(&txn.records)?;
+            if old.as_ref().map_or(0, |old| old.generation) == *after {
+                txn.records.put(keys::SIGNING, &Signing::after(old.as_ref(), *key))?;
+            }
+        }
+    }
+    Ok(UpdateReply::Done)
+}
+
+/// The signing keys; none before a server with a key has led.
+///
+/// # Errors
+/// When the view cannot be read.
+pub fn signing(view: &dyn View) -> Result<Option<Signing>, ViewError> {
+    read(view, keys::SIGNING)
+}
+
+/// True if a key is revoked.
+///
+/// # Errors
+/// When the view cannot be read.
+pub fn is_revoked(view: &dyn View, serial: KeySerial) -> Result<bool, ViewError> {
+    Ok(view.get(&keys::revoked(serial.0))?.is_some())
+}
+
+/// All revoked keys, in order.
+///
+/// # Errors
+/// When the view cannot be read.
+pub fn revoked_keys(view: &dyn View) -> Result<Vec<KeySerial>, ViewError> {
+    let mut serials = Vec::new();
+    scan(view, &keys::all_revoked(), |key, _| {
+        serials.push(KeySerial(keys::first(key).ok_or_else(|| corrupt(format!("key {key:02x?} is short")))?));
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok(serials)
+}
+
+/// Who opened a session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Opener {
+    /// A client without a key.
+    Keyless,
+    /// The holder of this key.
+    Key(KeySerial),
+}
+
+impl Opener {
+    /// The label for a session that the holder of a key opens. The server puts the serial first, so the
+    /// client cannot state another one; and the record of a session is the same at every format level.
+    #[must_use]
+    pub fn label(serial: KeySerial, stated: &str) -> String {
+        let mut label = format!("key {serial}: {stated}");
+        label.truncate(label.floor_char_boundary(LABEL_LEN_MAX));
+        label
+    }
+
+    /// Who opened `session`; none if it is not open.
+    ///
+    /// # Errors
+    /// When the view cannot be read.
+    pub fn of(view: &dyn View, session: SessionId) -> Result<Option<Self>, ViewError> {
+        let serial = |label: &str| label.strip_prefix("key ")?.split_once(':')?.0.parse().ok();
+        let record = read::<Session>(view, &keys::session(session))?;
+        Ok(record.map(|record| serial(&record.label).map_or(Self::Keyless, Self::Key)))
+    }
+}

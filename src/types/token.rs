@@ -1,0 +1,147 @@
+//! Tokens: signed notes that the holder of a key was told of a file, a session or bytes of a block.
+//!
+//! Metadata servers sign them, clients keep them, and all servers verify them (decision 0030).
+//! Holds: a token counts for one key, and ends when the signing key has been replaced twice. No clock is
+//! involved. Debug output never shows a signing key.
+
+use std::fmt;
+
+use ring::hmac;
+use serde::{Deserialize, Serialize};
+
+use super::{BlockId, InodeId, KeySerial, SessionId};
+
+/// What a token allows. New variants go to the end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Grant {
+    /// To name this inode, which is not a directory.
+    File(InodeId),
+    /// To store and read blocks under the ids of this session.
+    Session(SessionId),
+    /// To read a range of a block. The rest of the block may belong to other files.
+    Bytes {
+        /// The block.
+        block: BlockId,
+        /// The first byte.
+        from: u32,
+        /// The first byte after the range.
+        to: u32,
+    },
+}
+
+impl Grant {
+    /// True if it allows to read `len` bytes at `offset` of a block.
+    #[must_use]
+    pub fn lets_read(self, id: BlockId, offset: u32, len: u32) -> bool {
+        match self {
+            Self::File(_) => false,
+            Self::Session(session) => session == id.session,
+            Self::Bytes { block, from, to } => {
+                block == id && from <= offset && offset.checked_add(len).is_some_and(|end| end <= to)
+            }
+        }
+    }
+
+    /// The bytes that are signed.
+    fn text(self, key: KeySerial) -> [[u8; 8]; 6] {
+        let numbers = match self {
+            Self::File(inode) => [key.0, 0, inode.0, 0, 0, 0],
+            Self::Session(session) => [key.0, 1, session.0, 0, 0, 0],
+            Self::Bytes { block, from, to } => {
+                [key.0, 2, block.session.0, block.index, from.into(), to.into()]
+            }
+        };
+        numbers.map(u64::to_be_bytes)
+    }
+}
+
+/// A signed grant. It is no secret: it is useless without the key that it was made for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Token {
+    /// What it allows.
+    pub grant: Grant,
+    /// Which signing key made it.
+    pub generation: u64,
+    /// HMAC-SHA-256 of the key's serial and the grant.
+    pub signature: [u8; 32],
+}
+
+impl Token {
+    /// Most tokens in one message: one for each entry in a page of a directory.
+    pub const BATCH_MAX: usize = 4096;
+}
+
+/// The random bytes with which tokens are signed.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SigningKey(pub [u8; 32]);
+
+impl fmt::Debug for SigningKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("(secret)")
+    }
+}
+
+/// The signing keys whose tokens count.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Signing {
+    /// The number of the current key, from 1.
+    pub generation: u64,
+    /// Signs new tokens.
+    pub current: SigningKey,
+    /// Its tokens still count, so that clients have time to renew them.
+    pub previous: Option<SigningKey>,
+}
+
+impl Signing {
+    /// The state after `current` has replaced the key of `old`.
+    #[must_use]
+    pub fn after(old: Option<&Self>, current: SigningKey) -> Self {
+        let generation = old.map_or(1, |old| old.generation.wrapping_add(1));
+        Self { generation, current, previous: old.map(|old| old.current) }
+    }
+
+    /// A token of each grant for the holder of `key`.
+    pub fn sign(&self, key: KeySerial, grants: impl IntoIterator<Item = Grant>) -> Vec<Token> {
+        let signer = hmac::Key::new(hmac::HMAC_SHA256, &self.current.0);
+        let sign = |grant: Grant| {
+            let mut signature = [0; 32];
+            signature.copy_from_slice(hmac::sign(&signer, grant.text(key).as_flattened()).as_ref());
+            Token { grant, generation: self.generation, signature }
+        };
+        grants.into_iter().map(sign).collect()
+    }
+
+    /// True if the token was made for `key`, and has not ended.
+    #[must_use]
+    pub fn verifies(&self, key: KeySerial, token: &Token) -> bool {
+        let signed_with = match self.generation.checked_sub(token.generation) {
+            Some(0) => Some(self.current),
+            Some(1) => self.previous,
+            _ => None,
+        };
+        signed_with.is_some_and(|SigningKey(bytes)| {
+            let signer = hmac::Key::new(hmac::HMAC_SHA256, &bytes);
+            hmac::verify(&signer, token.grant.text(key).as_flattened(), &token.signature).is_ok()
+        })
+    }
+}
+
+/// A change of which keys and tokens count. New variants go to the end.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RightsStep {
+    /// This key is refused from now on.
+    Revoke(KeySerial),
+    /// A new signing key. The step changes nothing unless the current key has the generation `after`, so it
+    /// may be repeated.
+    Replace {
+        /// The generation to replace; 0 if there is none yet.
+        after: u64,
+        /// The new key.
+        key: SigningKey,
+    },
+}
+
+impl RightsStep {
+    /// Most revoked keys. Each data server fetches the whole list every second.
+    pub const REVOKED_MAX: usize = 16_384;
+}

@@ -1,0 +1,102 @@
+//! Which inodes a request names by number, and what it does with each.
+//!
+//! For a confined key, the client sends the tokens of these inodes, and `namespace/bounds` judges each use.
+//! Holds: no match has a wildcard, so a new kind of request cannot pass unjudged.
+
+use super::{Cred, InodeId, KeyInfo, KeyUsers, Name, Query, SetAttr, Update};
+
+/// What a request does with an inode.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Use<'r> {
+    /// It reads the attributes, and follows these names from there.
+    Walk(&'r [Name]),
+    /// It needs no permission, or the namespace checks the permission.
+    Checked,
+    /// It reads contents. The namespace takes it that the caller has opened the inode.
+    Read,
+    /// It changes contents, under the same assumption.
+    Write,
+    /// It takes a lock, for which the inode may be open in either way.
+    Lock,
+}
+
+impl Update {
+    /// The inodes that it names.
+    #[must_use]
+    pub fn uses(&self) -> Vec<(InodeId, Use<'_>)> {
+        match self {
+            Self::Make(make) | Self::MakeClaimed { make, .. } => vec![(make.parent, Use::Checked)],
+            Self::MakeUnnamed(make) => vec![(make.parent, Use::Checked)],
+            Self::SetAttrs(set) if set.set == SetAttr::default() => vec![(set.inode, Use::Walk(&[]))],
+            Self::SetAttrs(set) if set.set.size.is_some() => vec![(set.inode, Use::Write)],
+            Self::SetAttrs(set) => vec![(set.inode, Use::Checked)],
+            Self::Link(link) => vec![(link.inode, Use::Checked), (link.parent, Use::Checked)],
+            Self::Unlink(unlink) => vec![(unlink.parent, Use::Checked)],
+            Self::Rename(rename) | Self::RenameWithWhiteout(rename) => {
+                vec![(rename.from_parent, Use::Checked), (rename.to_parent, Use::Checked)]
+            }
+            Self::SetXattr(set) => vec![(set.inode, Use::Checked)],
+            Self::RemoveXattr(remove) => vec![(remove.inode, Use::Checked)],
+            Self::Publish(publish) => vec![(publish.inode, Use::Write)],
+            Self::Range(range) => vec![(range.inode, Use::Write)],
+            Self::Clone(clone) => vec![(clone.from, Use::Read), (clone.to, Use::Write)],
+            Self::Claim { inode, .. } => vec![(*inode, Use::Write)],
+            Self::Lock(lock) => vec![(lock.inode, Use::Lock)],
+            // A session may always give up its own locks.
+            Self::Unlock(_) | Self::CancelLock(_) => Vec::new(),
+            Self::OpenSession(_) | Self::CloseSession | Self::SetLabel(_) => Vec::new(),
+        }
+    }
+}
+
+impl Query {
+    /// The inode that it names.
+    #[must_use]
+    pub fn uses(&self) -> Option<(InodeId, Use<'_>)> {
+        let used = match self {
+            Self::Lookup { name, .. } => Use::Walk(std::slice::from_ref(name)),
+            Self::Walk { names, .. } | Self::Steps { names, .. } | Self::Here { names, .. } => {
+                Use::Walk(names)
+            }
+            Self::GetAttr { .. } | Self::Parent { .. } => Use::Walk(&[]),
+            Self::Access { .. }
+            | Self::ReadLink { .. }
+            | Self::GetXattr { .. }
+            | Self::ListXattr { .. }
+            | Self::TestLock { .. }
+            | Self::LockWaits { .. } => Use::Checked,
+            Self::ReadDir { .. } | Self::List { .. } | Self::Extents { .. } => Use::Read,
+            Self::Cuts { .. } => Use::Write,
+            Self::StatFs | Self::Map { .. } => return None,
+        };
+        self.subject().map(|inode| (inode, used))
+    }
+}
+
+impl KeyInfo {
+    /// True if there may be files that its holder must not read.
+    #[must_use]
+    pub fn is_confined(&self) -> bool {
+        self.path.is_some() || self.users != KeyUsers::Any
+    }
+}
+
+impl KeyUsers {
+    /// The user and the group that a squashed root counts as.
+    pub const NOBODY: u32 = 65_534;
+
+    /// The caller that the cluster sees if the client states `cred`. A client that is bound to users cannot
+    /// vouch for a caller ([`Cred::vouched`]), so its callers have no capabilities.
+    #[must_use]
+    pub fn map(self, cred: &Cred) -> Cred {
+        match self {
+            Self::Any => cred.clone(),
+            Self::Only { uid, gid } => Cred { uid, gid, groups: Vec::new() },
+            Self::SquashRoot => {
+                let squash = |id| if id == 0 || id == u32::MAX { Self::NOBODY } else { id };
+                let groups = cred.groups.iter().copied().filter(|id| squash(*id) == *id).collect();
+                Cred { uid: squash(cred.uid), gid: squash(cred.gid), groups }
+            }
+        }
+    }
+}

@@ -1,0 +1,241 @@
+//! The rule of roles: what each kind of request needs of the caller's key.
+//!
+//! `meta/guard` and `data/guard` apply it before anything else. Holds: no wildcard allows anything: a new
+//! kind of request needs a decision here, and a row in `docs/security.md`.
+//! Not here: which files a confined key may use (`types/uses`, `namespace/bounds`).
+
+use super::claims::ClaimsRequest;
+use super::message::{ChangeRequest, DataRequest, MetaRequest, Topic};
+use super::rights::{Denial, RightsRequest};
+use super::{Role, RpcError};
+use crate::types::{Access, InodeId, KeyInfo, KeyRole, LockKind, Query, SessionId, SetAttr, Update, Use};
+
+/// What a request needs of a key. Admins may do all that clients may, and servers all that admins may.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Need {
+    /// Any key.
+    Read,
+    /// A key that is not read-only.
+    Write,
+    /// A key that is not confined: the request is not judged inode by inode.
+    WholeRead,
+    /// A key that is neither.
+    WholeWrite,
+    /// An admin's key.
+    Admin,
+    /// A server's key. Consensus and all other requests between metadata servers need it.
+    Server,
+}
+
+impl Need {
+    /// Checks that `key` meets the need.
+    ///
+    /// # Errors
+    /// A [`Denial`] that names the cause.
+    pub fn check(self, key: &KeyInfo) -> Result<(), RpcError> {
+        let forbidden = |why| Err(Denial::Forbidden.of(key, why));
+        match self {
+            Self::Server if key.role != KeyRole::Server => {
+                forbidden("may not do this: only a server's key may")
+            }
+            Self::Admin if key.role == KeyRole::Client => {
+                forbidden("may not do this: use an admin's key (`pohmelfs keys client NAME --admin`)")
+            }
+            Self::Write | Self::WholeWrite if key.read_only => {
+                Err(Denial::ReadOnly.of(key, "is read-only (EROFS)"))
+            }
+            Self::WholeRead | Self::WholeWrite if key.is_confined() => {
+                forbidden("is bound to a directory or to users: this needs a key for all files")
+            }
+            Self::Read | Self::Write | Self::WholeRead | Self::WholeWrite | Self::Admin | Self::Server => {
+                Ok(())
+            }
+        }
+    }
+
+    /// The need of the same request if it is not judged inode by inode.
+    const fn whole(self) -> Self {
+        match self {
+            Self::Read => Self::WholeRead,
+            Self::Write => Self::WholeWrite,
+            Self::WholeRead | Self::WholeWrite | Self::Admin | Self::Server => self,
+        }
+    }
+
+    /// What a caller needs that names this role in its hello.
+    #[must_use]
+    pub const fn of_role(role: Role) -> Self {
+        match role {
+            Role::Client | Role::Tool => Self::Read,
+            Role::Meta | Role::Data => Self::Server,
+        }
+    }
+
+    /// What a request to a metadata server needs.
+    #[must_use]
+    pub fn of_meta(request: &MetaRequest) -> Self {
+        match request {
+            MetaRequest::Update(request) => Self::of_update(&request.update),
+            MetaRequest::Query { query, .. } => Self::of_query(query),
+            MetaRequest::KeepAlive(_)
+            | MetaRequest::Status
+            | MetaRequest::Accepted
+            | MetaRequest::FilesFree
+            | MetaRequest::Claims(ClaimsRequest::Watch(_) | ClaimsRequest::Recall(_))
+            | MetaRequest::Rights(RightsRequest::Tokens(_) | RightsRequest::Revoked) => Self::Read,
+            MetaRequest::Claims(ClaimsRequest::End(_)) => Self::Write,
+            // Records show more than the answers that follow from them.
+            MetaRequest::Change(change) => Self::of_update(&change.update.update).whole(),
+            MetaRequest::Records(_)
+            | MetaRequest::Watch { .. }
+            | MetaRequest::Lease(_)
+            | MetaRequest::Show(
+                Topic::Activity | Topic::History | Topic::Files { .. } | Topic::Usage { .. },
+            ) => Self::WholeRead,
+            MetaRequest::Check
+            | MetaRequest::Blocks { .. }
+            | MetaRequest::Fates { .. }
+            | MetaRequest::Members(_)
+            | MetaRequest::Dump(_)
+            | MetaRequest::Restore(_)
+            | MetaRequest::Order(_)
+            | MetaRequest::Rights(RightsRequest::Revoke(_) | RightsRequest::Replace(_)) => Self::Admin,
+            MetaRequest::Register { .. }
+            | MetaRequest::Heartbeat(_)
+            | MetaRequest::ReclaimList { .. }
+            | MetaRequest::Reclaimed { .. }
+            | MetaRequest::Grace { .. }
+            | MetaRequest::Replaced { .. }
+            | MetaRequest::Troubles { .. }
+            | MetaRequest::Report(_)
+            | MetaRequest::Homes { .. }
+            | MetaRequest::Rights(RightsRequest::Signing) => Self::Server,
+        }
+    }
+
+    /// What an update needs.
+    #[must_use]
+    pub fn of_update(update: &Update) -> Self {
+        match update {
+            Update::OpenSession(_) | Update::CloseSession | Update::Unlock(_) | Update::CancelLock(_) => {
+                Self::Read
+            }
+            // An empty change is sent to learn what became of an earlier update.
+            Update::SetAttrs(set) if set.set == SetAttr::default() => Self::Read,
+            // The locks that Linux gives for a file that is open for reading.
+            Update::Lock(lock) if !lock.write || lock.owner.kind == LockKind::Flock => Self::Read,
+            Update::Make(_)
+            | Update::MakeClaimed { .. }
+            | Update::MakeUnnamed(_)
+            | Update::SetAttrs(_)
+            | Update::Link(_)
+            | Update::Unlink(_)
+            | Update::Rename(_)
+            | Update::RenameWithWhiteout(_)
+            | Update::SetXattr(_)
+            | Update::RemoveXattr(_)
+            | Update::Publish(_)
+            | Update::Range(_)
+            | Update::Clone(_)
+            | Update::Claim { .. }
+            | Update::Lock(_) => Self::Write,
+            Update::SetLabel(_) => Self::Admin,
+        }
+    }
+
+    /// What a query needs.
+    #[must_use]
+    pub const fn of_query(query: &Query) -> Self {
+        match query {
+            Query::Access { access, .. } if access.0 & Access::WRITE.0 != 0 => Self::Write,
+            Query::Lookup { .. }
+            | Query::Walk { .. }
+            | Query::GetAttr { .. }
+            | Query::Access { .. }
+            | Query::ReadLink { .. }
+            | Query::ReadDir { .. }
+            | Query::GetXattr { .. }
+            | Query::ListXattr { .. }
+            | Query::Extents { .. }
+            | Query::StatFs
+            | Query::Map { .. }
+            | Query::Parent { .. }
+            | Query::TestLock { .. }
+            | Query::LockWaits { .. }
+            | Query::Steps { .. }
+            | Query::List { .. }
+            | Query::Cuts { .. }
+            | Query::Here { .. } => Self::Read,
+        }
+    }
+
+    /// What a request to a data server needs.
+    #[must_use]
+    pub const fn of_data(request: &DataRequest) -> Self {
+        match request {
+            DataRequest::Get { .. } | DataRequest::Status => Self::Read,
+            DataRequest::Put { .. } => Self::Write,
+            DataRequest::Stat { .. } | DataRequest::Verify { .. } | DataRequest::List { .. } => Self::Admin,
+        }
+    }
+}
+
+/// The sessions in whose name a request acts. A client's key must have opened each of them.
+#[must_use]
+pub fn sessions_of(request: &MetaRequest) -> Vec<SessionId> {
+    match request {
+        MetaRequest::Update(request) | MetaRequest::Change(ChangeRequest { update: request, .. }) => {
+            if matches!(request.update, Update::OpenSession(_)) { Vec::new() } else { vec![request.session] }
+        }
+        MetaRequest::KeepAlive(keep_alive) => vec![keep_alive.session],
+        MetaRequest::Lease(lease) => Vec::from_iter((lease.session != SessionId(0)).then_some(lease.session)),
+        MetaRequest::Claims(ClaimsRequest::Watch(session))
+        | MetaRequest::Rights(RightsRequest::Tokens(session)) => vec![*session],
+        MetaRequest::Claims(ClaimsRequest::End(claims)) => claims.iter().map(|claim| claim.session).collect(),
+        MetaRequest::Query { .. }
+        | MetaRequest::Claims(ClaimsRequest::Recall(_))
+        | MetaRequest::Rights(_)
+        | MetaRequest::Records(_)
+        | MetaRequest::Watch { .. }
+        | MetaRequest::Status
+        | MetaRequest::Accepted
+        | MetaRequest::FilesFree
+        | MetaRequest::Show(_)
+        | MetaRequest::Check
+        | MetaRequest::Blocks { .. }
+        | MetaRequest::Fates { .. }
+        | MetaRequest::Members(_)
+        | MetaRequest::Dump(_)
+        | MetaRequest::Restore(_)
+        | MetaRequest::Order(_)
+        | MetaRequest::Register { .. }
+        | MetaRequest::Heartbeat(_)
+        | MetaRequest::ReclaimList { .. }
+        | MetaRequest::Reclaimed { .. }
+        | MetaRequest::Grace { .. }
+        | MetaRequest::Replaced { .. }
+        | MetaRequest::Troubles { .. }
+        | MetaRequest::Report(_)
+        | MetaRequest::Homes { .. } => Vec::new(),
+    }
+}
+
+/// The inodes that a request of a confined key names. None for a request that cannot be judged inode by
+/// inode: such a key may not send it.
+#[must_use]
+pub fn uses_of(request: &MetaRequest) -> Option<Vec<(InodeId, Use<'_>)>> {
+    match request {
+        MetaRequest::Update(request) => Some(request.update.uses()),
+        MetaRequest::Query { query, .. } => Some(Vec::from_iter(query.uses())),
+        MetaRequest::Claims(ClaimsRequest::Recall(claims)) => {
+            Some(claims.iter().map(|claim| (claim.inode, Use::Checked)).collect())
+        }
+        MetaRequest::KeepAlive(_)
+        | MetaRequest::Status
+        | MetaRequest::Accepted
+        | MetaRequest::FilesFree
+        | MetaRequest::Claims(ClaimsRequest::Watch(_) | ClaimsRequest::End(_))
+        | MetaRequest::Rights(_) => Some(Vec::new()),
+        _ => None,
+    }
+}

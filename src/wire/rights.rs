@@ -1,0 +1,104 @@
+//! Messages about tokens and revoked keys, how tokens travel, and the errors for what a key may not do.
+//!
+//! Tokens follow a request in the same meta, and are the payload of a reply. So the messages themselves are
+//! the same with and without keys.
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::{Applied, RpcError};
+use crate::types::{KeyInfo, KeySerial, RetryClass, SessionId, Signing, Token, codec};
+
+/// A request about tokens or keys; each may be repeated. New variants go to the end.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RightsRequest {
+    /// Asks for the token of the caller's own session, and renews the tokens of files that come with the
+    /// request.
+    Tokens(SessionId),
+    /// Which keys are revoked.
+    Revoked,
+    /// The same for a server, with the signing keys.
+    Signing,
+    /// Refuse this key from now on.
+    Revoke(KeySerial),
+    /// Replace the signing key, if it still has this generation.
+    Replace(u64),
+}
+
+impl RightsRequest {
+    /// True if it goes through the log.
+    #[must_use]
+    pub const fn changes(&self) -> bool {
+        matches!(self, Self::Revoke(_) | Self::Replace(_))
+    }
+}
+
+/// Which keys and tokens count.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Trust {
+    /// The revoked keys, in order.
+    pub revoked: Vec<KeySerial>,
+    /// The generation of the signing key; 0 if there is none.
+    pub generation: u64,
+    /// The signing keys, only for servers.
+    pub signing: Option<Signing>,
+}
+
+/// Appends tokens to an encoded request.
+///
+/// # Errors
+/// When they are too many for the codec.
+pub fn attach(mut request: Vec<u8>, tokens: &[Token]) -> Result<Vec<u8>, codec::CodecError> {
+    if !tokens.is_empty() {
+        codec::encode_into(&tokens, &mut request)?;
+    }
+    Ok(request)
+}
+
+/// Decodes a request and the tokens that follow it.
+///
+/// # Errors
+/// [`RpcError::Refused`] for other bytes.
+pub fn detach<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, Vec<Token>), RpcError> {
+    codec::decode(bytes).map(|request| (request, Vec::new())).or_else(|error| {
+        let carrying = codec::decode::<(T, Vec<Token>)>(bytes).ok();
+        carrying
+            .filter(|(_, tokens)| (1..=Token::BATCH_MAX).contains(&tokens.len()))
+            .ok_or_else(|| RpcError::Refused { reason: error.to_string() })
+    })
+}
+
+/// Why a key was refused, with the code of the error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u16)]
+pub enum Denial {
+    /// The key may not do this.
+    Forbidden = 2015,
+    /// The key may change nothing.
+    ReadOnly = 2016,
+    /// No valid token came with a request for a block. A new one may help.
+    NoToken = 2017,
+}
+
+impl Denial {
+    /// The error for the holder of `key`. `why` continues the sentence "the key NAME".
+    #[must_use]
+    pub fn of(self, key: &KeyInfo, why: impl std::fmt::Display) -> RpcError {
+        let text = format!("the key {} {why}", key.name);
+        RpcError::Other { code: self as u16, text, retry: RetryClass::Never, applied: Applied::No }
+    }
+}
+
+impl RpcError {
+    /// Why the caller's key may not do what it asked, if that is the error.
+    #[must_use]
+    pub fn denial(&self) -> Option<Denial> {
+        [Denial::Forbidden, Denial::ReadOnly, Denial::NoToken].into_iter().find(|d| *d as u16 == self.code())
+    }
+
+    /// True if a key was refused, for this request or for the whole connection.
+    #[must_use]
+    pub fn is_about_key(&self) -> bool {
+        self.denial().is_some() || self.is_bad_key()
+    }
+}

@@ -1,0 +1,65 @@
+//! Mounts with bound keys: programs work within the bounds, and get the usual errors beyond them.
+
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::Command;
+
+use pohmelfs::types::{KeyInfo, KeyUsers};
+
+use crate::common::keyed::{Keyed, key_for};
+use crate::mounts::{Mount, possible};
+
+/// Runs a script in `dir` as a user. Returns what it printed, or its errors.
+fn sh(dir: &Path, uid: u32, script: &str) -> Result<String, String> {
+    let mut command = Command::new("sh");
+    let output =
+        command.args(["-ec", script]).env("LC_ALL", "C").current_dir(dir).uid(uid).gid(uid).output().unwrap();
+    let text = |bytes| String::from_utf8_lossy(bytes).trim().to_owned();
+    if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+}
+
+const WORK: &str = "umask 077; mkdir -p w/x; cd w; seq 900000 > x/a; cp x/a b; ln b c; ln -s c d; mv b x/b; cmp d x/a
+    echo end >> c; truncate -s 70000 c; chmod 400 c; touch x/a; flock c true; ls -lR > list; cp /bin/true t; ./t
+    exec 3< x/a; rm -r x; tail -n 1 <&3; stat -c %u c; cd ..; rm -rf w";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mount_keeps_to_the_bounds_of_its_key() {
+    if !possible() {
+        return;
+    }
+    let (keyed, admin) = Keyed::start(1, 1).await;
+    sh(keyed.cluster.root(), 0, "chmod 755 .").unwrap();
+    admin.mkdir_all("/home/photos", 0o1777).await.unwrap();
+    let mount = async |name, read_only, users| {
+        let key = KeyInfo { read_only, users, ..key_for("/home/photos") };
+        Mount::start_at(&keyed.place(&key), &keyed.cluster, name, &[]).await
+    };
+    let any = mount("any", false, KeyUsers::Any).await;
+    let reader = mount("reader", true, KeyUsers::Any).await;
+    let squashed = mount("squashed", false, KeyUsers::SquashRoot).await;
+    let one = mount("one", false, KeyUsers::Only { uid: 1000, gid: 1000 }).await;
+    for (mount, uid, owner) in [(&any, 0, 0), (&squashed, 2000, 2000), (&squashed, 0, 65534), (&one, 0, 1000)]
+    {
+        assert_eq!(sh(&mount.dir, uid, WORK), Ok(format!("900000\n{owner}")), "{}", mount.dir.display());
+    }
+
+    sh(&any.dir, 2000, "umask 077; seq 9000 > private; mkdir closed").unwrap();
+    assert_eq!(admin.stat("/home/photos/private").await.unwrap().uid, 2000);
+    assert_eq!(sh(&reader.dir, 0, "tail -n 1 private").unwrap(), "9000");
+    assert!(sh(&reader.dir, 0, "touch new").unwrap_err().contains("Read-only file system"));
+    for mount in [&squashed, &one] {
+        for script in [
+            "cat private",
+            "echo >> private",
+            "ls closed",
+            "chmod 666 private",
+            "chown 0 private",
+            "rm -f private",
+        ] {
+            let said = sh(&mount.dir, 0, script).expect_err(script);
+            assert!(said.contains("Permission denied") || said.contains("not permitted"), "{script}: {said}");
+        }
+    }
+    // One mount reads what another has written to a file that is still open.
+    assert_eq!(sh(&any.dir, 0, "exec 3> open; echo seen >&3; cat ../reader/open").unwrap(), "seen");
+}

@@ -1,0 +1,79 @@
+//! Sends single requests with a key, with any tokens, to one server.
+
+use bytes::Bytes;
+use pohmelfs::net::{Channel, ChannelOptions, Reply};
+use pohmelfs::types::{Cred, Epoch, KeyInfo, Query, RequestId, SessionId, Token, Update, codec};
+use pohmelfs::wire::message::{DataRequest, MetaReply, MetaRequest, Reading, UpdateRequest, kind};
+use pohmelfs::wire::rights::{Denial, attach};
+use pohmelfs::wire::{Class, Hello, Role, RpcError};
+
+use crate::common::keyed::Keyed;
+use crate::common::{LONG, until};
+
+pub struct Caller(Channel);
+
+impl Caller {
+    /// A connection to the server with this index.
+    pub fn new(keyed: &Keyed, server: usize, key: &KeyInfo, role: Role) -> Self {
+        let class =
+            if keyed.cluster.meta_indexes().contains(&server) { Class::Metadata } else { Class::Bulk };
+        let options = ChannelOptions::with_key(Some(&keyed.key(key)));
+        Self(Channel::new(
+            keyed.cluster.nodes[server].node_address(),
+            Hello::new(role, "rights"),
+            class,
+            options,
+        ))
+    }
+
+    /// Sends a request until the server itself answers it.
+    pub async fn send(&self, kind: u16, meta: Vec<u8>, payload: Bytes) -> Result<Reply, RpcError> {
+        until("an answer", async || match self.0.call(kind, meta.clone(), payload.clone(), LONG).await {
+            Err(
+                e @ (RpcError::Unreachable { .. }
+                | RpcError::Disconnected { .. }
+                | RpcError::TimedOut { .. }
+                | RpcError::NoLeader
+                | RpcError::LeaderLost),
+            ) if kind == kind::META || e != RpcError::NoLeader => Err(e.to_string()),
+            answer => Ok(answer),
+        })
+        .await
+    }
+
+    pub async fn meta(
+        &self,
+        request: &MetaRequest,
+        tokens: &[Token],
+    ) -> Result<(MetaReply, Vec<Token>), RpcError> {
+        let meta = attach(codec::encode(request).unwrap(), tokens).unwrap();
+        let reply = self.send(kind::META, meta, Bytes::new()).await?;
+        let tokens =
+            if reply.payload.is_empty() { Vec::new() } else { codec::decode(&reply.payload).unwrap() };
+        Ok((codec::decode(&reply.meta).unwrap(), tokens))
+    }
+
+    /// A put stores [`STORED`].
+    pub async fn data(&self, request: &DataRequest, tokens: &[Token]) -> Result<Bytes, RpcError> {
+        let meta = attach(codec::encode(request).unwrap(), tokens).unwrap();
+        let payload = if matches!(request, DataRequest::Put { .. }) { STORED } else { &[] };
+        Ok(self.send(kind::DATA, meta, payload.into()).await?.payload)
+    }
+}
+
+pub const STORED: &[u8] = b"stored";
+
+pub fn query(query: Query) -> MetaRequest {
+    MetaRequest::Query { cred: Cred::root(), query, epoch: Epoch(0), reading: Reading::Exact }
+}
+
+/// An update of root, under a request id that the session's own client does not reach.
+pub fn update(session: SessionId, update: Update) -> MetaRequest {
+    let (request, lowest_unanswered) = (RequestId(2000), RequestId(0));
+    MetaRequest::Update(UpdateRequest { session, request, lowest_unanswered, cred: Cred::root(), update })
+}
+
+#[track_caller]
+pub fn assert_denied<T: std::fmt::Debug>(answer: Result<T, RpcError>, denial: Denial) {
+    assert_eq!(answer.as_ref().err().and_then(RpcError::denial), Some(denial), "{answer:?}");
+}

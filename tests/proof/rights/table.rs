@@ -1,0 +1,202 @@
+//! Every kind of request with every kind of key: the servers allow and refuse what `docs/security.md` says.
+//!
+//! The requests are the frozen samples in `tests/golden/bytes`, so a new kind is tried as soon as it exists.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
+
+use bytes::Bytes;
+use pohmelfs::types::*;
+use pohmelfs::wire::Role;
+use pohmelfs::wire::members::MembersRequest;
+use pohmelfs::wire::message::{DataRequest, MetaRequest, PeerRequest, kind};
+use pohmelfs::wire::rights::Denial;
+use serde::de::DeserializeOwned;
+
+use super::caller::{Caller, query, update};
+use crate::common::keyed::{Keyed, key, key_for};
+
+fn read(path: &str) -> String {
+    std::fs::read_to_string(format!("{}/{path}", env!("CARGO_MANIFEST_DIR"))).unwrap()
+}
+
+fn samples<T: DeserializeOwned>(file: &str) -> Vec<T> {
+    let text = read(&format!("tests/golden/bytes/{file}.txt")).replace("\n    ", "\t");
+    let decode = |(_, digits): (&str, &str)| {
+        let digits = digits.replace('\t', "");
+        let byte = |at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap();
+        codec::decode(&(0..digits.len()).step_by(2).map(byte).collect::<Vec<u8>>()).unwrap()
+    };
+    text.lines().filter_map(|line| line.split_once('\t')).map(decode).collect()
+}
+
+fn word(text: &str) -> String {
+    text.chars().take_while(|c| c.is_alphanumeric()).collect()
+}
+
+fn variant(value: &impl Debug) -> String {
+    word(&format!("{value:?}"))
+}
+
+/// A family and a kind, as the document names them.
+type Kind = (String, String);
+
+#[derive(Default)]
+struct Attempts(BTreeMap<Kind, (u16, Vec<u8>)>);
+
+impl Attempts {
+    fn add(&mut self, family: &str, name: String, frame: u16, request: &impl serde::Serialize) {
+        self.0.insert((family.into(), name), (frame, codec::encode(request).unwrap()));
+    }
+
+    /// Each address in a sample is replaced by `own`, so the servers call nobody else.
+    fn all(session: SessionId, own: &NodeAddress) -> Self {
+        let mut all = Self::default();
+        all.add_namespace(session);
+        for mut request in samples::<MetaRequest>("meta_request") {
+            let mut name = variant(&request);
+            match &mut request {
+                MetaRequest::Update(_) | MetaRequest::Query { .. } => continue,
+                MetaRequest::Claims(inner) => name = format!("{name}::{}", variant(inner)),
+                MetaRequest::Rights(inner) => name = format!("{name}::{}", variant(inner)),
+                MetaRequest::Register { spec, .. } => (spec.address, spec.http) = (own.clone(), own.clone()),
+                MetaRequest::Replaced { address, .. } => *address = own.clone(),
+                MetaRequest::Members(change) => *change = MembersRequest::RaiseLevel,
+                MetaRequest::Change(change) => {
+                    change.update.update = Update::Claim { inode: ROOT_INODE, number: 1 }
+                }
+                _ => {}
+            }
+            all.add("metadata", name, kind::META, &request);
+        }
+        for mut request in samples::<PeerRequest>("peer_request") {
+            if let PeerRequest::Pulse(process) = &mut request {
+                process.address = own.clone();
+            }
+            all.add("peer", variant(&request), kind::PEER, &request);
+        }
+        for request in samples::<DataRequest>("data_request") {
+            all.add("data", variant(&request), kind::DATA, &request);
+        }
+        for line in read("src/meta/raft/messages.rs").lines() {
+            if let Some((name, rest)) = line.split_once(": u16 = RAFT_FIRST") {
+                let number: u16 = rest.trim_matches([' ', '+', ';']).parse().unwrap_or(0);
+                all.add("consensus", name.rsplit(' ').next().unwrap().into(), kind::RAFT_FIRST + number, &());
+            }
+        }
+        all
+    }
+
+    fn add_namespace(&mut self, session: SessionId) {
+        for mut sample in samples::<Update>("update") {
+            let mut add = |name, sample| self.add("update", name, kind::META, &update(session, sample));
+            match &mut sample {
+                Update::SetAttrs(set) => {
+                    add(
+                        "SetAttrs (empty)".into(),
+                        Update::SetAttrs(SetAttrs { set: SetAttr::default(), ..set.clone() }),
+                    );
+                    set.set.mode = Some(0o755);
+                }
+                Update::Lock(lock) => {
+                    add("Lock (shared, or flock)".into(), Update::Lock(Lock { write: false, ..*lock }));
+                    (lock.write, lock.owner.kind) = (true, LockKind::Posix);
+                }
+                _ => {}
+            }
+            add(variant(&sample), sample);
+        }
+        for mut sample in samples::<Query>("query") {
+            if let Query::Access { inode, access } = &mut sample {
+                let to_write = query(Query::Access { inode: *inode, access: Access::WRITE });
+                self.add("query", "Access (to write)".into(), kind::META, &to_write);
+                *access = Access::READ;
+            }
+            self.add("query", variant(&sample), kind::META, &query(sample));
+        }
+    }
+}
+
+/// For each kind, whether the key of each column may send it.
+fn documented() -> BTreeMap<Kind, Vec<bool>> {
+    let document = read("docs/security.md");
+    let head = "| family | requests | confined | read-only | client | admin | server |";
+    let rows =
+        document.lines().skip_while(|line| *line != head).skip(2).take_while(|line| line.starts_with('|'));
+    let mut table = BTreeMap::new();
+    for row in rows {
+        let cells: Vec<&str> = row.trim_matches('|').split('|').map(str::trim).collect();
+        for name in cells[1].split('`').skip(1).step_by(2) {
+            let allowed = cells[2..].iter().map(|cell| *cell != "no").collect();
+            assert_eq!(table.insert((cells[0].into(), name.into()), allowed), None, "{name} has two rows");
+        }
+    }
+    table
+}
+
+#[test]
+fn the_document_and_the_attempts_have_every_kind_of_request() {
+    let tried: BTreeSet<Kind> = Attempts::all(SessionId(1), &NodeAddress::default()).0.into_keys().collect();
+    let documented = documented().into_keys().collect();
+    let differing: Vec<_> = tried.symmetric_difference(&documented).collect();
+    assert!(differing.is_empty(), "docs/security.md lacks these, or has them in excess: {differing:?}");
+    for (family, file, name, prefix) in [
+        ("metadata", "wire/message", "MetaRequest", ""),
+        ("metadata", "wire/claims", "ClaimsRequest", "Claims::"),
+        ("metadata", "wire/rights", "RightsRequest", "Rights::"),
+        ("peer", "wire/message", "PeerRequest", ""),
+        ("data", "wire/message", "DataRequest", ""),
+        ("update", "types/update", "Update", ""),
+        ("query", "types/update", "Query", ""),
+    ] {
+        let source = read(&format!("src/{file}.rs"));
+        let body =
+            source.split_once(&format!("\npub enum {name} {{")).unwrap().1.split_once("\n}").unwrap().0;
+        let variants = body.lines().filter_map(|line| line.strip_prefix("    ")).map(word);
+        for variant in variants.filter(|v| !["", "Update", "Query", "Claims", "Rights"].contains(&v.as_str()))
+        {
+            assert!(
+                tried.contains(&(family.into(), format!("{prefix}{variant}"))),
+                "{name}::{variant} is not tried"
+            );
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn servers_allow_and_refuse_what_the_document_says() {
+    let (keyed, admin) = Keyed::start(3, 1).await;
+    admin.mkdir("/photos", 0o755).await.unwrap();
+    let read_only = KeyInfo { read_only: true, ..key(KeyRole::Client) };
+    let keys =
+        [key_for("/photos"), read_only, key(KeyRole::Client), key(KeyRole::Admin), key(KeyRole::Server)];
+    let (documented, mut count) = (documented(), 0);
+    // The session does not exist, so updates that pass the rule change nothing.
+    let attempts = Attempts::all(SessionId(1000), &keyed.cluster.data()[0].node_address()).0;
+    for (column, key) in keys.iter().enumerate() {
+        // A follower forwards what it has allowed.
+        for meta in [keyed.cluster.leader().await, keyed.cluster.follower().await] {
+            let callers = [(meta, Role::Client), (meta, Role::Meta), (3, Role::Client)];
+            let [client, peer, data] = callers.map(|(server, role)| Caller::new(&keyed, server, key, role));
+            for (name, (frame, request)) in &attempts {
+                let caller = match *frame {
+                    kind::META => &client,
+                    kind::DATA => &data,
+                    _ if key.role == KeyRole::Server => &peer,
+                    // With either role in the hello.
+                    _ => [&client, &peer][count % 2],
+                };
+                let error = caller.send(*frame, request.clone(), Bytes::new()).await.err();
+                // The samples name arbitrary inodes and blocks. `bounds` and `tokens` test those.
+                let is_refused = error.as_ref().is_some_and(|e| {
+                    e.is_about_key()
+                        && e.denial() != Some(Denial::NoToken)
+                        && !e.to_string().contains("not reached")
+                });
+                assert_eq!(!is_refused, documented[name][column], "{name:?} with {key:?}: {error:?}");
+                count += 1;
+            }
+        }
+    }
+    println!("{count} attempts of {} kinds", attempts.len());
+}
