@@ -11,6 +11,7 @@
 //! together with a new format level or protocol version.
 
 mod messages;
+mod owners;
 pub(crate) mod rights;
 mod samples;
 pub(crate) mod upkeep;

@@ -34,6 +34,7 @@ use super::metadata::servers::MetaServers;
 use super::metadata::session::Session;
 use super::metadata::ticket::Ticket;
 use super::options::ClientOptions;
+use super::owner::Ownership;
 use super::records::KeptRecords;
 use super::tokens::Tokens;
 
@@ -71,6 +72,7 @@ pub(super) struct Core {
     pub(super) sectors: SectorCache,
     pub(super) records: Arc<KeptRecords>,
     pub(super) claims: Arc<Claims>,
+    pub(super) owner: Ownership,
     /// Bytes that programs wrote and that are not on their way to data servers, of all files.
     dirty: AtomicUsize,
     /// Bytes of blocks that could not be stored, of all files.
@@ -128,6 +130,7 @@ impl Core {
             sectors: SectorCache::new(options.cache_max),
             records: Arc::default(),
             claims: Arc::default(),
+            owner: Ownership::default(),
             dirty: AtomicUsize::new(0),
             failed: FailedLen::default(),
             tasks: Tasks::new(),
@@ -259,7 +262,7 @@ impl Core {
         since: Option<LogIndex>,
         deadline: Instant,
     ) -> Result<(QueryReply, Option<LogIndex>), ClientError> {
-        let mut answer = self.query_published(cred, &query, since, deadline).await?;
+        let mut answer = self.query_past_owners(cred, &query, since, false, deadline).await?;
         // One recall is enough for a file: writes under a later claim began after this query.
         let mut recalled = BTreeSet::new();
         for _ in 0..RECALL_ROUNDS_MAX {
@@ -269,12 +272,12 @@ impl Core {
                 break;
             }
             self.recall_claims(answer.claims, deadline).await?;
-            answer = self.query_published(cred, &query, None, deadline).await?;
+            answer = self.query_past_owners(cred, &query, None, false, deadline).await?;
         }
         Ok((answer.result?, answer.as_of))
     }
 
-    /// As [`Core::query_since`], but the answer may lack the unpublished writes of other clients.
+    /// As [`Core::query_since`], but the answer may lack unpublished writes, and the changes of owners.
     ///
     /// # Errors
     /// When there was no answer before the deadline.
@@ -347,6 +350,12 @@ impl Core {
         if session.is_gone() {
             return Err(ClientError::SessionExpired { session: session.id(), applied: Applied::No });
         }
+        if self.owner.is_on()
+            && let Some(reply) =
+                Box::pin(self.update_as_owner(session, cred, &update, Some(deadline))).await?
+        {
+            return Ok(reply);
+        }
         let began = runtime::now();
         let taken = runtime::timeout_at(deadline, Ticket::take(session, cred, update, &self.settle)).await;
         let Ok(mut ticket) = taken else {
@@ -355,7 +364,7 @@ impl Core {
             return Err(ClientError::Rpc { last, attempts: 0, after: began.elapsed(), applied: Applied::No });
         };
         ticket.begin_updating(&self.records);
-        self.run(&mut ticket, deadline).await
+        self.run(&mut ticket, deadline).await.inspect(|reply| self.note_sent(reply))
     }
 
     /// As [`Core::update_in`], without a deadline: returns only with an answer, or when the session is gone.
@@ -363,6 +372,21 @@ impl Core {
     /// # Errors
     /// The error that the namespace answers, or that the outcome will never be known.
     pub(super) async fn update_for_sure(
+        &self,
+        session: &Arc<Session>,
+        cred: &Cred,
+        update: Update,
+    ) -> Result<UpdateReply, ClientError> {
+        if self.owner.is_on()
+            && let Some(reply) = Box::pin(self.update_as_owner(session, cred, &update, None)).await?
+        {
+            return Ok(reply);
+        }
+        self.send_for_sure(session, cred, update).await
+    }
+
+    /// As [`Core::update_for_sure`], past the log of an owner.
+    pub(super) async fn send_for_sure(
         &self,
         session: &Arc<Session>,
         cred: &Cred,

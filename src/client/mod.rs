@@ -20,6 +20,7 @@ mod file;
 mod metadata;
 mod names;
 mod options;
+mod owner;
 mod records;
 mod rights;
 mod shortcuts;
@@ -63,6 +64,7 @@ pub use self::names::by_path::{Resolved, SYMLINKS_MAX, Spot};
 pub use self::names::directories::{DirStream, RemovedTree};
 pub use self::names::leases::{Lease, Leased};
 pub use self::options::{ClientOptions, OpenOptions, Spread};
+pub use self::owner::{SyncMark, WriteBackUse};
 pub use self::records::RecordUse;
 
 /// How long `close` waits for the workers to end: longer than `workers` may take to close the session.
@@ -242,6 +244,7 @@ impl Client {
 
     /// Ends the session and all clones. Data that files have not flushed is lost.
     pub async fn close(self) {
+        self.core.end_write_back().await;
         self.core.set_closed();
         self.core.tasks.stop_within(CLOSE_TIMEOUT).await;
     }

@@ -46,6 +46,7 @@ pub(super) fn start(core: &Arc<Core>, settling: mpsc::UnboundedReceiver<Ticket>)
     tasks.spawn("client-settle", settle(core.clone(), settling, tasks.stopping()));
     tasks.spawn("client-recalls", records::watch(core.clone(), tasks.stopping()));
     tasks.spawn("client-claims", claims::exchange::serve(core.clone(), tasks.stopping()));
+    tasks.spawn("client-write-back", super::owner::sender::serve(core.clone(), tasks.stopping()));
     tasks.spawn("client-probe", probe(core.clone(), tasks.stopping()));
 }
 

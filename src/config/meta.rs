@@ -73,6 +73,11 @@ pub struct MetaConfig {
     /// answer.
     #[serde(default = "MetaConfig::default_durable_min")]
     pub durable_min: u8,
+    /// True: mounts write back, unless they have `-o nowriteback`. A crash of a mount then loses up to a
+    /// second of changes that no fsync has covered. Give all metadata servers the same value: a mount asks
+    /// the leader when it starts.
+    #[serde(default)]
+    pub write_back: bool,
     /// Timers of this server.
     #[serde(default)]
     pub timers: MetaTimers,
@@ -233,6 +238,7 @@ impl MetaConfig {
             http_files: true,
             key_file: PathBuf::new(),
             allow_keyless: false,
+            write_back: false,
             directory: PathBuf::from("/var/lib/pohmelfs/meta-1"),
             peers: (1..=3).map(peer).collect(),
             join: false,

@@ -140,7 +140,7 @@ fn golden_meta_messages() {
         "MetaRequest",
         "meta_request",
         "src/wire/message.rs",
-        [requests, upkeep::requests(), rights::requests()].concat(),
+        [requests, upkeep::requests(), rights::requests(), super::owners::requests()].concat(),
     );
     let addresses = vec![(node, NodeAddress(ADDRESS.into()))];
     let replies = vec![
@@ -190,7 +190,12 @@ fn golden_meta_messages() {
             as_of: None,
         },
     ];
-    freeze("MetaReply", "meta_reply", "src/wire/message.rs", [replies, upkeep::replies()].concat());
+    freeze(
+        "MetaReply",
+        "meta_reply",
+        "src/wire/message.rs",
+        [replies, upkeep::replies(), super::owners::replies()].concat(),
+    );
 }
 
 #[test]

@@ -152,7 +152,21 @@ pub(super) fn updates() -> Vec<Update> {
     all.extend([RenameMode::Replace, RenameMode::NoReplace].map(|m| Update::RenameWithWhiteout(rename(m))));
     all.push(Update::Claim { inode: InodeId(3), number: 300 });
     all.push(Update::MakeClaimed { make: make(FileKind::File), number: 300 });
+    all.extend(owner_updates());
     all
+}
+
+fn owner_updates() -> [Update; 2] {
+    let change = Logged::Change { at: Timestamp(5), cred: cred(), update: Bytes::from_static(&[18, 3, 7]) };
+    let steps = vec![
+        change,
+        Logged::EndClaim(InodeId(3), 7),
+        Logged::Release(InodeId(3)),
+        Logged::End,
+        Logged::Abandon,
+    ];
+    let take = OwnerUpdate::Take { grant: 7, inodes: vec![InodeId(3)], id_count: 300 };
+    [take, OwnerUpdate::Batch { grant: 7, block: Some(block()), steps }].map(Update::Owner)
 }
 
 pub(super) fn update_replies() -> Vec<UpdateReply> {
@@ -166,6 +180,8 @@ pub(super) fn update_replies() -> Vec<UpdateReply> {
         UpdateReply::Locked,
         UpdateReply::LockQueued { request: RequestId(5) },
         UpdateReply::Cloned { attr: attr(), len: 300, rest: 70_000 },
+        UpdateReply::Owner(OwnerOutcome::Done { at: Timestamp(5), ids: 300..364 }),
+        UpdateReply::Owner(OwnerOutcome::Stopped(FsError::Exists)),
     ]
 }
 

@@ -109,6 +109,17 @@ impl Claims {
         Ok(standing.is_empty().then_some(turn))
     }
 
+    /// Recalls a claim without waiting for its end.
+    pub(super) fn tell(&self, claim: Claim) {
+        self.wanted.lock().insert(claim);
+        self.signal(claim.session).notify_waiters();
+    }
+
+    /// Call this after a batch of an owner, which may have released inodes.
+    pub(super) fn look_again(&self) {
+        self.ended.notify_waiters();
+    }
+
     fn signal(&self, session: SessionId) -> &Notify {
         &self.signals[usize::try_from(session.0 % SIGNALS as u64).unwrap_or(0)]
     }
@@ -129,7 +140,11 @@ impl Claims {
     }
 
     /// Asks the writers to end their claims. Returns the claims that still stand at `until`.
-    async fn recall(&self, mut claims: Vec<Claim>, until: Instant) -> Result<Vec<Claim>, RpcError> {
+    pub(super) async fn recall(
+        &self,
+        mut claims: Vec<Claim>,
+        until: Instant,
+    ) -> Result<Vec<Claim>, RpcError> {
         let all = claims.clone();
         let _wanting = Wanting(self, &all);
         let mut next_recall = runtime::now();
@@ -158,7 +173,8 @@ impl Claims {
         self.reader.read(|view, _| {
             let (mut living, mut abandoned) = (Vec::new(), Vec::new());
             for claim in claims {
-                if namespace::claim_on(view, claim.inode)? == Some(claim) {
+                let on = if claim.is_grant() { namespace::grant_on } else { namespace::claim_on };
+                if on(view, claim.inode)? == Some(claim) {
                     let is_alive = namespace::session_alive(view, claim.session)?;
                     if is_alive { &mut living } else { &mut abandoned }.push(claim);
                 }

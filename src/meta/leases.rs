@@ -116,6 +116,9 @@ impl Touched {
                 return Self { facts, moved, makes: false };
             }
             Update::Publish(publish) => vec![Fact::Attrs(publish.inode)],
+            Update::Owner(update) => {
+                update.taken().iter().flat_map(|inode| [Fact::Attrs(*inode), Fact::Access(*inode)]).collect()
+            }
             Update::Range(range) => vec![Fact::Attrs(range.inode)],
             Update::Clone(clone) => vec![Fact::Attrs(clone.to)],
             Update::MakeUnnamed(_)
@@ -223,19 +226,24 @@ impl Leases {
 
 impl Leases {
     /// Answers a query on the leader, with a lease if possible. The state shows every update that was
-    /// acknowledged before `began`.
+    /// acknowledged before `began`. The inner error has the grants that must be recalled first.
     pub(super) fn answer(
         &self,
         request: LeaseRequest,
         began: Instant,
         reader: &StateReader,
         consensus: &Consensus,
-    ) -> Result<MetaReply, RpcError> {
+    ) -> Result<Result<MetaReply, Vec<crate::types::Claim>>, RpcError> {
         let LeaseRequest { session, cred, query, span_ms } = request;
         let span = Duration::from_millis(span_ms.into()).min(consensus.unrecalled_max());
         let until = began + span;
-        let read = || reader.read_at(|at, view, _| Ok((at, namespace::query(view, &cred, &query)?)));
-        let (mut at, mut result) = read()?;
+        let read = || {
+            reader.read_at(|at, view, _| {
+                let finder = namespace::GrantFinder::new(view);
+                Ok((at, namespace::query(&finder, &cred, &query)?, finder.finish()))
+            })
+        };
+        let (mut at, mut result, mut grants) = read()?;
         let mut span_ms = 0;
         for _ in 0..READS_MAX {
             let Some(facts) = said(&query, &result) else { break };
@@ -245,7 +253,7 @@ impl Leases {
             // The answer holds if nothing was applied between its reading and the note.
             let mut stands = reader.read_at(|now, _, _| Ok(now))? == at;
             if !stands {
-                (at, result) = read()?;
+                (at, result, grants) = read()?;
                 stands = said(&query, &result).is_some_and(|now| now == facts);
             }
             if stands {
@@ -254,7 +262,7 @@ impl Leases {
                 break;
             }
         }
-        Ok(MetaReply::Leased { result, span_ms })
+        Ok(if grants.is_empty() { Ok(MetaReply::Leased { result, span_ms }) } else { Err(grants) })
     }
 
     /// Returns when no other session relies any more on what an update has changed. `reply` is the answer to

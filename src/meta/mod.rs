@@ -32,6 +32,7 @@ mod lock_waits;
 mod machine;
 mod membership;
 mod notes;
+mod owners;
 mod peers;
 pub mod prepare;
 mod proposer;

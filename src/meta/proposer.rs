@@ -188,6 +188,7 @@ fn weight(op: &Op) -> usize {
         Op::Client { update: Update::Make(make) | Update::MakeClaimed { make, .. }, .. } => {
             make.content.len()
         }
+        Op::Client { update: Update::Owner(update), .. } => update.weight(),
         Op::EndClaims(claims) => size_of_val(claims.as_slice()),
         Op::Client { update: Update::Publish(publish), .. } => publish
             .extents

@@ -15,6 +15,7 @@ use crate::types::{
 };
 use crate::wire::RpcError;
 use crate::wire::message::MetaReply;
+use crate::wire::owners::OwnerReply;
 
 /// Why a cluster that is being restored answers nothing else.
 pub(super) const RESTORING: &str = "the cluster is being restored from a dump: wait until `pohmelfs restore` has ended; if it was interrupted, run it again with the same file";
@@ -109,7 +110,20 @@ impl StateReader {
         as_of: impl FnOnce(LogIndex) -> Option<LogIndex>,
     ) -> Result<MetaReply, RpcError> {
         self.read_at(|at, view, now| {
-            let result = namespace::query(view, cred, query)?;
+            let finder = namespace::GrantFinder::new(view);
+            let result = namespace::query(&finder, cred, query)?;
+            let mut claims = finder.finish();
+            if !claims.is_empty() {
+                if let (true, Ok(reply)) = (with_claims, &result) {
+                    claims.extend(namespace::claims_in(view, reply)?);
+                }
+                return Ok(MetaReply::Owner(OwnerReply::Met {
+                    result,
+                    claims,
+                    epoch: now,
+                    as_of: as_of(at),
+                }));
+            }
             if let (true, Ok(reply)) = (with_claims, &result) {
                 let claims = namespace::claims_in(view, reply)?;
                 if !claims.is_empty() {

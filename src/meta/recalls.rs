@@ -63,6 +63,13 @@ pub(super) struct Turn {
     marks: Marks,
 }
 
+impl Turn {
+    /// True if the leases on all these inodes were recalled.
+    pub(super) fn covers(&self, inodes: &[InodeId]) -> bool {
+        inodes.iter().all(|inode| self.marks.inodes.contains(inode))
+    }
+}
+
 impl Drop for Turn {
     fn drop(&mut self) {
         if self.recalls.table.lock().unmark(&mut self.marks) {
@@ -143,12 +150,15 @@ impl Recalls {
         let life = self.heard(holder, self.term(), began);
         let read = || {
             self.reader.read_at(|at, view, now| {
-                let recorder = Recorder::new(view);
+                let finder = namespace::GrantFinder::new(view);
+                let recorder = Recorder::new(&finder);
                 for query in queries {
                     // The answer is not sent: the client finds it again from the same records.
                     let _ = namespace::query(&recorder, cred, query)?;
                 }
-                Ok((at, now, recorder.finish()))
+                let mut records = recorder.finish();
+                namespace::leave_out_owned(&mut records, &finder.finish());
+                Ok((at, now, records))
             })
         };
         let (mut at, mut now, mut records) = read()?;

@@ -9,7 +9,7 @@
 use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -79,6 +79,8 @@ pub struct Service {
     pub(super) leases: Leases,
     pub(super) recalls: Arc<Recalls>,
     pub(super) claims: Claims,
+    /// False until this server meets an owner. So far, updates need no look for grants before the log.
+    pub(super) has_owners: AtomicBool,
     pub(super) pulses: Arc<Pulses>,
     /// Tables of the leader, while this server leads and has applied everything of earlier terms.
     pub(super) leader: watch::Sender<Option<Arc<Leader>>>,
@@ -99,6 +101,8 @@ pub struct Bounds {
     pub sessions_max: usize,
     /// How long older blocks are kept after a restore, in milliseconds.
     pub reclaim_grace_ms: u64,
+    /// Whether mounts write back unless their options say otherwise.
+    pub write_back: bool,
 }
 
 /// Requests answered since the start.
@@ -162,6 +166,7 @@ impl Service {
             peers,
             membership,
             leases: Leases::default(),
+            has_owners: AtomicBool::new(false),
             leader: watch::Sender::new(None),
             upkeep: RwLock::new(None),
             counts: Counts::default(),
@@ -262,10 +267,7 @@ impl Service {
                 }
                 None => Err(RpcError::NotReady { reason: FORGETFUL.into() }),
             },
-            MetaRequest::Status => match self.status()?.cluster().await {
-                Ok(status) => Ok(MetaReply::Status(json(&status)?)),
-                Err(e) => Err(RpcError::NotReady { reason: e.to_string() }),
-            },
+            MetaRequest::Status => self.cluster_status().await,
             MetaRequest::Show(topic) => Ok(report_reply(self.status()?.report(topic).await)),
             MetaRequest::Check => {
                 self.linearize(deadline).await?;
@@ -314,8 +316,16 @@ impl Service {
             | MetaRequest::Report(_)
             | MetaRequest::Order(_)
             | MetaRequest::Claims(_)
+            | MetaRequest::Owner(_)
             | MetaRequest::Troubles { .. }
             | MetaRequest::Reclaimed { .. } => self.through_leader(bytes, request, deadline).await,
+        }
+    }
+
+    async fn cluster_status(&self) -> Result<MetaReply, RpcError> {
+        match self.status()?.cluster().await {
+            Ok(status) => Ok(MetaReply::Status(json(&status)?)),
+            Err(e) => Err(RpcError::NotReady { reason: e.to_string() }),
         }
     }
 
@@ -354,7 +364,11 @@ impl Service {
         }
         let as_of = |at| if matches!(reading, Reading::Beside(_)) { as_of } else { Some(at) };
         let with_claims = caller.program.levels.has(Level::CLAIMS);
-        let mut reply = self.reader.answer(cred, query, epoch, with_claims, as_of)?;
+        let answer = || self.reader.answer(cred, query, epoch, with_claims, as_of);
+        let mut reply = answer()?;
+        if matches!(reply, MetaReply::Owner(_)) && !caller.program.levels.has(Level::OWNERS) {
+            reply = Box::pin(self.answer_past_owners(answer, deadline)).await?;
+        }
         if let MetaReply::Answered { result: Ok(QueryReply::Totals(totals)), .. } = &mut reply
             && self.pulses.is_full()
         {
@@ -371,7 +385,7 @@ impl Service {
 
     /// Answers here if this server leads, and otherwise forwards `bytes` to the leader. After a failure it
     /// tries the next leader, until the deadline.
-    async fn through_leader(
+    pub(super) async fn through_leader(
         self: &Arc<Self>,
         bytes: Bytes,
         request: MetaRequest,
@@ -494,11 +508,8 @@ impl Service {
             }
             MetaRequest::Rights(request) => self.trustee.change(&request).await,
             MetaRequest::Grace { node, kept } => self.data_servers.keeps(&leader, node, kept),
-            MetaRequest::Lease(request) => {
-                let began = runtime::now();
-                self.linearize(began + self.bounds.request_max).await?;
-                self.leases.answer(request, began, &self.reader, &self.consensus)
-            }
+            MetaRequest::Lease(request) => Box::pin(self.lease_past_owners(request)).await,
+            MetaRequest::Owner(request) => self.answer_owner(request).await.map(MetaReply::Owner),
             MetaRequest::Troubles { node, troubles } => {
                 self.data_servers.has_troubles(&leader, node, troubles)
             }

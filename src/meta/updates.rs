@@ -13,8 +13,10 @@ use super::reader::RESTORING;
 use super::recalls::Own;
 use super::service::Service;
 use crate::namespace;
+use crate::runtime;
 use crate::types::{Cred, Epoch, FsError, InodeId, Level, Update, UpdateResult};
 use crate::wire::RpcError;
+use crate::wire::claims::ClaimsRequest;
 use crate::wire::message::{ChangeRequest, Holder, MetaReply, UpdateRequest};
 
 impl Service {
@@ -37,6 +39,7 @@ impl Service {
             return Err(RpcError::Refused { reason: format!("more than {} groups", Cred::GROUPS_MAX) });
         }
         self.allowed(request.update.level())?;
+        let is_owner = self.admit_owner(&request)?;
         self.counts().updates.fetch_add(1, Ordering::Relaxed);
         if request.update.grows() && self.pulses.is_full() && self.is_new(&request)? {
             return Ok((Err(FsError::NoSpace), self.map()?.epoch));
@@ -49,8 +52,24 @@ impl Service {
             },
             None => None,
         };
-        let turn = self.recalls.recall(&request.update, own).await?;
+        let mut until = None;
+        let turn = loop {
+            let turn = self.recalls.recall(&request.update, own).await?;
+            let Some(grants) = self.owners_in_the_way(&request.update, turn.as_ref())? else { break turn };
+            drop(turn);
+            let until = *until.get_or_insert_with(|| runtime::now() + ClaimsRequest::WAIT_MAX);
+            self.claims.recall(grants, until).await?;
+            if runtime::now() >= until {
+                return Ok((Err(FsError::TooManyInFlight), self.map()?.epoch));
+            }
+        };
         let result = self.proposer.submit_in_turn(client_op(request, self.bounds.ttl_ms_max), turn).await?;
+        if is_owner {
+            self.claims.look_again();
+        } else if result == Err(FsError::TooManyInFlight) {
+            // A grant from the time of another leader may be the reason.
+            self.has_owners.store(true, Ordering::SeqCst);
+        }
         if result == Err(FsError::Restoring) {
             return Err(RpcError::NotReady { reason: RESTORING.into() });
         }

@@ -22,6 +22,8 @@ use crate::types::{Cred, FileKind, InodeId, ROOT_INODE};
 
 /// Written bytes are published at the latest after this time.
 const FLUSH_AGE: Duration = Duration::from_secs(5);
+/// The same in the write-back mode, where nothing stays unsent for more than a second.
+const WRITE_BACK_AGE: Duration = Duration::from_millis(500);
 
 /// After a signal that does not kill the process, an operation may continue for this long. Programs get
 /// signals all the time (timers, child processes) and do not expect `mkdir` to fail because of them. The
@@ -94,6 +96,12 @@ impl Service {
         if root.kind != FileKind::Dir {
             return Err(StartError::NotDirectory(options.subdir.clone()));
         }
+        let is_wanted = match options.write_back {
+            Some(chosen) => chosen,
+            None => client.cluster_writes_back().await.map_err(StartError::Cluster)?,
+        };
+        let write_back = is_wanted && client.start_write_back();
+        let options = &MountOptions { write_back: Some(write_back), ..options.clone() };
         let unreached = super::reach::warning(client).await;
         let may_share = !options.separate && rustix::process::geteuid().is_root();
         // Held until other mounts can find this one.
@@ -101,6 +109,9 @@ impl Service {
         let others = Others::find(client, options).await;
         let (joined, mut warnings) = others.join(dir, options).await;
         warnings.extend(unreached);
+        if is_wanted && !write_back {
+            warnings.push("-o writeback has no effect: it needs a key that may change all files".into());
+        }
         let behind = if let Some(joined) = joined {
             let (with, pid) = (joined.with.display(), joined.pid);
             tracing::info!(dir = %dir.display(), %with, pid, "mounted: joined the filesystem of another mount, whose program serves both");
@@ -224,7 +235,7 @@ impl Server {
             root,
             timeout: options.timeout,
             signal_grace: SIGNAL_GRACE,
-            flush_age: FLUSH_AGE,
+            flush_age: if options.write_back == Some(true) { WRITE_BACK_AGE } else { FLUSH_AGE },
             long_cookies: options.long_cookies,
         };
         let notifier = Notifier::default();
@@ -329,6 +340,7 @@ impl Status {
         let (open_files, open_dirs) = self.fs.open_counts();
         let (cache_bytes, cache_hits, cache_misses) = client.cache_use();
         let (records, claims) = (client.record_use(), client.claim_use());
+        let written = client.write_back_use();
         let micros = |d: Duration| u64::try_from(d.as_micros()).unwrap_or(u64::MAX);
         let op = |op: &fuse::OpSnapshot| OpStatus {
             name: op.name.to_owned(),
@@ -371,6 +383,13 @@ impl Status {
             record_recalls: records.recalled,
             claims: claims.held,
             claim_recalls: claims.recalled,
+            owned_inodes: written.owned,
+            owned_recalls: written.recalled,
+            logged_changes: written.changes,
+            batches: written.batches,
+            unsent_changes: written.unsent,
+            unsent_bytes: written.unsent_len,
+            lost_changes: written.lost,
             memory_max: self.memory_max,
             resident_bytes: runtime::resident_bytes(),
             ops: stats.ops.iter().map(op).collect(),

@@ -110,6 +110,27 @@ pub struct MountStatus {
     /// Claims that were given back because another client needed the file.
     #[serde(default)]
     pub claim_recalls: u64,
+    /// Files and directories that the mount owns.
+    #[serde(default)]
+    pub owned_inodes: u64,
+    /// Owned inodes that the cluster has asked back.
+    #[serde(default)]
+    pub owned_recalls: u64,
+    /// Changes that returned before they were durable.
+    #[serde(default)]
+    pub logged_changes: u64,
+    /// Batches of such changes that are durable.
+    #[serde(default)]
+    pub batches: u64,
+    /// Changes that are not durable yet.
+    #[serde(default)]
+    pub unsent_changes: u64,
+    /// Bytes of the changes that are not durable yet.
+    #[serde(default)]
+    pub unsent_bytes: u64,
+    /// Changes that could not be written back.
+    #[serde(default)]
+    pub lost_changes: u64,
     /// The option `memory` in bytes: the limit for the buffers of the client. Calls in progress need more.
     pub memory_max: u64,
     /// The resident memory of the process in bytes.

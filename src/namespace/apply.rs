@@ -49,6 +49,7 @@ fn decide(txn: &mut Txn<'_>, command: &Command) -> Step<UpdateReply> {
             return reply.map_err(Stop::from);
         }
         ops::claim::admit(txn, *session, update)?;
+        ops::grant::admit(txn, update)?;
         let (at, rights) = (later(txn, command.at)?, access::rights_of(&txn.records, cred)?);
         let caller = Caller { at, session: *session, request: *request, cred, rights };
         let reply = match client_update(txn, &caller, update) {
@@ -100,7 +101,7 @@ fn later(txn: &mut Txn<'_>, at: Timestamp) -> Result<Timestamp, ViewError> {
     Ok(superblock.newest)
 }
 
-fn client_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Update) -> Step<UpdateReply> {
+pub(super) fn client_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Update) -> Step<UpdateReply> {
     if caller.cred.groups.len() > Cred::GROUPS_MAX {
         return Err(FsError::Invalid.into());
     }
@@ -122,6 +123,7 @@ fn client_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Update) -> Ste
         Update::Clone(clone) => ops::clone::clone(txn, caller, clone),
         Update::Claim { inode, number } => ops::claim::begin(txn, caller, *inode, *number),
         Update::MakeClaimed { make, number } => ops::claim::make(txn, caller, make, *number),
+        Update::Owner(update) => ops::grant::update(txn, caller, update, client_update),
         Update::SetLabel(set) => ops::label::set(txn, caller, set),
         // `decide` handles both before it looks at a session.
         Update::OpenSession(_) | Update::CloseSession => Err(FsError::Invalid.into()),

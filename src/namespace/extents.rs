@@ -253,6 +253,9 @@ impl<'r, 'v> Edit<'r, 'v> {
     /// Writes the reference counts, and puts blocks without references into the reclaim queue. Returns by how
     /// much the covered bytes changed.
     pub(super) fn settle(self) -> Result<Used, ViewError> {
+        if !self.records.counts_blocks {
+            return Ok(self.used);
+        }
         for (id, (block, gained, lost)) in self.blocks {
             let key = keys::block(id);
             let old = read::<Block>(self.records, &key)?;
@@ -277,6 +280,17 @@ impl<'r, 'v> Edit<'r, 'v> {
         }
         Ok(self.used)
     }
+}
+
+/// Counts references to a block that no extent holds. The same command must take them away again.
+pub(super) fn count_references(
+    records: &Overlay<'_>,
+    block: BlockRef,
+    gained: u64,
+    lost: u64,
+) -> Result<(), ViewError> {
+    let blocks = [(block.id, (block, gained, lost))].into();
+    Edit { blocks, ..Edit::new(records, InodeId(0)) }.settle().map(drop)
 }
 
 /// True if the extent is not empty and its source has all of its bytes.
@@ -319,7 +333,7 @@ pub(super) fn admit(records: &Overlay<'_>, session: SessionId, block: &BlockRef,
             && records.get(&keys::reclaim(block.id))?.is_none()
             && !was_reclaimed(records, block.id)?
     };
-    if good { Ok(()) } else { Err(FsError::BadExtent.into()) }
+    if good || !records.counts_blocks { Ok(()) } else { Err(FsError::BadExtent.into()) }
 }
 
 /// True if a block was reclaimed; known only while the session that wrote it is open.

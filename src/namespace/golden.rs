@@ -149,6 +149,8 @@ fn of_files_and_servers() -> Vec<Sample> {
         ),
         of_inode("of a device", &Inode { rdev: 0x0103, ..sample_inode(FileKind::CharDev) }),
         of_inode("with a claim", &Inode { claim: Some((SessionId(300), 7)), ..sample_inode(FileKind::File) }),
+        of_inode("with a grant", &Inode { grant: Some((SessionId(300), 7)), ..sample_inode(FileKind::File) }),
+        of("", &super::records::Grant { number: 7, ids: 300..364 }),
         of_inode("with an access list", &Inode { acl: Some(Box::new(acl)), ..sample_inode(FileKind::File) }),
         of("", &Slot { chain: 1, entry: Some(entry) }),
         of("tombstone", &Slot { chain: 2, entry: None }),
@@ -239,7 +241,7 @@ fn values() -> Vec<Sample> {
 
 /// Each table, and the name of a sample of its values. The format level has a file of its own
 /// (`ops/level.rs`).
-const TABLES: [(u8, &str); 23] = [
+const TABLES: [(u8, &str); 24] = [
     (keys::SUPERBLOCK[0], "superblock"),
     (keys::INODE, "inode (untouched)"),
     (keys::DENTRY, "dentry"),
@@ -248,6 +250,7 @@ const TABLES: [(u8, &str); 23] = [
     (keys::BLOCK, "block"),
     (keys::ORPHAN, "orphan"),
     (keys::SESSION, "session"),
+    (keys::GRANT, "grant"),
     (keys::REPLY, "reply (done)"),
     (keys::DATA_NODE, "data node (Up)"),
     (keys::META_NODE, "meta node"),
@@ -328,6 +331,7 @@ fn golden_keys() {
         ("block", keys::block(id).to_vec()),
         ("orphan", keys::orphan(InodeId(5)).to_vec()),
         ("session", keys::session(SessionId(6)).to_vec()),
+        ("grant", keys::grant(SessionId(6)).to_vec()),
         ("reply", keys::reply(SessionId(6), RequestId(9)).to_vec()),
         ("data node", keys::data_node(NodeId(10)).to_vec()),
         ("meta node", keys::meta_node(NodeId(11)).to_vec()),

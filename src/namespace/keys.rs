@@ -25,6 +25,7 @@
 //! 16                                orders of operators for the upkeep, once there are any
 //! 17                                signing keys of tokens, in a cluster with keys
 //! 18 serial:8                       revoked key
+//! 19 session:8                      grant of a session that owns inodes
 //! ```
 //!
 //! Numbers are big-endian, so that keys sort in the order of their numbers. Tags from 0x80 on are free for
@@ -62,6 +63,7 @@ pub(super) const LOCK: u8 = 16;
 pub(super) const LOCK_COUNT: u8 = 17;
 pub(super) const ROUTE: u8 = 21;
 pub(super) const REVOKED: u8 = 24;
+pub(super) const GRANT: u8 = 25;
 
 /// Length of the keys of a table whose last number is handed out in sequence, so that records written
 /// together stand side by side. None for the other tables.
@@ -120,6 +122,10 @@ pub(super) fn orphan(id: InodeId) -> [u8; 9] {
 
 pub(super) fn session(id: SessionId) -> [u8; 9] {
     one(SESSION, id.0)
+}
+
+pub(super) fn grant(session: SessionId) -> [u8; 9] {
+    one(GRANT, session.0)
 }
 
 pub(super) fn reply(session: SessionId, request: RequestId) -> [u8; 17] {
@@ -250,6 +256,10 @@ pub(super) fn all_revoked() -> Range {
     Range::prefix(&[REVOKED])
 }
 
+pub(super) fn all_grants() -> Range {
+    Range::prefix(&[GRANT])
+}
+
 pub(super) fn all_replies() -> Range {
     Range::prefix(&[REPLY])
 }
@@ -310,6 +320,12 @@ fn number(bytes: &[u8]) -> Option<u64> {
 /// The first number of a key, which follows the tag.
 pub(super) fn first(key: &[u8]) -> Option<u64> {
     number(key.get(1..9)?)
+}
+
+/// The inode that a record belongs to; none for records of the cluster.
+pub(super) fn subject(key: &[u8]) -> Option<InodeId> {
+    let is_of_inode = matches!(key.first(), Some(&(INODE | DENTRY | XATTR | EXTENT)));
+    first(key).filter(|_| is_of_inode).map(InodeId)
 }
 
 /// The second number of a key that has two numbers.

@@ -14,6 +14,7 @@ mod dentry;
 mod extents;
 #[cfg(test)]
 mod golden;
+mod grants;
 mod inspect;
 mod key;
 mod keys;
@@ -22,6 +23,7 @@ mod lookup;
 mod memory;
 mod mount_queries;
 mod ops;
+mod owned;
 mod partial;
 mod query;
 mod recorder;
@@ -37,6 +39,7 @@ pub use apply::apply;
 pub use bounds::{Verdict, judge, told_by_answer, told_by_update};
 pub use check::check;
 pub use command::{Command, Op, Reply};
+pub use grants::{GrantFinder, grant_on, needed_by};
 pub use inspect::{
     BlockUse, OrphanInfo, RestoringInfo, SessionInfo, SuperblockInfo, block_refs, blocks, label, level,
     level_in, map, orders, orphans, reclaim_queue, remembered, session_alive, sessions, superblock,
@@ -49,7 +52,8 @@ pub use ops::claim::{claim_on, claims_in};
 #[cfg(test)]
 pub(crate) use ops::fixture;
 pub use ops::rights::{Opener, is_revoked, revoked_keys, signing};
-pub use partial::{Footprint, Keeps, Lacking, Partial, leave_out_groups, subjects};
+pub use owned::{Owned, owned_records};
+pub use partial::{Footprint, Keeps, Lacking, Partial, leave_out_groups, leave_out_owned, subjects};
 pub use query::query;
 pub use recorder::Recorder;
 pub use restore::{DumpRecord, Restored, dump_record, lineage, why_not_empty};

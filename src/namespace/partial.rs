@@ -16,11 +16,13 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
+use super::keys::subject;
 use super::lookup::hash_rule;
 use super::records::Inode;
-use super::{Key, View, ViewError, dentry, keys};
+use super::{Key, Owned, View, ViewError, dentry, keys};
 use crate::types::{
-    Cookie, Cred, FsResult, InodeId, LogIndex, Name, Query, QueryReply, RecordRange, Records, SessionId,
+    Claim, Cookie, Cred, FsResult, InodeId, LogIndex, Name, Query, QueryReply, RecordRange, Records,
+    SessionId,
 };
 
 /// A record, or the knowledge that there is none.
@@ -89,7 +91,20 @@ impl Partial {
     /// # Errors
     /// When a record is missing here that the answer needs.
     pub fn answer(&self, cred: &Cred, query: &Query) -> Result<(FsResult<QueryReply>, Footprint), Lacking> {
-        let reader = self.reader();
+        self.answer_with(None, cred, query)
+    }
+
+    /// Answers a question from this part and from the records that the client owns.
+    ///
+    /// # Errors
+    /// As [`Partial::answer`].
+    pub fn answer_with(
+        &self,
+        owned: Option<&Owned>,
+        cred: &Cred,
+        query: &Query,
+    ) -> Result<(FsResult<QueryReply>, Footprint), Lacking> {
+        let reader = Reader { owned, ..self.reader() };
         match super::query(&reader, cred, query) {
             Ok(answer) => Ok((answer, reader.footprint.into_inner())),
             // An error without a missing record means that a record here cannot be read. Then the cluster is
@@ -100,9 +115,10 @@ impl Partial {
 
     /// True if an answer of this part tells of a file that another session than `own` has claimed.
     #[must_use]
-    pub fn meets_claim(&self, reply: &FsResult<QueryReply>, own: SessionId) -> bool {
+    pub fn meets_claim(&self, owned: Option<&Owned>, reply: &FsResult<QueryReply>, own: SessionId) -> bool {
         let Ok(reply) = reply else { return false };
-        !super::claims_in(&self.reader(), reply).is_ok_and(|claims| claims.iter().all(|c| c.session == own))
+        !super::claims_in(&Reader { owned, ..self.reader() }, reply)
+            .is_ok_and(|claims| claims.iter().all(|c| c.session == own))
     }
 
     /// The slot where a name belongs, if the rule for it is known.
@@ -123,7 +139,7 @@ impl Partial {
     }
 
     fn reader(&self) -> Reader<'_> {
-        Reader { part: self, footprint: RefCell::default(), lacking: Cell::new(None) }
+        Reader { part: self, owned: None, footprint: RefCell::default(), lacking: Cell::new(None) }
     }
 
     /// Bytes of memory, roughly.
@@ -248,6 +264,14 @@ pub fn leave_out_groups(records: &mut Records) {
     records.single.retain(|(key, _)| !is_of_groups(key));
 }
 
+/// Removes the records of the inodes under `grants`: their owners have newer ones.
+pub fn leave_out_owned(records: &mut Records, grants: &[Claim]) {
+    let owned: std::collections::BTreeSet<InodeId> = grants.iter().map(|grant| grant.inode).collect();
+    let is_free = |key: &[u8]| subject(key).is_none_or(|inode| !owned.contains(&inode));
+    records.single.retain(|(key, _)| is_free(key));
+    records.ranges.retain(|range| is_free(&range.from));
+}
+
 /// The inodes to which the records belong. An inode may come several times.
 pub fn subjects(records: &Records) -> impl Iterator<Item = InodeId> {
     let single = records.single.iter().map(|(key, _)| key);
@@ -270,15 +294,10 @@ pub enum Keeps {
     All,
 }
 
-/// The inode that a record belongs to; none for records of the cluster.
-fn subject(key: &[u8]) -> Option<InodeId> {
-    let is_of_inode = matches!(key.first(), Some(&(keys::INODE | keys::DENTRY | keys::XATTR | keys::EXTENT)));
-    keys::first(key).filter(|_| is_of_inode).map(InodeId)
-}
-
 /// Reads what is known, and notes when something is not.
 struct Reader<'p> {
     part: &'p Partial,
+    owned: Option<&'p Owned>,
     footprint: RefCell<Footprint>,
     lacking: Cell<Option<Lacking>>,
 }
@@ -302,6 +321,9 @@ impl View for Reader<'_> {
         let Some(inode) = subject(key) else {
             return self.part.cluster.get(key).cloned().ok_or_else(|| self.lacking(Lacking::Cluster));
         };
+        if let Some(owned) = self.owned.filter(|owned| owned.has(inode)) {
+            return owned.get(key);
+        }
         {
             let mut footprint = self.footprint.borrow_mut();
             match keys::second(key) {
@@ -325,6 +347,9 @@ impl View for Reader<'_> {
             return Ok(());
         }
         let Some(inode) = subject(from) else { return Err(self.lacking(Lacking::Cluster)) };
+        if let Some(owned) = self.owned.filter(|owned| owned.has(inode)) {
+            return owned.scan(from, to, each);
+        }
         {
             let mut footprint = self.footprint.borrow_mut();
             let of = if from[0] == keys::DENTRY { &mut footprint.listed } else { &mut footprint.inodes };

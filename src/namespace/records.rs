@@ -71,6 +71,7 @@ records! {
     Block = "block";
     Orphan = "orphan";
     Session = "session";
+    Grant = "grant";
     StoredReply = "reply";
     DataNode = "data node";
     MetaNode = "meta node";
@@ -199,6 +200,8 @@ pub(super) struct Inode {
     pub(super) freeing: bool,
     /// For a file with a claim: its session and its number.
     pub(super) claim: Option<(SessionId, u64)>,
+    /// The session and the number of the grant that the inode bears, unless that grant has ended.
+    pub(super) grant: Option<(SessionId, u64)>,
 }
 
 /// An inode as it is stored. Times are relative to the creation time: most are 0 if the inode was never
@@ -251,9 +254,29 @@ impl Record for StoredInodeClaimed {
     const NAME: &'static str = "inode";
 }
 
+/// An inode that names a grant. This version wraps a record of any other version.
+#[derive(Serialize, Deserialize)]
+pub(super) struct StoredInodeOwned {
+    pub(super) grant: (SessionId, u64),
+    record: Bytes,
+}
+
+impl Record for StoredInodeOwned {
+    const VERSION: u8 = 0x19;
+    const NAME: &'static str = "inode";
+}
+
 impl Inode {
     /// The stored bytes of the inode.
     pub(super) fn encode(&self) -> Bytes {
+        let record = self.encode_without_grant();
+        match self.grant {
+            Some(grant) => StoredInodeOwned { grant, record }.encode(),
+            None => record,
+        }
+    }
+
+    fn encode_without_grant(&self) -> Bytes {
         let since = |t: Timestamp| t.0.wrapping_sub(self.btime.0);
         let inode = StoredInode {
             kind: self.kind,
@@ -284,6 +307,14 @@ impl Inode {
 
     /// The inode whose stored bytes these are.
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, ViewError> {
+        if bytes.first() != Some(&StoredInodeOwned::VERSION) {
+            return Self::decode_without_grant(bytes);
+        }
+        let StoredInodeOwned { grant, record } = StoredInodeOwned::decode(bytes)?;
+        Ok(Self { grant: Some(grant), ..Self::decode_without_grant(&record)? })
+    }
+
+    fn decode_without_grant(bytes: &[u8]) -> Result<Self, ViewError> {
         let (s, acl, claim) = match bytes.first() {
             Some(&StoredInodeAcl::VERSION) => {
                 let StoredInodeAcl { inode, acl } = StoredInodeAcl::decode(bytes)?;
@@ -317,6 +348,7 @@ impl Inode {
             acl,
             freeing: s.freeing,
             claim,
+            grant: None,
         })
     }
 
@@ -465,6 +497,14 @@ pub(super) struct Session {
     pub(super) opened: Timestamp,
     /// The replies to requests below this id are deleted.
     pub(super) oldest: RequestId,
+}
+
+/// The grant of a session.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Grant {
+    pub(super) number: u64,
+    /// Ids for the inodes that its batches make, in this order.
+    pub(super) ids: std::ops::Range<u64>,
 }
 
 /// The reply to a request, given again if the request is sent again.

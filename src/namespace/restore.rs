@@ -10,7 +10,7 @@
 //!               reclaim queue, revoked keys
 //! changed       superblock (identity, counters, time), data servers (down until they register), lineage
 //! not replaced  this cluster's own metadata servers and format level
-//! dropped       sessions, remembered replies, bitmaps of reclaimed blocks, locks, signing keys
+//! dropped       sessions, grants, remembered replies, bitmaps of reclaimed blocks, locks, signing keys
 //! computed      the list of groups whose members are all up
 //! ```
 
@@ -200,6 +200,7 @@ impl Fate {
             }
             Some(
                 keys::SESSION
+                | keys::GRANT
                 | keys::REPLY
                 | keys::META_NODE
                 | keys::RECLAIMED

@@ -30,6 +30,8 @@ impl Touched {
             Update::Make(make) | Update::MakeClaimed { make, .. } => {
                 (vec![(make.parent, make.name.clone())], false)
             }
+            // Nobody has a lease on what a batch changes.
+            Update::Owner(update) => return Self { inodes: update.taken().to_vec(), ..Self::default() },
             Update::Link(link) => (vec![(link.parent, link.name.clone())], false),
             Update::Unlink(unlink) => (vec![(unlink.parent, unlink.name.clone())], true),
             Update::Rename(rename) | Update::RenameWithWhiteout(rename) => {

@@ -55,6 +55,8 @@ pub(super) struct Overlay<'v> {
     // In a RefCell, because reads fill this cache. A scan borrows it, so the callback of a scan must not use
     // the overlay.
     records: RefCell<BTreeMap<Key, Held>>,
+    /// False on the records of an owner, which lack those of blocks.
+    pub(super) counts_blocks: bool,
 }
 
 impl View for Overlay<'_> {
@@ -212,7 +214,7 @@ impl<'v> Txn<'v> {
     /// As [`Txn::new`], with what earlier runs learnt on the way to the state of `view`.
     pub fn knowing(view: &'v dyn View, memo: Memo) -> Self {
         Self {
-            records: Overlay { view, records: RefCell::default() },
+            records: Overlay { view, records: RefCell::default(), counts_blocks: true },
             inodes: BTreeMap::new(),
             superblock: None,
             memo,

@@ -20,4 +20,20 @@ pub struct Claim {
 impl Claim {
     /// Most claims in one message or command: one for each entry in a page of a directory.
     pub const BATCH_MAX: usize = 4096;
+    /// A grant is recalled like a claim on one of its inodes. This bit of the number tells the two apart.
+    pub const GRANT: u64 = 1 << 63;
+    /// In the recall of a grant, this stands for all its inodes.
+    pub const ALL_INODES: InodeId = InodeId(0);
+
+    /// The hold of a session's grant on one inode.
+    #[must_use]
+    pub const fn of_grant(session: SessionId, number: u64, inode: InodeId) -> Self {
+        Self { session, number: number | Self::GRANT, inode }
+    }
+
+    /// True if this stands for a grant.
+    #[must_use]
+    pub const fn is_grant(&self) -> bool {
+        self.number & Self::GRANT != 0
+    }
 }

@@ -33,6 +33,8 @@ impl Level {
     pub const CLAIMS: Self = Self(3);
     /// From this level on, the cluster revokes keys and signs tokens.
     pub const RIGHTS: Self = Self(3);
+    /// From this level on, a session may own inodes.
+    pub const OWNERS: Self = Self(3);
     /// From this level on, the client's kernel may have checked a caller's rights, and a rename may leave a
     /// whiteout.
     pub const CALLERS: Self = Self(3);

@@ -15,6 +15,7 @@ mod cred;
 mod dump;
 mod error;
 mod extent;
+mod grant;
 mod ids;
 mod key;
 mod level;
@@ -46,6 +47,7 @@ pub use dump::{
 };
 pub use error::{FsError, FsResult, RetryClass};
 pub use extent::{Extent, ExtentSource, INLINE_LEN_MAX};
+pub use grant::{Logged, OwnerOutcome, OwnerUpdate};
 pub use ids::{
     ClusterId, Cookie, Epoch, Fence, GroupId, InodeId, LogIndex, NodeId, ROOT_INODE, RequestId, SessionId,
     Version,

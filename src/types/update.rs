@@ -63,6 +63,8 @@ pub enum Update {
         /// The client's number for the claim.
         number: u64,
     },
+    /// Take inodes, or write back changes of them.
+    Owner(super::OwnerUpdate),
 }
 
 impl Update {
@@ -90,6 +92,7 @@ impl Update {
             Self::SetLabel(_) => Level(2),
             Self::RenameWithWhiteout(_) => Level::CALLERS,
             Self::Claim { .. } | Self::MakeClaimed { .. } => Level::CLAIMS,
+            Self::Owner(_) => Level::OWNERS,
         }
     }
 
@@ -105,6 +108,7 @@ impl Update {
             | Self::RenameWithWhiteout(_)
             | Self::SetXattr(_)
             | Self::Clone(_) => true,
+            Self::Owner(update) => matches!(update, super::OwnerUpdate::Take { .. }),
             Self::Publish(publish) => !publish.extents.is_empty(),
             Self::Range(range) => !matches!(range.mode, FallocateMode::Punch | FallocateMode::Collapse),
             Self::SetAttrs(_)
@@ -119,6 +123,25 @@ impl Update {
             | Self::Claim { .. }
             | Self::SetLabel(_) => false,
         }
+    }
+
+    /// True if an owner may do the update by itself, and send it in a batch.
+    #[must_use]
+    pub const fn can_be_logged(&self) -> bool {
+        matches!(
+            self,
+            Self::Make(_)
+                | Self::MakeClaimed { .. }
+                | Self::Claim { .. }
+                | Self::SetAttrs(_)
+                | Self::Link(_)
+                | Self::Unlink(_)
+                | Self::Rename(_)
+                | Self::SetXattr(_)
+                | Self::RemoveXattr(_)
+                | Self::Publish(_)
+                | Self::Range(_)
+        )
     }
 
     /// The inode that the update changes, if the update gives its id and not only a name.
@@ -145,6 +168,7 @@ impl Update {
             | Self::Lock(_)
             | Self::Unlock(_)
             | Self::CancelLock(_)
+            | Self::Owner(_)
             | Self::SetLabel(_) => None,
         }
     }
@@ -189,6 +213,8 @@ pub enum UpdateReply {
         /// Remaining bytes of the range, for another update.
         rest: u64,
     },
+    /// Owner.
+    Owner(super::OwnerOutcome),
 }
 
 /// What the cluster remembers for each session and request id.

@@ -44,7 +44,7 @@ impl Update {
             Self::Lock(lock) => vec![(lock.inode, Use::Lock)],
             // A session may always give up its own locks.
             Self::Unlock(_) | Self::CancelLock(_) => Vec::new(),
-            Self::OpenSession(_) | Self::CloseSession | Self::SetLabel(_) => Vec::new(),
+            Self::OpenSession(_) | Self::CloseSession | Self::Owner(_) | Self::SetLabel(_) => Vec::new(),
         }
     }
 }

@@ -185,6 +185,8 @@ pub enum MetaRequest {
     Claims(ClaimsRequest),
     /// Tokens and revoked keys. Answered by [`MetaReply::Trust`] or [`MetaReply::Done`].
     Rights(RightsRequest),
+    /// A question of an owner. Answered by [`MetaReply::Owner`], from the leader.
+    Owner(super::owners::OwnerRequest),
 }
 
 /// Most troubles in one report of a data server.
@@ -296,7 +298,7 @@ pub struct ChangeRequest {
 
 impl ChangeRequest {
     /// Most inodes in `own`: a rename touches two directories and two inodes.
-    pub const OWN_MAX: usize = 8;
+    pub const OWN_MAX: usize = crate::types::OwnerUpdate::TAKE_MAX;
     /// Most queries in `then`.
     pub const THEN_MAX: usize = 4;
 }
@@ -476,6 +478,8 @@ pub enum MetaReply {
     },
     /// To `Rights`.
     Trust(Box<Trust>),
+    /// To `Owner`, and to a `Query` that meets owned inodes.
+    Owner(super::owners::OwnerReply),
 }
 
 /// The time after a restore during which older blocks are kept although nothing refers to them, in case a

@@ -12,6 +12,7 @@ pub mod members;
 pub mod message;
 pub mod metric;
 pub mod needs;
+pub mod owners;
 mod program;
 pub mod rights;
 #[cfg(feature = "server")]

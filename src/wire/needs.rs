@@ -6,6 +6,7 @@
 
 use super::claims::ClaimsRequest;
 use super::message::{ChangeRequest, DataRequest, MetaRequest, Topic};
+use super::owners::OwnerRequest;
 use super::rights::{Denial, RightsRequest};
 use super::{Role, RpcError};
 use crate::types::{Access, InodeId, KeyInfo, KeyRole, LockKind, Query, SessionId, SetAttr, Update, Use};
@@ -84,6 +85,8 @@ impl Need {
             | MetaRequest::Claims(ClaimsRequest::Watch(_) | ClaimsRequest::Recall(_))
             | MetaRequest::Rights(RightsRequest::Tokens(_) | RightsRequest::Revoked) => Self::Read,
             MetaRequest::Claims(ClaimsRequest::End(_)) => Self::Write,
+            MetaRequest::Owner(OwnerRequest::WritesBack) => Self::WholeRead,
+            MetaRequest::Owner(OwnerRequest::Records { .. }) => Self::WholeWrite,
             // Records show more than the answers that follow from them.
             MetaRequest::Change(change) => Self::of_update(&change.update.update).whole(),
             MetaRequest::Records(_)
@@ -139,6 +142,7 @@ impl Need {
             | Update::Clone(_)
             | Update::Claim { .. }
             | Update::Lock(_) => Self::Write,
+            Update::Owner(_) => Self::WholeWrite,
             Update::SetLabel(_) => Self::Admin,
         }
     }
@@ -190,10 +194,12 @@ pub fn sessions_of(request: &MetaRequest) -> Vec<SessionId> {
         MetaRequest::KeepAlive(keep_alive) => vec![keep_alive.session],
         MetaRequest::Lease(lease) => Vec::from_iter((lease.session != SessionId(0)).then_some(lease.session)),
         MetaRequest::Claims(ClaimsRequest::Watch(session))
+        | MetaRequest::Owner(OwnerRequest::Records { session, .. })
         | MetaRequest::Rights(RightsRequest::Tokens(session)) => vec![*session],
         MetaRequest::Claims(ClaimsRequest::End(claims)) => claims.iter().map(|claim| claim.session).collect(),
         MetaRequest::Query { .. }
         | MetaRequest::Claims(ClaimsRequest::Recall(_))
+        | MetaRequest::Owner(OwnerRequest::WritesBack)
         | MetaRequest::Rights(_)
         | MetaRequest::Records(_)
         | MetaRequest::Watch { .. }

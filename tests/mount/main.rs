@@ -37,3 +37,4 @@ mod seen;
 mod tour;
 mod two_mounts;
 mod unnamed;
+mod write_back;

@@ -128,6 +128,7 @@ impl Script {
             UpdateReply::Removed(None) => "ok".into(),
             UpdateReply::Removed(Some(attr)) => format!("removed: {}", stat(&attr)),
             UpdateReply::Locked => "locked".into(),
+            UpdateReply::Owner(outcome) => format!("{outcome:?}"),
             UpdateReply::LockQueued { .. } => "waits".into(),
             UpdateReply::Cloned { attr, len, rest } => format!("{len} of {}: {}", len + rest, stat(&attr)),
             UpdateReply::Session { session, ttl_ms } => format!("session {session} ttl {ttl_ms}"),

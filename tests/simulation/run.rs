@@ -23,6 +23,7 @@ use super::judges::invariants::{
     Watch, map_names_the_voters, removed_serve_nobody, whole_namespace, whole_replicas, whole_roll,
 };
 use super::judges::{Clock, judge};
+use super::owners::{self, Owners};
 use super::roll::Standing;
 use super::workload::{self, Work};
 use super::{members, moves};
@@ -42,6 +43,11 @@ const FAULTS_UNTIL: Duration = Duration::from_secs(12);
 /// together, and all kinds of calls. Runs with lower seeds stay as they were, so that seeds which once broke
 /// a rule still show it.
 pub const FULL_FROM: u64 = 1 << 32;
+
+/// True for the runs whose clients write back, and make the calls of `owners`.
+fn has_owners(seed: u64) -> bool {
+    seed >= FULL_FROM && seed % 6 == 5
+}
 
 /// The plan of a run.
 #[derive(Clone, Debug)]
@@ -76,6 +82,7 @@ impl Plan {
                 moves.map(|(at, event)| Timed { at, fault: Fault::Moves(event) }).collect();
             disturbances.extend((!moves.is_empty()).then_some(moves));
         }
+        disturbances.extend(has_owners(seed).then(|| owners::stop_one(seed, FAULTS_FROM, FAULTS_UNTIL)));
         Self { seed, clients, calls, disturbances, has_newcomers }
     }
 }
@@ -124,8 +131,9 @@ pub fn run(plan: &Plan) -> Verdict {
     for host in 0..running.cluster.hosts.len() {
         running.cluster.start(host);
     }
+    let owners = Owners::default();
     for number in 0..plan.clients {
-        running.cluster.add(&format!("client-{number}"), client(number, plan.seed, work.clone()));
+        running.cluster.add(&format!("client-{number}"), client(number, plan.seed, &work, &owners));
     }
     if plan.has_newcomers {
         for _ in 0..members::NEWCOMERS {
@@ -159,6 +167,7 @@ pub fn run(plan: &Plan) -> Verdict {
     if has_moves {
         running.end_moves();
     }
+    running.judge_owners(plan.seed, owners);
     running.judge(&work);
     if plan.has_newcomers {
         running.judge_removed();
@@ -168,8 +177,19 @@ pub fn run(plan: &Plan) -> Verdict {
 }
 
 /// The program of client `number`.
-fn client(number: u32, seed: u64, work: Work) -> Program {
-    Box::new(move |_disk| Box::pin(workload::run(number, seed, work.clone())))
+fn client(number: u32, seed: u64, work: &Work, owners: &Owners) -> Program {
+    let shared = (work.clone(), owners.clone());
+    Box::new(move |_disk| {
+        let (work, owners) = shared.clone();
+        Box::pin(async move {
+            if has_owners(seed) {
+                // The history knows nothing of these calls, so it gets no others.
+                work.stop();
+                owners.run(number, seed, FAULTS_UNTIL).await;
+            }
+            workload::run(number, seed, work).await;
+        })
+    })
 }
 
 fn all_ended(work: &Work, plan: &Plan) -> bool {
@@ -293,6 +313,12 @@ impl Running {
         }
         self.verdict.broken.extend(broken);
         self.verdict.broken.extend(self.cluster.roll.broken());
+    }
+
+    fn judge_owners(&mut self, seed: u64, owners: Owners) {
+        if has_owners(seed) {
+            self.ask("judge of the owners", move || owners.clone().judge());
+        }
     }
 
     /// Asks removed servers that still run for what only a member may answer.

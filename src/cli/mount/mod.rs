@@ -47,7 +47,8 @@ pub(crate) struct MountArgs {
     /// Mount options, separated by commas: ro, suid, dev, noexec, sync, allow_other, subdir=PATH, transport=,
     /// memory=, timeout=, connect_timeout=SECONDS (longest wait for a cluster that does not answer yet;
     /// default 10), log=FILE, fsname=NAME (shown as the source), separate (see
-    /// --help), long_cookies, remount, and those that only mount(8) reads
+    /// --help), writeback (changes are durable after fsync or a second), nowriteback, long_cookies,
+    /// remount, and those that only mount(8) reads
     #[arg(long = "options", short = 'o', value_name = "OPTIONS")]
     options: Vec<String>,
     /// How requests come from the kernel: auto, uring, dev
@@ -117,6 +118,7 @@ pub(super) fn run(global: &Global, args: &MountArgs) -> Result<ExitCode, Failure
         // Only `sync` needs a warning if the shared filesystem lacks it: more syncing does no harm.
         (fuse.sync, "sync"),
         (given.long_cookies, "long_cookies"),
+        (given.write_back.is_some(), "writeback"),
     ];
     let options = MountOptions {
         cluster,
@@ -125,6 +127,7 @@ pub(super) fn run(global: &Global, args: &MountArgs) -> Result<ExitCode, Failure
         connect_timeout: given.connect_timeout.unwrap_or(options::CONNECT_TIMEOUT),
         memory_max: memory.unwrap_or(options::MEMORY),
         long_cookies: given.long_cookies,
+        write_back: if fuse.sync { Some(false) } else { given.write_back },
         separate: given.separate,
         asked: asked.iter().filter(|(is_asked, _)| *is_asked).map(|(_, name)| *name).collect(),
         host: rustix::system::uname().nodename().to_string_lossy().into_owned(),

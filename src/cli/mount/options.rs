@@ -31,6 +31,8 @@ pub(super) struct Given {
     /// An option that had an effect in the first release: `list_ttl` or `call_window`.
     pub(super) has_old_times: bool,
     pub(super) long_cookies: bool,
+    /// `writeback` or `nowriteback`, if one of them was given; `dirsync` counts as the latter.
+    pub(super) write_back: Option<bool>,
     pub(super) connect_timeout: Option<Duration>,
     pub(super) log_file: Option<PathBuf>,
     /// The name to show as the source in the table of mounts.
@@ -66,7 +68,6 @@ const PASSED_OVER: &[&str] = &[
     "nostrictatime",
     "lazytime",
     "nolazytime",
-    "dirsync",
     "iversion",
     "noiversion",
     "nomand",
@@ -118,6 +119,10 @@ pub(super) fn parse(list: &str, sloppy: bool) -> Result<Given, String> {
                 given.has_old_times = true;
             }
             "long_cookies" => given.long_cookies = true,
+            "writeback" | "nowriteback" if option != name => {
+                return Err(format!("-o {name} takes no value: use writeback or nowriteback"));
+            }
+            "writeback" | "nowriteback" | "dirsync" => given.write_back = Some(name == "writeback"),
             "log" => given.log_file = Some(PathBuf::from(value("a file")?)),
             _ if PASSED_OVER.contains(&name)
                 || name.starts_with("x-")
@@ -127,7 +132,7 @@ pub(super) fn parse(list: &str, sloppy: bool) -> Result<Given, String> {
                 return Err(format!(
                     "unknown option -o {name}: use ro, suid, dev, noexec, sync, allow_other, separate, subdir=PATH, \
                      transport=auto|uring|dev, memory=SIZE, timeout=SECONDS, connect_timeout=SECONDS, \
-                     long_cookies, log=FILE, fsname=NAME, and those of mount(8)"
+                     writeback, nowriteback, long_cookies, log=FILE, fsname=NAME, and those of mount(8)"
                 ));
             }
         }

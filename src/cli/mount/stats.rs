@@ -104,6 +104,7 @@ fn people(s: &MountStatus, before: Option<&MountStatus>) -> String {
         s.record_recalls
     );
     let _ = writeln!(out, "writing: {} files claimed, {} recalls", s.claims, s.claim_recalls);
+    let _ = writeln!(out, "write-back: {}", write_back_line(s));
     let mut table = Table::new();
     table.load_style(comfy_table::presets::NOTHING);
     table.set_header(["operation", "count", "1/s", "errors", "mean us", "p50 us <", "p99 us <"]);
@@ -205,10 +206,47 @@ fn prometheus(s: &MountStatus) -> String {
         ("claim_recalls_total", "counter", "Claimed files that another client needed.", s.claim_recalls),
         ("memory_max_bytes", "gauge", "Limit for all buffers together.", s.memory_max),
         ("resident_bytes", "gauge", "Memory of the process.", s.resident_bytes),
-    ] {
+    ]
+    .into_iter()
+    .chain(write_back_metrics(s))
+    {
         family(name, kind, help, vec![("", String::new(), value.to_string())]);
     }
     out
+}
+
+/// Name, kind, help and value of each metric of the write-back mode.
+fn write_back_metrics(s: &MountStatus) -> [(&'static str, &'static str, &'static str, u64); 7] {
+    [
+        ("owned_inodes", "gauge", "Files and directories that the mount owns.", s.owned_inodes),
+        ("owned_recalls_total", "counter", "Owned inodes that the cluster has asked back.", s.owned_recalls),
+        (
+            "logged_changes_total",
+            "counter",
+            "Changes that returned before they were durable.",
+            s.logged_changes,
+        ),
+        ("batches_total", "counter", "Batches of such changes that are durable.", s.batches),
+        ("unsent_changes", "gauge", "Changes that are not durable yet.", s.unsent_changes),
+        ("unsent_bytes", "gauge", "Bytes of the changes that are not durable yet.", s.unsent_bytes),
+        ("lost_changes_total", "counter", "Changes that could not be written back.", s.lost_changes),
+    ]
+}
+
+fn write_back_line(s: &MountStatus) -> String {
+    if s.settings.get("writeback").is_none_or(|is_on| is_on != "yes") {
+        return "off".into();
+    }
+    format!(
+        "{} inodes owned, {} recalls, {} changes in {} batches, {} not durable yet ({}), {} lost",
+        s.owned_inodes,
+        s.owned_recalls,
+        s.logged_changes,
+        s.batches,
+        s.unsent_changes,
+        mib(s.unsent_bytes),
+        s.lost_changes
+    )
 }
 
 #[cfg(test)]

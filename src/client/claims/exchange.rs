@@ -82,6 +82,10 @@ impl Core {
     }
 
     async fn give_back_claim(&self, claim: Claim) -> Claim {
+        if claim.is_grant() {
+            self.give_back_owned(claim).await;
+            return claim;
+        }
         let claimant = self.claims.table.lock().held.get(&claim.number).cloned().flatten();
         if let Some(claimant) = claimant.as_ref().and_then(Weak::upgrade) {
             claimant.give_back(claim.number).await;
@@ -129,6 +133,7 @@ async fn end_dropped(core: &Core) {
         core.claims.dropped.notified().await;
         runtime::sleep(GATHER).await;
         let dropped = std::mem::take(&mut core.claims.table.lock().dropped);
+        let dropped = core.owner.end_claims(dropped);
         if !dropped.is_empty() {
             core.end_claims(dropped).await;
         }

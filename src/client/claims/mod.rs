@@ -75,6 +75,11 @@ impl Claims {
         Some(HeldClaim { claims: self.clone(), number, granted: None, began: now, written: now })
     }
 
+    /// Makes the client listen for recalls.
+    pub(super) fn listen(&self) {
+        self.used.notify_one();
+    }
+
     /// Notes that the cluster knows no claims.
     pub(super) fn pause(&self) {
         self.table.lock().paused_until = Some(runtime::now() + REFUSED_PAUSE);

@@ -52,6 +52,9 @@ impl File {
 
     /// Appends in the current session, which owns the new blocks.
     async fn append_once(&self, state: &mut State, data: Bytes) -> Result<Attr, ClientError> {
+        if let Some(attr) = self.pack_appended(state, &data) {
+            return Ok(attr);
+        }
         let len = data.len() as u64;
         let mut extents = Vec::new();
         if data.len() <= INLINE_LEN_MAX {

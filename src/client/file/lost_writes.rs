@@ -56,12 +56,18 @@ pub struct Told {
     count: AtomicU64,
     /// Losses before this opener opened the file. Its close does not report them.
     before: u64,
+    /// The same for losses of the write-back mode.
+    mark: super::super::SyncMark,
 }
 
 impl Told {
     /// A copy: what is reported through it stays unreported for the original.
     pub(super) fn copy(&self) -> Self {
-        Self { count: AtomicU64::new(self.count.load(Ordering::Relaxed)), before: self.before }
+        Self {
+            count: AtomicU64::new(self.count.load(Ordering::Relaxed)),
+            before: self.before,
+            mark: self.mark.clone(),
+        }
     }
 }
 
@@ -113,16 +119,17 @@ impl File {
     #[must_use]
     pub fn told(&self) -> Told {
         let losses = self.0.losses.lock();
-        Told { count: AtomicU64::new(losses.told), before: losses.count }
+        Told { count: AtomicU64::new(losses.told), before: losses.count, mark: self.0.client.sync_mark() }
     }
 
-    /// Like [`File::flush`]. Also returns an error, once for each opener, for bytes that were lost since it
+    /// Like [`File::sync`]. Also returns an error, once for each opener, for bytes that were lost since it
     /// opened the file, or earlier if no opener has got that error yet.
     ///
     /// # Errors
     /// Those of [`File::flush`]; [`ClientError::SessionExpired`] for lost bytes.
     pub async fn flush_and_report(&self, told: &Told) -> Result<(), ClientError> {
-        self.flush_and_tell(told, true).await
+        self.flush_and_tell(told, true).await?;
+        self.0.client.sync_changes(self.inode(), &told.mark).await
     }
 
     /// Like [`File::flush_and_report`], but only for losses since the opener opened the file. The error does
@@ -131,7 +138,8 @@ impl File {
     /// # Errors
     /// Those of [`File::flush_and_report`].
     pub async fn flush_and_remind(&self, told: &Told) -> Result<(), ClientError> {
-        self.flush_and_tell(told, false).await
+        self.flush_and_tell(told, false).await?;
+        self.core().remind_of_loss(self.inode(), &told.mark)
     }
 
     /// Drops the unpublished writes and frees the space of their blocks, unless `is_closed` returns false

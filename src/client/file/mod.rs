@@ -23,6 +23,7 @@ mod claimed;
 mod clone_range;
 pub(super) mod cursor;
 mod discard_blocks;
+mod logged;
 mod lost_writes;
 pub(super) mod overlay;
 mod own_changes;
@@ -94,6 +95,7 @@ struct Inner {
     state: Mutex<State>,
     overlay: Lock<Overlay>,
     losses: Lock<Losses>,
+    sync_mark: super::SyncMark,
     own_changes: Lock<Option<OwnChanges>>,
     /// How many updates were sent. Changes only while `state` is locked.
     sent_count: AtomicU64,
@@ -181,6 +183,7 @@ impl Client {
             state: Mutex::new(State { version, ..State::default() }),
             overlay: Lock::new(Overlay::default()),
             losses: Lock::default(),
+            sync_mark: self.sync_mark(),
             own_changes: Lock::default(),
             sent_count: AtomicU64::new(0),
         };
@@ -453,6 +456,7 @@ impl File {
             return Ok(());
         }
         self.writable(state).await?;
+        self.pack_dirty(state);
         // The last few bytes travel inside the publish; the rest becomes blocks.
         while state.dirty.len() > INLINE_LEN_MAX {
             self.make_room(state).await?;
@@ -546,6 +550,9 @@ impl File {
         update: Update,
         pending_count: usize,
     ) -> Result<UpdateReply, ClientError> {
+        if let Some(result) = self.log(state, &update, pending_count > 0) {
+            return Ok(result.inspect(|_| drop(state.pending.drain(..pending_count)))?);
+        }
         let core = self.core().clone();
         // In the session that owns the blocks: they are reclaimed when it ends.
         let session = self.session();
@@ -609,12 +616,13 @@ impl File {
         Ok(Some(reply))
     }
 
-    /// The same as [`File::flush`]: published data is on disk.
+    /// Like [`File::flush`]. In the write-back mode, also makes all earlier changes durable.
     ///
     /// # Errors
     /// Those of [`File::flush`].
     pub async fn sync(&self) -> Result<(), ClientError> {
-        self.flush().await
+        self.flush().await?;
+        self.0.client.sync_changes(self.inode(), &self.0.sync_mark).await
     }
 
     /// The options with which the file was opened.

@@ -24,6 +24,7 @@ use crate::runtime::{self, Instant};
 use crate::types::{Claim, Cred, Epoch, FsResult, LogIndex, NodeId, Query, QueryReply, codec};
 use crate::wire::RpcError;
 use crate::wire::message::{MetaReply, MetaRequest, Reading, kind};
+use crate::wire::owners::OwnerReply;
 
 use super::liveness::unless_silent;
 use super::retry::{ATTEMPT_TIMEOUT, blames_server};
@@ -59,7 +60,7 @@ pub(in crate::client) struct Answer {
     pub(in crate::client) epoch: Epoch,
     /// The answer shows every update up to this index. None if the server did not say.
     pub(in crate::client) as_of: Option<LogIndex>,
-    /// The claims on the files in the answer.
+    /// The claims on the files in the answer, and the grants that the query has met.
     pub(in crate::client) claims: Vec<Claim>,
 }
 
@@ -72,6 +73,9 @@ impl Answer {
             }
             MetaReply::Claimed { reply, claims, epoch, as_of } => {
                 Ok(Self { result: Ok(reply), epoch, as_of, claims })
+            }
+            MetaReply::Owner(OwnerReply::Met { result, claims, epoch, as_of }) => {
+                Ok(Self { result, epoch, as_of, claims })
             }
             other => Err(Box::new(other)),
         }

@@ -511,7 +511,12 @@ impl Client {
         limit: u32,
     ) -> Result<(Vec<Listed>, bool), ClientError> {
         let query = Query::List { inode, after, limit };
-        match self.core.query_published(&self.cred, &query, None, self.core.deadline()).await?.result? {
+        match self
+            .core
+            .query_past_owners(&self.cred, &query, None, true, self.core.deadline())
+            .await?
+            .result?
+        {
             QueryReply::Listed { entries, end } => Ok((entries, end)),
             other => wrong(&other),
         }
@@ -520,7 +525,7 @@ impl Client {
     /// True if a kernel may be keeping attributes of an inode that it was told with such an answer.
     #[must_use]
     pub fn is_shown(&self, inode: InodeId) -> bool {
-        self.core.records.is_shown(inode)
+        self.core.records.is_shown(inode) || self.core.owner.is_shown(inode)
     }
 
     pub(super) async fn walk_query(&self, start: InodeId, names: Vec<Name>) -> Result<Walked, ClientError> {

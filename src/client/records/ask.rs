@@ -42,7 +42,7 @@ impl Core {
         cred: &Cred,
         query: &Query,
     ) -> Option<FsResult<QueryReply>> {
-        match self.records.answer(cred, query, false) {
+        match self.answer_here(cred, query, false) {
             Local::Answer(reply, _) => Some(reply),
             Local::Other => None,
             Local::Ask(asked) => self.fetch_records(asked, cred, query).await,
@@ -55,13 +55,13 @@ impl Core {
         cred: &Cred,
         query: &Query,
     ) -> Option<(FsResult<QueryReply>, Duration)> {
-        let fetched = match self.records.answer(cred, query, true) {
+        let fetched = match self.answer_here(cred, query, true) {
             Local::Answer(reply, ttl) => return Some((reply, ttl)),
             Local::Other => return None,
             Local::Ask(asked) => self.fetch_records(asked, cred, query).await?,
         };
         // The fetched records are here now, with their lease, unless other clients are changing them.
-        match self.records.answer(cred, query, true) {
+        match self.answer_here(cred, query, true) {
             Local::Answer(reply, ttl) => Some((reply, ttl)),
             _ => Some((fetched, Duration::ZERO)),
         }
@@ -73,9 +73,26 @@ impl Core {
         cred: &Cred,
         query: &Query,
     ) -> Option<(FsResult<QueryReply>, Duration)> {
-        match self.records.answer(cred, query, true) {
+        match self.answer_here(cred, query, true) {
             Local::Answer(reply, ttl) => Some((reply, ttl)),
             _ => None,
+        }
+    }
+
+    /// Answers from owned records, from leased ones, or from both.
+    fn answer_here(&self, cred: &Cred, query: &Query, shows: bool) -> Local {
+        let Some(grant) = self.owner.usable() else { return self.records.answer(None, cred, query, shows) };
+        let local = match grant.answer(cred, query) {
+            Some(Ok(reply)) if shows => Local::Answer(Ok(reply), Duration::MAX),
+            Some(answer) => Local::Answer(answer, Duration::ZERO),
+            None => self.records.answer(Some(&grant.records), cred, query, shows),
+        };
+        match local {
+            Local::Answer(Ok(reply), ttl) if !ttl.is_zero() => {
+                let ttl = ttl.min(grant.show(query, &reply));
+                Local::Answer(Ok(reply), ttl)
+            }
+            other => other,
         }
     }
 
@@ -91,7 +108,16 @@ impl Core {
             Ok(reply) => {
                 let Ok(MetaReply::Records(brought)) = codec::decode(&reply.meta) else { return None };
                 self.saw_epoch(brought.epoch);
-                let answer = self.records.take(&asked, brought, cred, query);
+                let grant = self.owner.usable();
+                let answer = self.records.take(
+                    grant.as_ref().map(|grant| &grant.records),
+                    &asked,
+                    brought,
+                    cred,
+                    query,
+                );
+                // The subject may have been taken meanwhile.
+                let answer = grant.and_then(|grant| grant.answer(cred, query)).or(answer);
                 self.records.wanted.notify_one();
                 answer
             }

@@ -14,7 +14,7 @@
 
 mod ask;
 mod own_updates;
-mod shown;
+pub(super) mod shown;
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
-use crate::namespace::{self, Keeps, Lacking, Partial};
+use crate::namespace::{self, Keeps, Lacking, Owned, Partial};
 use crate::runtime::{self, Instant};
 use crate::types::{Cred, Epoch, FsResult, InodeId, Level, Query, QueryReply, SessionId, Update};
 use crate::wire::message::{ChangeRequest, Holder, RecordsReply, Terms, UpdateRequest};
@@ -241,16 +241,16 @@ impl Default for KeptRecords {
 impl KeptRecords {
     /// Answers a question from the kept records, if possible. `shows`: the answer is for a kernel, which may
     /// keep it for a moment.
-    fn answer(&self, cred: &Cred, query: &Query, shows: bool) -> Local {
+    fn answer(&self, owned: Option<&Owned>, cred: &Cred, query: &Query, shows: bool) -> Local {
         if !is_about_records(query) {
             return Local::Other;
         }
         let state = self.state.read();
         let mut asked = state.asked();
         if state.until.is_some_and(|until| asked.at < until) {
-            match state.part.answer(cred, query) {
+            match state.part.answer_with(owned, cred, query) {
                 // The claim may have ended, so the record is fetched again.
-                Ok((reply, _)) if state.part.meets_claim(&reply, state.session) => {}
+                Ok((reply, _)) if state.part.meets_claim(owned, &reply, state.session) => {}
                 Ok((reply, footprint)) if state.own.are_in_the_way(&footprint, &reply) => {
                     return Local::Other;
                 }
@@ -284,6 +284,7 @@ impl KeptRecords {
     /// Takes the records that came for a question, and answers the question from them.
     fn take(
         &self,
+        owned: Option<&Owned>,
         asked: &Asked,
         brought: RecordsReply,
         cred: &Cred,
@@ -299,10 +300,20 @@ impl KeptRecords {
         let session = state.session;
         drop(state);
         alone
-            .answer(cred, query)
+            .answer_with(owned, cred, query)
             .ok()
             .map(|(reply, _)| reply)
-            .filter(|reply| !alone.meets_claim(reply, session))
+            .filter(|reply| !alone.meets_claim(owned, reply, session))
+    }
+
+    /// Forgets inodes that this client has taken: no recall tells of their changes.
+    pub(super) fn forget(&self, inodes: &[InodeId]) {
+        let mut state = self.state.write();
+        for inode in inodes {
+            state.part.forget(*inode);
+            state.note(*inode, false);
+        }
+        state.removed += inodes.len();
     }
 
     /// Notes the client's new session.

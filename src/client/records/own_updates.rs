@@ -32,7 +32,8 @@ impl Touching {
             touching.then.push(Query::Here { start: dir, names: vec![name] });
         }
         let others = touched.inodes.iter().map(|inode| Query::Here { start: *inode, names: Vec::new() });
-        touching.then.extend(others);
+        // An owner fetches the records of what it takes.
+        touching.then.extend(others.filter(|_| !matches!(update, Update::Owner(_))));
         Some(touching)
     }
 

@@ -13,10 +13,10 @@ use crate::runtime::Instant;
 use crate::types::{InodeId, Query, QueryReply};
 
 /// How long a kernel keeps an answer: longer than one call of a program takes.
-const TTL: Duration = Duration::from_millis(10);
+pub(in crate::client) const TTL: Duration = Duration::from_millis(10);
 /// How long the kernel may really keep an answer: it counts from the moment when its caller takes the answer,
 /// and in ticks of up to 10 ms.
-const KEPT: Duration = Duration::from_millis(25);
+pub(in crate::client) const KEPT: Duration = Duration::from_millis(25);
 /// After other clients have changed something in a directory, kernels may keep nothing of it for this long.
 const QUIET: Duration = Duration::from_secs(5);
 /// Most inodes remembered. Beyond that, kernels may keep nothing new until the time of some inodes is over.

@@ -75,7 +75,7 @@ pub(in crate::meta) type Own<'o> = Option<(u64, &'o [InodeId])>;
 /// Marks of an update on its way.
 #[derive(Debug, Default)]
 pub(super) struct Marks {
-    inodes: Vec<InodeId>,
+    pub(super) inodes: Vec<InodeId>,
     names: Vec<u64>,
 }
 

@@ -91,6 +91,9 @@ impl MountFs {
         self.shared.inodes.wrote(open.file.inode());
         if flags & flag::APPEND != 0 && !from_cache {
             file.append_as(&cred, data).await.map_err(|e| errno(&e))?;
+            if flags & (flag::DATA_SYNC | flag::DIRECT) != 0 {
+                open.file.sync().await.map_err(|e| errno(&e))?;
+            }
             return Ok(Answer::Written(len));
         }
         // `-o sync` can be set by a remount, so the kernel sends the flags with each write.
@@ -190,6 +193,8 @@ impl MountFs {
                 failed = Some(errno(&error));
             }
         }
+        let client = &self.shared.client;
+        client.sync_changes(self.shared.options.root, &client.sync_mark()).await.map_err(|e| errno(&e))?;
         failed.map_or(Ok(Answer::Done), Err)
     }
 }

@@ -30,6 +30,7 @@ const DOT_DOT: u64 = 2;
 pub(super) struct OpenDir {
     inode: InodeId,
     reader: Mutex<Reader>,
+    sync_mark: crate::client::SyncMark,
 }
 
 /// How far a directory was read.
@@ -129,6 +130,12 @@ async fn read_page(
 }
 
 impl MountFs {
+    pub(super) async fn fsyncdir(&self, handle: u64) -> Result<Answer, Errno> {
+        let dir = self.shared.dirs.get(handle).ok_or(Errno::BADF)?;
+        self.shared.client.sync_changes(dir.inode, &dir.sync_mark).await.map_err(|e| errno(&e))?;
+        Ok(Answer::Done)
+    }
+
     pub(super) async fn opendir(&self, caller: Caller, inode: InodeId, flags: u32) -> Result<Answer, Errno> {
         if let Some(client) = &self.acting {
             client.access(inode, Access::READ).await.map_err(|e| errno(&e))?;
@@ -136,7 +143,8 @@ impl MountFs {
         let is_long = self.shared.options.long_cookies || goes_on_elsewhere(&caller, flags);
         let places = if is_long { Places::long() } else { Places::default() };
         let reader = Mutex::new(Reader { places, at: 0, ahead: Ahead::default() });
-        let handle = self.shared.dirs.insert(OpenDir { inode, reader });
+        let handle =
+            self.shared.dirs.insert(OpenDir { inode, sync_mark: self.shared.client.sync_mark(), reader });
         Ok(Answer::Open(Opened { handle, ..Opened::default() }))
     }
 

@@ -203,8 +203,8 @@ impl MountFs {
                 self.releasedir(handle);
                 Box::pin(std::future::ready(Ok(Answer::Done)))
             }
-            // A change of a directory is durable before it is acknowledged.
-            Op::Fsyncdir { .. } | Op::Destroy => Box::pin(std::future::ready(Ok(Answer::Done))),
+            Op::Fsyncdir { handle, .. } => Box::pin(self.fsyncdir(handle)),
+            Op::Destroy => Box::pin(std::future::ready(Ok(Answer::Done))),
             Op::Access { mask } => Box::pin(self.access(caller, inode, mask)),
             Op::Fallocate { handle, offset, len, mode } => {
                 Box::pin(self.fallocate(handle, offset, len, mode))

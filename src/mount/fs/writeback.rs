@@ -11,7 +11,7 @@ use super::MountFs;
 use crate::client::File;
 use crate::runtime::{self, StopSignal};
 
-/// Pause between two checks.
+/// Longest pause between two checks.
 const LOOK_PERIOD: Duration = Duration::from_secs(1);
 /// Most files flushed at a time. While data servers are away, a flush takes as long as a call may; the other
 /// files do not wait for it.
@@ -22,7 +22,8 @@ impl MountFs {
     pub async fn flush_behind(self, stop: StopSignal) {
         let (mut running, mut busy) = (FuturesUnordered::new(), HashSet::new());
         let mut due = VecDeque::new();
-        let mut next_look = runtime::now() + LOOK_PERIOD;
+        let period = (self.shared.options.flush_age / 2).clamp(LOOK_PERIOD / 4, LOOK_PERIOD);
+        let mut next_look = runtime::now() + period;
         loop {
             tokio::select! {
                 () = stop.stopped() => break,
@@ -31,7 +32,7 @@ impl MountFs {
                 }
                 // Nothing is lost: the next check finds the same files.
                 () = runtime::sleep_until(next_look) => {
-                    next_look = runtime::now() + LOOK_PERIOD;
+                    next_look = runtime::now() + period;
                     self.shared.files.all().iter().for_each(|open| open.reader.rest());
                     self.shared.client.trim(&self.shared.inodes.unpublished()).await;
                     // The files of the last check come first; otherwise some would never be flushed.

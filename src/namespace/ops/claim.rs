@@ -5,7 +5,7 @@
 //! Not here: asking a client to end its claim (`meta::claims`).
 
 use super::super::command::Caller;
-use super::super::records::{Inode, Record, StoredInodeClaimed};
+use super::super::records::{Inode, Record, StoredInodeClaimed, StoredInodeOwned};
 use super::super::txn::Step;
 use super::super::{Txn, View, ViewError, keys};
 use crate::types::{Claim, FileKind, FsError, InodeId, MakeNode, QueryReply, SessionId, Update, UpdateReply};
@@ -16,7 +16,9 @@ use crate::types::{Claim, FileKind, FsError, InodeId, MakeNode, QueryReply, Sess
 /// When the view cannot be read.
 pub fn claim_on(view: &dyn View, inode: InodeId) -> Result<Option<Claim>, ViewError> {
     // Most records need not be decoded.
-    let record = view.get(&keys::inode(inode))?.filter(|r| r.first() == Some(&StoredInodeClaimed::VERSION));
+    let record = view
+        .get(&keys::inode(inode))?
+        .filter(|r| matches!(r.first(), Some(&(StoredInodeClaimed::VERSION | StoredInodeOwned::VERSION))));
     let Some(record) = record else { return Ok(None) };
     Ok(Inode::decode(&record)?.claim.map(|(session, number)| Claim { session, number, inode }))
 }

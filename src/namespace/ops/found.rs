@@ -60,6 +60,7 @@ pub(crate) fn found(
         acl: None,
         freeing: false,
         claim: None,
+        grant: None,
     })?;
     Ok(UpdateReply::Done)
 }

@@ -115,6 +115,7 @@ pub(super) fn born(
         acl: None,
         freeing: false,
         claim: None,
+        grant: None,
     };
     let id = txn.founded()?.next_inode;
     if let Some(default) = default {

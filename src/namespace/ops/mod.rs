@@ -5,6 +5,7 @@ pub(super) mod acl;
 pub(super) mod claim;
 pub(super) mod clone;
 pub(super) mod found;
+pub(super) mod grant;
 pub(super) mod label;
 pub(super) mod level;
 pub(super) mod link;

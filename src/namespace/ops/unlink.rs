@@ -43,6 +43,8 @@ pub(super) fn drop_dentry(
     }
     txn.with_inode(id, |inode| {
         inode.nlink = nlink;
+        // The leader frees orphans without asking an owner.
+        inode.grant.take_if(|_| nlink == 0);
         inode.changed(at);
         inode.attr(id)
     })

@@ -28,6 +28,7 @@ pub(in crate::namespace) fn sample_inode(kind: FileKind) -> Inode {
         acl: None,
         freeing: false,
         claim: None,
+        grant: None,
     }
 }
 

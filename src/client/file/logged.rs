@@ -1,0 +1,67 @@
+//! Updates of a file that this client owns: they enter the owner's log, and wait for no server.
+//!
+//! Holds: if the log does not take an update at once, the file is unchanged, and the caller sends the update
+//! as usual. Not here: the log (`owner`).
+
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+
+use super::File;
+use super::own_changes::OwnChanges;
+use super::unpublished::State;
+use crate::types::{Attr, Extent, ExtentSource, INLINE_LEN_MAX, Publish, Update, UpdateReply, UpdateResult};
+
+impl File {
+    /// Logs an update. `publishes`: it publishes earlier writes of this file.
+    pub(super) fn log(&self, state: &mut State, update: &Update, publishes: bool) -> Option<UpdateResult> {
+        if !self.core().owner.is_on() {
+            return None;
+        }
+        self.0.sent_count.fetch_add(1, Ordering::Relaxed);
+        let cred = state.writer.as_ref().unwrap_or_else(|| self.cred());
+        let result = self.core().log_now(&self.session(), cred, update)?;
+        if let Ok(UpdateReply::Attr(attr)) = &result {
+            state.version = Some(attr.version);
+            let note = if publishes { OwnChanges::published } else { OwnChanges::saw };
+            note(&mut self.0.own_changes.lock(), attr.version);
+        }
+        Some(result)
+    }
+
+    /// Hands the dirty bytes to the log, if they would need a block of their own.
+    pub(super) fn pack_dirty(&self, state: &mut State) {
+        if state.pending.is_empty() && self.may_pack(state.dirty.len()) {
+            let pieces = state.dirty.pieces(0, u64::MAX);
+            if self.pack(state, pieces, false).is_some() {
+                state.dirty.cut(0);
+                self.count(state);
+            }
+        }
+    }
+
+    /// The same for bytes that are appended.
+    pub(super) fn pack_appended(&self, state: &mut State, data: &[u8]) -> Option<Attr> {
+        let pieces = self.may_pack(data.len()).then(|| vec![(0, Bytes::copy_from_slice(data))])?;
+        self.pack(state, pieces, true)
+    }
+
+    fn may_pack(&self, len: usize) -> bool {
+        len > INLINE_LEN_MAX && self.core().may_pack(self.inode(), len)
+    }
+
+    fn pack(&self, state: &mut State, pieces: Vec<(u64, Bytes)>, append: bool) -> Option<Attr> {
+        let extent = |(offset, bytes): (u64, Bytes)| Extent {
+            offset,
+            len: bytes.len() as u64,
+            source: ExtentSource::Inline(bytes),
+        };
+        let extents = pieces.into_iter().map(extent).collect();
+        let publish = Publish { inode: self.inode(), extents, grow_to: None, append, mtime: state.mtime };
+        match self.log(state, &Update::Publish(publish), !append)? {
+            Ok(UpdateReply::Attr(attr)) => Some(attr),
+            // The usual way ends with the same error.
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,308 @@
+//! The way of each call past owners: updates of this client, queries that meet a grant, and syncs.
+//!
+//! Holds: an update that is not logged leaves only after all earlier steps are durable. A call may be dropped
+//! at every await, because the sender does all work with the cluster.
+
+use std::collections::BTreeSet;
+use std::pin::pin;
+use std::sync::atomic::Ordering;
+
+use tokio::sync::oneshot;
+
+use super::super::connection::{Core, put_off, unexpected};
+use super::super::metadata::majority_read::Answer;
+use super::super::metadata::retry::Patience;
+use super::super::metadata::session::Session;
+use super::super::{Client, ClientError};
+use super::log::{BATCH_LEN_MAX, Log};
+use super::{State, SyncMark, WriteBackUse};
+use crate::namespace;
+use crate::runtime::{self, Instant};
+use crate::types::{
+    Cookie, Cred, FileKind, InodeId, LogIndex, OwnerUpdate, Query, QueryReply, Update, UpdateReply,
+    UpdateResult,
+};
+use crate::wire::Applied;
+use crate::wire::message::{MetaReply, MetaRequest};
+use crate::wire::needs::Need;
+use crate::wire::owners::{OwnerReply, OwnerRequest};
+
+/// Rounds of recalls for the entries of a listing. Without a bound, a listing would never end while other
+/// clients make and take new directories in it.
+const LISTING_ROUNDS_MAX: usize = 3;
+
+impl Client {
+    /// Turns the write-back mode on, for all clones. Changes in directories that only this client uses then
+    /// return before they are durable; other clients see them at once all the same. They are durable after
+    /// [`File::sync`](super::super::File::sync) or [`Client::sync_changes`], and usually within 0.2 s.
+    ///
+    /// False if the mode stays off, because the client's key is read-only or confined.
+    pub fn start_write_back(&self) -> bool {
+        let may = self.core.require(Need::WholeWrite).is_ok();
+        self.core.owner.is_on.store(may, Ordering::Relaxed);
+        may
+    }
+
+    /// True if the configuration of the cluster asks mounts to write back, and the client's key allows it.
+    ///
+    /// # Errors
+    /// When no server answers.
+    pub async fn cluster_writes_back(&self) -> Result<bool, ClientError> {
+        if self.core.require(Need::WholeWrite).is_err() {
+            return Ok(false);
+        }
+        let request = MetaRequest::Owner(OwnerRequest::WritesBack);
+        match self.core.request(&request, Patience::Short, self.core.deadline()).await {
+            Ok(MetaReply::Owner(OwnerReply::WritesBack(writes_back))) => Ok(writes_back),
+            Ok(other) => Err(unexpected(&other)),
+            Err(e) if e.is_unknown_to_servers() => Ok(false),
+            Err(e) => Err(e),
+        }
+    }
+
+    /// What an opener keeps for [`Client::sync_changes`].
+    #[must_use]
+    pub fn sync_mark(&self) -> SyncMark {
+        self.core.owner.state.read().losses.mark()
+    }
+
+    /// Makes all changes durable that have returned, except for unflushed writes to open files. `inode` is
+    /// the file or directory that the caller cares about.
+    ///
+    /// # Errors
+    /// When no server answers. EIO, once, if changes were lost since `mark` was made, or earlier without a
+    /// report for `inode`.
+    pub async fn sync_changes(&self, inode: InodeId, mark: &SyncMark) -> Result<(), ClientError> {
+        if !self.core.owner.is_on() {
+            return Ok(());
+        }
+        self.core.flush_log(Some(self.core.deadline())).await?;
+        self.core.owner.state.write().losses.tell_sync(inode, mark)
+    }
+
+    /// How this client writes back.
+    #[must_use]
+    pub fn write_back_use(&self) -> WriteBackUse {
+        self.core.owner.usage()
+    }
+}
+
+impl Core {
+    /// Does an update without the cluster, if that is possible at once.
+    pub(in crate::client) fn log_now(
+        &self,
+        session: &Session,
+        cred: &Cred,
+        update: &Update,
+    ) -> Option<UpdateResult> {
+        if !self.owner.is_on() || !update.can_be_logged() {
+            return None;
+        }
+        let state = &mut *self.owner.state.write();
+        let packed_max = if matches!(update, Update::Publish(_)) { self.packed_max(state) } else { 0 };
+        let grant =
+            state.grant.as_mut().filter(|grant| grant.is_usable() && grant.session.id() == session.id())?;
+        if !state.log.has_room() {
+            return None;
+        }
+        let result = grant.change(cred, update, packed_max, &mut state.log)?;
+        state.counts.changes += u64::from(result.is_ok());
+        if state.log.fills_batch() {
+            self.owner.work.notify_one();
+        }
+        Some(result)
+    }
+
+    /// Most bytes of a file that may wait in the log. They must fit into a block, and into a request.
+    fn packed_max(&self, state: &State) -> usize {
+        let may_pack = state.log.has_room_to_pack() && state.habits.may_pack(runtime::now());
+        if may_pack { BATCH_LEN_MAX.min(self.map().layout.block_len as usize) } else { 0 }
+    }
+
+    /// True if a publish of `len` bytes can probably be logged with its bytes.
+    pub(in crate::client) fn may_pack(&self, inode: InodeId, len: usize) -> bool {
+        let is_owned = self.owner.usable().is_some_and(|grant| grant.records.has(inode));
+        is_owned && len <= self.packed_max(&self.owner.state.read())
+    }
+
+    /// Does an update as an owner. `None`: the caller must send the update, and may do so now.
+    pub(in crate::client) async fn update_as_owner(
+        &self,
+        session: &Session,
+        cred: &Cred,
+        update: &Update,
+        deadline: Option<Instant>,
+    ) -> Result<Option<UpdateReply>, ClientError> {
+        let tell_loss = || match update {
+            Update::Make(_)
+            | Update::MakeClaimed { .. }
+            | Update::Link(_)
+            | Update::Unlink(_)
+            | Update::Rename(_) => self.owner.state.write().losses.tell_change(),
+            _ => Ok(()),
+        };
+        for may_take in [true, false] {
+            self.wait_for_log(Log::has_room, deadline).await?;
+            tell_loss()?;
+            if let Some(result) = self.log_now(session, cred, update) {
+                return Ok(Some(result?));
+            }
+            if !may_take || !self.take_for(update).await {
+                break;
+            }
+        }
+        {
+            let mut state = self.owner.state.write();
+            let owned = state.grant.as_ref().map(|grant| grant.records.needed_by(update));
+            owned.into_iter().flatten().for_each(|inode| state.release(inode));
+        }
+        self.flush_log(deadline).await?;
+        tell_loss().map(|()| None)
+    }
+
+    /// Notes the reply to an update that was not logged.
+    pub(in crate::client) fn note_sent(&self, reply: &UpdateReply) {
+        if let UpdateReply::Made { attr, .. } = reply
+            && attr.kind == FileKind::Dir
+            && self.owner.is_on()
+        {
+            self.owner.state.write().habits.made(attr.inode, runtime::now());
+        }
+    }
+
+    /// Takes the inodes that an update needs, if that seems worth it. False if nothing was tried.
+    async fn take_for(&self, update: &Update) -> bool {
+        let Some(inodes) = self.worth_taking(update).await else { return false };
+        let (waker, taken) = oneshot::channel();
+        {
+            let wishes = &mut self.owner.state.write().wishes;
+            wishes.retain(|(_, waker)| !waker.is_closed());
+            wishes.push_back((inodes, waker));
+        }
+        self.owner.work.notify_one();
+        runtime::timeout_at(self.deadline(), taken).await.is_ok()
+    }
+
+    async fn worth_taking(&self, update: &Update) -> Option<Vec<InodeId>> {
+        let namespace::Touched { mut inodes, names, .. } = namespace::needed_by(update);
+        let appends = matches!(update, Update::Publish(publish) if publish.append);
+        let first = *inodes.first().filter(|_| update.can_be_logged() && (appends || !names.is_empty()))?;
+        let owns = |state: &State, inode| state.grant.as_ref().is_some_and(|grant| grant.records.has(inode));
+        let may_have =
+            |state: &State, inode| owns(state, inode) || state.habits.may_take(inode, runtime::now());
+        let removes_tree = {
+            let (state, now) = (&mut *self.owner.state.write(), runtime::now());
+            let removes_tree = state.habits.removes(matches!(update, Update::Unlink(_)), now);
+            let is_busy = state.habits.changes(first, now) || removes_tree || owns(state, first);
+            (is_busy && inodes.iter().all(|inode| may_have(state, *inode))).then_some(removes_tree)?
+        };
+        let root = Cred::root();
+        for (parent, name) in names {
+            // After an error, the update itself finds out what is wrong.
+            match self.query(&root, Query::Steps { start: parent, names: vec![name] }).await {
+                Ok(reply) => inodes.extend(reply.attrs().iter().map(|attr| attr.inode)),
+                Err(e) if e.is_not_found() => {}
+                Err(_) => return None,
+            }
+        }
+        let listing = Query::ReadDir { inode: first, after: Cookie(0), limit: 1024, with_attrs: false };
+        let neighbours = match update {
+            Update::Unlink(unlink) if removes_tree && !unlink.dir => match self.query(&root, listing).await {
+                Ok(QueryReply::Page { entries, .. }) => entries,
+                _ => return None,
+            },
+            _ => Vec::new(),
+        };
+        let state = self.owner.state.read();
+        if !inodes.iter().all(|inode| may_have(&state, *inode)) {
+            return None;
+        }
+        inodes.extend(neighbours.iter().filter(|entry| entry.kind != FileKind::Dir).map(|entry| entry.inode));
+        inodes.retain(|inode| !owns(&state, *inode) && may_have(&state, *inode));
+        inodes.truncate(OwnerUpdate::TAKE_MAX);
+        Some(inodes)
+    }
+
+    /// Returns when all steps that are in the log now are durable, or lost.
+    async fn flush_log(&self, deadline: Option<Instant>) -> Result<(), ClientError> {
+        let end = self.owner.state.write().log.hurry();
+        self.wait_for_log(|log| log.has_passed(end), deadline).await
+    }
+
+    async fn wait_for_log(
+        &self,
+        is_ready: impl Fn(&Log) -> bool,
+        deadline: Option<Instant>,
+    ) -> Result<(), ClientError> {
+        let began = runtime::now();
+        loop {
+            // Registered before looking, so that no wake-up is lost.
+            let mut progress = pin!(self.owner.progress.notified());
+            progress.as_mut().enable();
+            if is_ready(&self.owner.state.read().log) {
+                return Ok(());
+            }
+            self.owner.work.notify_one();
+            match deadline {
+                None => progress.await,
+                Some(deadline) => runtime::timeout_at(deadline, progress).await.map_err(|_| {
+                    put_off("earlier changes are not written back yet".into(), began, Applied::No)
+                })?,
+            }
+        }
+    }
+
+    /// Fails if changes of `inode` were lost since `mark`.
+    pub(in crate::client) fn remind_of_loss(
+        &self,
+        inode: InodeId,
+        mark: &SyncMark,
+    ) -> Result<(), ClientError> {
+        self.owner.state.read().losses.tell_close(inode, mark)
+    }
+
+    /// Writes everything back and ends the grant. The sender logs what is left as lost.
+    pub(in crate::client) async fn end_write_back(&self) {
+        self.owner.state.write().end();
+        if let Err(error) = self.flush_log(Some(self.deadline())).await {
+            tracing::warn!(%error, "the client ends although its log is not empty");
+        }
+    }
+
+    /// Like [`Core::query_published`], but the answer shows all that owners did before the call. With
+    /// `only_names`, that holds only for the subject of the query.
+    pub(in crate::client) async fn query_past_owners(
+        &self,
+        cred: &Cred,
+        query: &Query,
+        mut since: Option<LogIndex>,
+        only_names: bool,
+        deadline: Instant,
+    ) -> Result<Answer, ClientError> {
+        let mut is_flushed =
+            !self.owner.is_on() || (since.is_none() && self.owner.state.read().log.is_empty());
+        let is_listing = matches!(query, Query::List { .. } | Query::ReadDir { .. });
+        // One recall is enough for an inode: changes under a later grant began after this query.
+        let (mut recalled, mut rounds) = (BTreeSet::new(), 0);
+        loop {
+            let mut answer = self.query_published(cred, query, since.take(), deadline).await?;
+            let mut grants: Vec<_> = answer.claims.extract_if(.., |claim| claim.is_grant()).collect();
+            if only_names || (is_listing && rounds >= LISTING_ROUNDS_MAX) {
+                grants.retain(|grant| Some(grant.inode) == query.subject());
+            }
+            let is_own = |session| self.live_session().is_some_and(|own| own.id() == session);
+            let must_flush = !is_flushed && grants.iter().any(|grant| is_own(grant.session));
+            grants.retain(|grant| !is_own(grant.session) && recalled.insert(grant.inode));
+            if must_flush {
+                self.flush_log(Some(deadline)).await?;
+                is_flushed = true;
+            } else if grants.is_empty() {
+                return Ok(answer);
+            }
+            for part in grants.chunks(crate::types::Claim::BATCH_MAX) {
+                self.recall_claims(part.to_vec(), deadline).await?;
+            }
+            rounds += 1;
+        }
+    }
+}

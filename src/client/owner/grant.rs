@@ -1,0 +1,188 @@
+//! One grant of this client: its records, its clock, and what a kernel may keep of it.
+//!
+//! Holds: each change of the records enters the log in the same call. [`Grant::end`] logs the last step.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use super::super::metadata::session::Session;
+use super::super::records::shown::{KEPT, TTL};
+use super::log::{BATCH_LEN_MAX, Entry, Log};
+use super::packs::{Packs, inline_len};
+use crate::namespace::Owned;
+use crate::runtime::{self, Instant};
+use crate::types::{
+    Claim, Cred, Epoch, Extent, ExtentSource, FsResult, INLINE_LEN_MAX, InodeId, Logged, Query, QueryReply,
+    Timestamp, Update, UpdateReply, UpdateResult, codec,
+};
+
+/// A grant ends after this time without a change, so that an idle mount that dies holds nobody up.
+const IDLE_MAX: Duration = Duration::from_secs(5);
+/// A grant ends when its records take more memory. What is still in use is taken again.
+const MEMORY_MAX: usize = 64 << 20;
+
+#[derive(Debug)]
+pub(in crate::client) struct Grant {
+    pub(in crate::client) records: Owned,
+    pub(super) session: Arc<Session>,
+    pub(super) number: u64,
+    pub(super) packs: Packs,
+    /// The epoch of the cluster map to which the records of groups belong, once they are here.
+    pub(super) epoch: Option<Epoch>,
+    /// How many ids were reserved last.
+    pub(super) id_count: u16,
+    pub(super) recalls: u32,
+    pub(super) is_ending: bool,
+    /// Inodes whose release is in the log.
+    pub(super) leaving: BTreeSet<InodeId>,
+    /// The time of the cluster at some moment.
+    clock: (Timestamp, Instant),
+    /// The time and the moment of the last change.
+    changed: (Timestamp, Instant),
+    /// Until when a kernel may keep something of an inode.
+    shown: Mutex<BTreeMap<InodeId, Instant>>,
+}
+
+fn later(time: Timestamp, since: Instant) -> Timestamp {
+    Timestamp(time.0.saturating_add(i64::try_from(since.elapsed().as_nanos()).unwrap_or(i64::MAX)))
+}
+
+impl Grant {
+    pub(super) fn new(session: Arc<Session>, number: u64) -> Self {
+        let start = (Timestamp(0), runtime::now());
+        Self {
+            records: Owned::new(session.id(), number),
+            session,
+            number,
+            packs: Packs::default(),
+            epoch: None,
+            id_count: 0,
+            recalls: 0,
+            is_ending: false,
+            leaving: BTreeSet::new(),
+            clock: start,
+            changed: start,
+            shown: Mutex::default(),
+        }
+    }
+
+    /// True if no other client can have changed the records.
+    pub(super) fn is_usable(&self) -> bool {
+        self.epoch.is_some() && !self.is_ending && !self.session.is_gone() && self.session.surely_lives()
+    }
+
+    pub(super) fn is_recalled_by(&self, claim: Claim) -> bool {
+        claim == Claim::of_grant(self.session.id(), self.number, claim.inode)
+    }
+
+    /// True if the grant is idle, too large, or older than the cluster map of `epoch`.
+    pub(super) fn should_end(&self, epoch: Epoch) -> bool {
+        self.changed.1.elapsed() > IDLE_MAX
+            || self.records.memory() + self.packs.memory() > MEMORY_MAX
+            || self.epoch.is_some_and(|own| own < epoch)
+    }
+
+    /// Follows the cluster, whose time was `at` at some moment after `sent`. Within these bounds, the clock
+    /// of this machine is the best guess.
+    pub(super) fn set_clock(&mut self, at: Timestamp, sent: Instant) {
+        self.clock = (runtime::wall_clock().clamp(at, later(at, sent)), runtime::now());
+    }
+
+    /// Runs and logs an update, which may bring up to `packed_max` bytes for a block. `None`: the grant does
+    /// not cover the update.
+    pub(super) fn change(
+        &mut self,
+        cred: &Cred,
+        update: &Update,
+        packed_max: usize,
+        log: &mut Log,
+    ) -> Option<UpdateResult> {
+        let first = self.packs.count();
+        let Update::Publish(publish) = update else { return self.run(cred, update, (first, 0), log) };
+        // Only a server can tell whether the block of another session still exists.
+        let is_foreign = |extent: &Extent| matches!(extent.source, ExtentSource::Block { block, .. } if block.id.session != self.session.id());
+        match inline_len(publish) {
+            _ if publish.extents.iter().any(is_foreign) => None,
+            ..=INLINE_LEN_MAX => self.run(cred, update, (first, 0), log),
+            len if len > packed_max => None,
+            len => {
+                let mut publish = publish.clone();
+                self.packs.add(&mut publish.extents);
+                let result = self.run(cred, &Update::Publish(publish), (first, len), log);
+                if !matches!(result, Some(Ok(_))) {
+                    self.packs.truncate(first);
+                }
+                result
+            }
+        }
+    }
+
+    fn run(
+        &mut self,
+        cred: &Cred,
+        update: &Update,
+        (first_packed, packed_len): (usize, usize),
+        log: &mut Log,
+    ) -> Option<UpdateResult> {
+        let mut inodes = Some(self.records.needed_by(update)).filter(|inodes| !inodes.is_empty())?;
+        let encoded = codec::encode(update).ok().filter(|encoded| encoded.len() <= BATCH_LEN_MAX / 4)?;
+        let at = later(self.clock.0, self.clock.1).max(Timestamp(self.changed.0.0.saturating_add(1)));
+        let result = self.records.change(at, cred, update)?;
+        match &result {
+            Err(_) => return Some(result),
+            Ok(UpdateReply::Made { attr, .. }) => inodes.push(attr.inode),
+            Ok(UpdateReply::Removed(Some(attr))) if attr.nlink == 0 => {
+                self.shown.get_mut().remove(&attr.inode);
+            }
+            Ok(_) => {}
+        }
+        self.changed = (at, runtime::now());
+        let step = Logged::Change { at, cred: cred.clone(), update: encoded.into() };
+        log.push(Entry { inodes, packed: first_packed..self.packs.count(), packed_len, ..step.into() });
+        Some(result)
+    }
+
+    /// Answers a query that needs only owned records.
+    pub(in crate::client) fn answer(&self, cred: &Cred, query: &Query) -> Option<FsResult<QueryReply>> {
+        let mut answer = self.records.answer(cred, query)?;
+        if let (Ok(QueryReply::Extents { extents, .. }), Query::Extents { offset, len, .. }) =
+            (&mut answer, query)
+        {
+            self.packs.resolve(extents);
+            extents.retain(|extent| extent.end() > *offset && extent.offset < offset.saturating_add(*len));
+        }
+        Some(answer)
+    }
+
+    /// Notes that a kernel is about to get an answer. Returns how long the kernel may keep it.
+    pub(in crate::client) fn show(&self, query: &Query, reply: &QueryReply) -> Duration {
+        let until = runtime::now() + KEPT;
+        let inodes = reply.attrs().into_iter().map(|attr| attr.inode).chain(query.subject());
+        self.shown.lock().extend(inodes.filter(|inode| self.records.has(*inode)).map(|inode| (inode, until)));
+        TTL
+    }
+
+    pub(super) fn is_shown(&self, inode: InodeId) -> bool {
+        self.shown.lock().get(&inode).is_some_and(|until| runtime::now() < *until)
+    }
+
+    pub(super) fn release(&mut self, inode: InodeId, log: &mut Log) {
+        if !self.is_ending && self.leaving.insert(inode) {
+            self.records.release(inode);
+            let at = self.shown.get_mut().remove(&inode).into_iter().fold(runtime::now(), Instant::max);
+            log.push(Entry { inodes: vec![inode], at, ..Logged::Release(inode).into() });
+        }
+    }
+
+    pub(super) fn end(&mut self, log: &mut Log) {
+        if !std::mem::replace(&mut self.is_ending, true) {
+            self.records = Owned::new(self.session.id(), self.number);
+            let at = self.shown.get_mut().values().copied().fold(runtime::now(), Instant::max);
+            log.push(Entry { at, ..Logged::End.into() });
+            log.hurry();
+        }
+    }
+}

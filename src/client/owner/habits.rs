@@ -1,0 +1,100 @@
+//! Guesses which inodes are worth taking: those that this client changes again and again, and that nobody
+//! else has needed lately.
+//!
+//! Taking costs a command and a read. Holds: only speed depends on this file. Methods take `now`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::runtime::Instant;
+use crate::types::{InodeId, ROOT_INODE};
+
+/// So many changes in a row are sent one by one; the next one takes the inode.
+const CHANGES_MIN: u32 = 3;
+/// Changes are in a row if they follow each other within this time.
+const GAP_MAX: Duration = Duration::from_secs(1);
+/// After so many removals in a row, a program probably removes a tree.
+const REMOVALS_MIN: u32 = 8;
+/// An inode that was given up is not taken for this long. So clients that work in turns seldom wait for a
+/// recall.
+const AVOIDED: Duration = Duration::from_secs(5);
+/// Nothing is taken for this long after a grant had to end.
+const PAUSE: Duration = Duration::from_secs(1);
+/// Nothing is packed for this long after a block could not be stored. Programs get such errors at close then.
+const UNPACKED: Duration = Duration::from_secs(30);
+/// Most inodes in each table.
+const INODES_MAX: usize = 16_384;
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Row {
+    count: u32,
+    last: Option<Instant>,
+}
+
+impl Row {
+    fn add(&mut self, count: u32, now: Instant) -> u32 {
+        let before = if self.last.is_some_and(|last| now < last + GAP_MAX) { self.count } else { 0 };
+        *self = Self { count: before.saturating_add(count), last: Some(now) };
+        self.count
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Habits {
+    changes: BTreeMap<InodeId, Row>,
+    removals: Row,
+    avoided_until: BTreeMap<InodeId, Instant>,
+    paused_until: Option<Instant>,
+    unpacked_until: Option<Instant>,
+}
+
+impl Habits {
+    fn row(&mut self, inode: InodeId) -> &mut Row {
+        if self.changes.len() >= INODES_MAX {
+            self.changes.clear();
+        }
+        self.changes.entry(inode).or_default()
+    }
+
+    /// Counts a change of an inode. True if the inode is changed again and again.
+    pub(super) fn changes(&mut self, inode: InodeId, now: Instant) -> bool {
+        self.row(inode).add(1, now) > CHANGES_MIN
+    }
+
+    /// Notes a new directory: the first change in it takes it.
+    pub(super) fn made(&mut self, dir: InodeId, now: Instant) {
+        self.row(dir).add(CHANGES_MIN, now);
+    }
+
+    /// Counts a change that removes a name, or another one. True while a tree seems to be removed.
+    pub(super) fn removes(&mut self, is_removal: bool, now: Instant) -> bool {
+        if !is_removal {
+            self.removals = Row::default();
+        }
+        is_removal && self.removals.add(1, now) > REMOVALS_MIN
+    }
+
+    pub(super) fn avoid(&mut self, inode: InodeId, now: Instant) {
+        if self.avoided_until.len() >= INODES_MAX {
+            self.avoided_until.clear();
+        }
+        self.avoided_until.insert(inode, now + AVOIDED);
+    }
+
+    pub(super) fn pause(&mut self, now: Instant) {
+        self.paused_until = Some(now + PAUSE);
+    }
+
+    pub(super) fn may_take(&self, inode: InodeId, now: Instant) -> bool {
+        let until = self.paused_until.max(self.avoided_until.get(&inode).copied());
+        inode != ROOT_INODE && until.is_none_or(|until| until <= now)
+    }
+
+    pub(super) fn stop_packing(&mut self, now: Instant) {
+        self.unpacked_until = Some(now + UNPACKED);
+    }
+
+    pub(super) fn may_pack(&self, now: Instant) -> bool {
+        self.unpacked_until.is_none_or(|until| until <= now)
+    }
+}

@@ -1,0 +1,127 @@
+//! The steps that an owner has done and the cluster has not committed yet, in order.
+//!
+//! Holds: a step stays here until its batch is answered. Not here: sending (`sender`).
+
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::Range;
+use std::time::Duration;
+
+use crate::runtime::{self, Instant};
+use crate::types::{InodeId, Logged, OwnerUpdate};
+
+/// Steps gather for this long, unless a call waits for them.
+pub(super) const GATHER: Duration = Duration::from_millis(100);
+/// Further changes wait while a step is older than this: a crash loses the changes of no longer a time.
+const AGE_MAX: Duration = Duration::from_secs(1);
+/// Most bytes of steps in a batch: half of the longest request.
+pub(super) const BATCH_LEN_MAX: usize = 512 << 10;
+/// Further changes wait while the steps have more bytes. Servers commit that much well within a second.
+const LEN_MAX: usize = 8 * BATCH_LEN_MAX;
+/// With more bytes of files in the log, each file uploads its own block.
+const PACKED_LEN_MAX: usize = 16 << 20;
+
+#[derive(Clone, Debug)]
+pub(super) struct Entry {
+    pub(super) step: Logged,
+    /// The inodes that the step changes or releases.
+    pub(super) inodes: Vec<InodeId>,
+    /// The stand-ins that the step publishes, and their bytes.
+    pub(super) packed: Range<usize>,
+    pub(super) packed_len: usize,
+    /// When the step was done. A release counts as done when no kernel keeps the inode any more.
+    pub(super) at: Instant,
+}
+
+impl From<Logged> for Entry {
+    fn from(step: Logged) -> Self {
+        Self { step, inodes: Vec::new(), packed: 0..0, packed_len: 0, at: runtime::now() }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Log {
+    entries: VecDeque<Entry>,
+    /// How many steps have ever left the log. Positions count from the first of them.
+    left: u64,
+    /// Somebody waits for the steps before this position.
+    wanted: u64,
+    len: usize,
+    packed_len: usize,
+}
+
+impl Log {
+    pub(super) fn push(&mut self, entry: Entry) {
+        self.len += entry.step.weight();
+        self.packed_len += entry.packed_len;
+        self.entries.push_back(entry);
+    }
+
+    /// Removes up to `count` of the oldest steps.
+    pub(super) fn remove(&mut self, count: usize) {
+        for entry in self.entries.drain(..count.min(self.entries.len())) {
+            self.left += 1;
+            self.len -= entry.step.weight();
+            self.packed_len -= entry.packed_len;
+        }
+    }
+
+    /// Makes all steps due. Returns the position after them.
+    pub(super) fn hurry(&mut self) -> u64 {
+        self.wanted = self.left + self.entries.len() as u64;
+        self.wanted
+    }
+
+    /// True if all steps before this position have left the log.
+    pub(super) const fn has_passed(&self, position: u64) -> bool {
+        self.left >= position
+    }
+
+    /// When the next batch should leave.
+    pub(super) fn due(&self) -> Option<Instant> {
+        let is_urgent = !self.has_passed(self.wanted) || self.fills_batch();
+        self.entries.front().map(|oldest| if is_urgent { oldest.at } else { oldest.at + GATHER })
+    }
+
+    pub(super) fn fills_batch(&self) -> bool {
+        self.entries.len() >= OwnerUpdate::STEPS_MAX
+            || self.len >= BATCH_LEN_MAX
+            || self.packed_len >= PACKED_LEN_MAX / 4
+    }
+
+    /// The next batch. Its contents fit into a block of `block_len` bytes, or without one into the request.
+    pub(super) fn batch(&self, block_len: Option<usize>) -> Vec<Entry> {
+        let (mut len, mut packed_len) = (0, 0);
+        let fitting = self.entries.iter().take(OwnerUpdate::STEPS_MAX).take_while(|entry| {
+            let is_first = len == 0;
+            len += entry.step.weight();
+            packed_len += entry.packed_len;
+            is_first || (len <= BATCH_LEN_MAX && packed_len <= block_len.unwrap_or(BATCH_LEN_MAX - len))
+        });
+        fitting.cloned().collect()
+    }
+
+    /// True if another change may be logged.
+    pub(super) fn has_room(&self) -> bool {
+        self.len < LEN_MAX && self.entries.front().is_none_or(|oldest| oldest.at.elapsed() < AGE_MAX)
+    }
+
+    pub(super) const fn has_room_to_pack(&self) -> bool {
+        self.packed_len < PACKED_LEN_MAX
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    pub(super) fn inodes(&self) -> BTreeSet<InodeId> {
+        self.entries.iter().flat_map(|entry| &entry.inodes).copied().collect()
+    }
+
+    pub(super) fn change_count(&self) -> u64 {
+        self.entries.iter().filter(|entry| matches!(entry.step, Logged::Change { .. })).count() as u64
+    }
+
+    pub(super) const fn memory(&self) -> usize {
+        self.len + self.packed_len
+    }
+}

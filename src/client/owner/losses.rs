@@ -1,0 +1,65 @@
+//! Tells programs that the log was lost, long after their calls have returned.
+//!
+//! Holds: after a loss, each of these fails once: the next change of a name, the next sync, the next sync
+//! through each descriptor that was open, and the next sync of each inode that the log had changed.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::super::ClientError;
+use crate::types::InodeId;
+
+/// With more unreported inodes, those of earlier losses are forgotten.
+const INODES_MAX: usize = 1 << 18;
+
+/// How many losses of written-back changes an opener knows of. See
+/// [`Client::sync_changes`](crate::client::Client::sync_changes).
+#[derive(Debug)]
+pub struct SyncMark(AtomicU64);
+
+impl Clone for SyncMark {
+    fn clone(&self) -> Self {
+        Self(AtomicU64::new(self.0.load(Ordering::Relaxed)))
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Losses {
+    count: u64,
+    inodes: BTreeSet<InodeId>,
+    fails_sync: bool,
+    fails_change: bool,
+}
+
+fn fail_if(is_lost: bool) -> Result<(), ClientError> {
+    const LOST: &str = "earlier changes could not be written back and may be lost: check the newest files, and see the log for the reason";
+    if is_lost { Err(std::io::Error::other(LOST).into()) } else { Ok(()) }
+}
+
+impl Losses {
+    pub(super) fn add(&mut self, inodes: BTreeSet<InodeId>) {
+        if self.inodes.len() > INODES_MAX {
+            self.inodes.clear();
+        }
+        self.inodes.extend(inodes);
+        (self.count, self.fails_sync, self.fails_change) = (self.count + 1, true, true);
+    }
+
+    pub(super) const fn mark(&self) -> SyncMark {
+        SyncMark(AtomicU64::new(self.count))
+    }
+
+    pub(super) fn tell_sync(&mut self, inode: InodeId, mark: &SyncMark) -> Result<(), ClientError> {
+        let is_news = mark.0.swap(self.count, Ordering::Relaxed) < self.count;
+        fail_if(is_news | self.inodes.remove(&inode) | std::mem::take(&mut self.fails_sync))
+    }
+
+    /// A close fails if its file has lost changes while it was open. That does not count as a report.
+    pub(super) fn tell_close(&self, inode: InodeId, mark: &SyncMark) -> Result<(), ClientError> {
+        fail_if(mark.0.load(Ordering::Relaxed) < self.count && self.inodes.contains(&inode))
+    }
+
+    pub(super) fn tell_change(&mut self) -> Result<(), ClientError> {
+        fail_if(std::mem::take(&mut self.fails_change))
+    }
+}

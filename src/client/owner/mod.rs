@@ -1,0 +1,173 @@
+//! The write-back mode: this client owns inodes, changes them without asking, and sends its log later.
+//!
+//! ```text
+//!   update ──> all of it owned? ── yes ──> runs on the owned records ──> log ──> batches (`sender`)
+//!                    └── no ──> take the rest, if it seems worth it (`habits`)
+//!                               or else release what it needs, wait for the log, and send it as usual
+//! ```
+//!
+//! Holds: changes reach the cluster in the order in which they were done. Owned records are used only while
+//! the session surely lives. An inode leaves the records before its release enters the log. If the log is
+//! lost, programs get an error. (Decision 0031.)
+//!
+//! Reading order: `packs`, `log`, `grant`, `habits`, `losses`, this file, `calls`, `sender`.
+
+mod calls;
+mod grant;
+mod habits;
+mod log;
+mod losses;
+mod packs;
+pub(super) mod sender;
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard};
+use tokio::sync::{Notify, oneshot};
+
+use self::grant::Grant;
+use self::habits::Habits;
+use self::log::Log;
+use self::losses::Losses;
+pub use self::losses::SyncMark;
+use crate::runtime;
+use crate::types::{Claim, InodeId, Logged};
+
+/// After so many recalls the whole grant ends: another client probably walks through all of it.
+const RECALLS_MAX: u32 = 16;
+
+/// How a client writes back.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct WriteBackUse {
+    /// Inodes that the client owns now.
+    pub owned: u64,
+    /// Changes that were done without asking.
+    pub changes: u64,
+    /// Batches that the cluster has committed.
+    pub batches: u64,
+    /// Inodes that the cluster has asked back.
+    pub recalled: u64,
+    /// Changes that are not durable yet.
+    pub unsent: u64,
+    /// Their bytes, with the contents of files.
+    pub unsent_len: u64,
+    /// Changes that may be lost.
+    pub lost: u64,
+}
+
+/// The write-back of one client.
+#[derive(Debug, Default)]
+pub(super) struct Ownership {
+    is_on: AtomicBool,
+    state: RwLock<State>,
+    /// Wakes the sender.
+    work: Notify,
+    /// Notified when steps have left the log.
+    progress: Notify,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    grant: Option<Grant>,
+    last_number: u64,
+    /// The number of the last grant that was lost.
+    lost_number: Option<u64>,
+    /// The steps of `grant` that are not durable yet.
+    log: Log,
+    habits: Habits,
+    losses: Losses,
+    /// Inodes that calls wait for. Dropping the sender wakes the call.
+    wishes: VecDeque<(Vec<InodeId>, oneshot::Sender<()>)>,
+    counts: WriteBackUse,
+}
+
+impl State {
+    /// Gives an inode up, and does not take it again for a while.
+    fn release(&mut self, inode: InodeId) {
+        self.habits.avoid(inode, runtime::now());
+        if let Some(grant) = &mut self.grant {
+            grant.release(inode, &mut self.log);
+        }
+    }
+
+    /// Gives all inodes up.
+    fn end(&mut self) {
+        if let Some(grant) = &mut self.grant {
+            grant.end(&mut self.log);
+        }
+    }
+
+    /// Drops the grant and its log, which the cluster does not accept any more.
+    fn lose(&mut self, reason: &dyn std::fmt::Display) {
+        let changes = self.log.change_count();
+        if changes > 0 {
+            tracing::error!(changes, %reason, "changes that were not written back may be lost");
+            self.counts.lost += changes;
+            self.losses.add(self.log.inodes());
+        }
+        self.log.remove(usize::MAX);
+        self.lost_number = self.grant.take().map(|grant| grant.number);
+    }
+}
+
+impl Ownership {
+    pub(super) fn is_on(&self) -> bool {
+        self.is_on.load(Ordering::Relaxed)
+    }
+
+    /// The grant, if its records are true now. Nothing changes them while the guard exists.
+    pub(super) fn usable(&self) -> Option<MappedRwLockReadGuard<'_, Grant>> {
+        let state = self.is_on().then(|| self.state.read())?;
+        RwLockReadGuard::try_map(state, |state| state.grant.as_ref().filter(|grant| grant.is_usable())).ok()
+    }
+
+    /// True if a kernel may be keeping attributes of an owned inode.
+    pub(super) fn is_shown(&self, inode: InodeId) -> bool {
+        self.is_on() && self.state.read().grant.as_ref().is_some_and(|grant| grant.is_shown(inode))
+    }
+
+    /// Carries out a recall. False if this client has lost that grant.
+    fn recall(&self, recalled: Claim) -> bool {
+        let state = &mut *self.state.write();
+        let Some(grant) = state.grant.as_mut().filter(|grant| grant.is_recalled_by(recalled)) else {
+            return state.lost_number != Some(recalled.number & !Claim::GRANT);
+        };
+        let is_new = grant.records.has(recalled.inode);
+        grant.recalls += u32::from(is_new);
+        state.counts.recalled += u64::from(is_new);
+        // An id that no inode has yet stays reserved as long as the grant stands.
+        let is_whole = recalled.inode == Claim::ALL_INODES || grant.records.reserves(recalled.inode);
+        if is_whole || grant.recalls >= RECALLS_MAX {
+            state.habits.pause(runtime::now());
+            state.end();
+        }
+        state.release(recalled.inode);
+        state.log.hurry();
+        self.work.notify_one();
+        true
+    }
+
+    /// Logs the ends of the claims on owned files, which the cluster may not know yet. Returns the others.
+    pub(super) fn end_claims(&self, mut claims: Vec<Claim>) -> Vec<Claim> {
+        if let State { grant: Some(grant), log, .. } = &mut *self.state.write() {
+            let is_owned =
+                |claim: &mut Claim| claim.session == grant.session.id() && grant.records.has(claim.inode);
+            for claim in claims.extract_if(.., is_owned) {
+                log.push(Logged::EndClaim(claim.inode, claim.number).into());
+            }
+        }
+        claims
+    }
+
+    pub(super) fn usage(&self) -> WriteBackUse {
+        let state = self.state.read();
+        WriteBackUse {
+            owned: state.grant.as_ref().map_or(0, |grant| grant.records.inode_count() as u64),
+            unsent: state.log.change_count(),
+            unsent_len: state.log.memory() as u64,
+            ..state.counts
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! Contents of small files on their way into a block that they share.
+//!
+//! The block does not exist yet when a file is closed. So the owner's extent names a *stand-in*: a block of
+//! session 0, which no session has. Holds: no stand-in leaves this client or reaches a reader.
+
+use bytes::Bytes;
+
+use crate::types::{
+    BlockId, BlockRef, Checksum, Extent, ExtentSource, GroupId, INLINE_LEN_MAX, Publish, SessionId,
+};
+
+const STAND_IN: SessionId = SessionId(0);
+
+/// Where the bytes of each stand-in are, by its index: in memory, or in a stored block.
+#[derive(Debug, Default)]
+pub(super) struct Packs(Vec<ExtentSource>);
+
+/// The bytes that a publish brings with it.
+pub(super) fn inline_len(publish: &Publish) -> usize {
+    let len =
+        |extent: &Extent| if let ExtentSource::Inline(bytes) = &extent.source { bytes.len() } else { 0 };
+    publish.extents.iter().map(len).sum()
+}
+
+impl Packs {
+    /// The number of stand-ins so far.
+    pub(super) const fn count(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(super) fn memory(&self) -> usize {
+        size_of_val(self.0.as_slice())
+    }
+
+    /// Keeps the inline bytes of `extents`, and puts stand-ins in their place.
+    pub(super) fn add(&mut self, extents: &mut [Extent]) {
+        for extent in extents {
+            let ExtentSource::Inline(bytes) = &extent.source else { continue };
+            let id = BlockId { session: STAND_IN, index: self.0.len() as u64 };
+            let len = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
+            let block = BlockRef { id, group: GroupId(0), len, checksum: Checksum(0) };
+            self.0
+                .push(std::mem::replace(&mut extent.source, ExtentSource::Block { block, block_offset: 0 }));
+        }
+    }
+
+    /// Forgets the stand-ins from `count` on.
+    pub(super) fn truncate(&mut self, count: usize) {
+        self.0.truncate(count);
+    }
+
+    /// The bytes of these stand-ins.
+    pub(super) fn bytes(&self, indexes: &[usize]) -> Vec<Bytes> {
+        let bytes = |index: &usize| match &self.0[*index] {
+            ExtentSource::Inline(bytes) => Some(bytes.clone()),
+            _ => None,
+        };
+        indexes.iter().filter_map(bytes).collect()
+    }
+
+    /// Notes that `block` holds the bytes of these stand-ins, one after the other.
+    pub(super) fn stored(&mut self, indexes: &[usize], block: BlockRef) {
+        let mut block_offset = 0;
+        for index in indexes {
+            let stored = ExtentSource::Block { block, block_offset };
+            if let ExtentSource::Inline(bytes) = std::mem::replace(&mut self.0[*index], stored) {
+                block_offset += u32::try_from(bytes.len()).expect("a part of a block");
+            }
+        }
+    }
+
+    /// Replaces stand-ins by stored blocks, or by inline extents while the bytes are in memory.
+    pub(super) fn resolve(&self, extents: &mut Vec<Extent>) {
+        let index = |number: u64| usize::try_from(number).expect("counts what is in memory");
+        for extent in std::mem::take(extents) {
+            let (source, skip) = match extent.source {
+                ExtentSource::Block { block, block_offset } if block.id.session == STAND_IN => {
+                    (&self.0[index(block.id.index)], block_offset)
+                }
+                _ => {
+                    extents.push(extent);
+                    continue;
+                }
+            };
+            match source {
+                ExtentSource::Inline(bytes) => {
+                    let parts = bytes[skip as usize..][..index(extent.len)].chunks(INLINE_LEN_MAX);
+                    extents.extend(parts.zip((extent.offset..).step_by(INLINE_LEN_MAX)).map(
+                        |(part, offset)| Extent {
+                            offset,
+                            len: part.len() as u64,
+                            source: ExtentSource::Inline(bytes.slice_ref(part)),
+                        },
+                    ));
+                }
+                ExtentSource::Block { block, block_offset } => {
+                    let source = ExtentSource::Block { block: *block, block_offset: block_offset + skip };
+                    extents.push(Extent { source, ..extent });
+                }
+                ExtentSource::Zero => unreachable!("only bytes get a stand-in"),
+            }
+        }
+    }
+}

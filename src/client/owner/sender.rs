@@ -1,0 +1,309 @@
+//! The task that takes inodes and sends the log, one request at a time.
+//!
+//! Holds: a batch is sent until it is answered or its session is gone, whoever waits for it. Its block is
+//! durable first. Only this task begins and drops grants, and removes steps from the log.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::super::ClientError;
+use super::super::blocks::upload::BlockIds;
+use super::super::connection::{Core, unexpected};
+use super::super::metadata::retry::Patience;
+use super::super::metadata::session::Session;
+use super::State;
+use super::grant::Grant;
+use super::log::{Entry, GATHER};
+use super::packs::Packs;
+use crate::runtime::{self, StopSignal};
+use crate::types::{
+    BlockRef, Claim, Cred, InodeId, Level, Logged, OwnerOutcome, OwnerUpdate, RetryClass, Update,
+    UpdateReply, codec,
+};
+use crate::wire::message::{MetaReply, MetaRequest};
+use crate::wire::owners::{OwnerReply, OwnerRequest};
+use crate::{namespace, placement};
+
+/// Ids for new inodes come in growing numbers between these two: unused ones may be lost, and programs with
+/// 32 bits need small ids.
+const ID_COUNT_MIN: u16 = 64;
+const ID_COUNT_MAX: u16 = 4096;
+/// Longest wait for data servers, because other clients may be waiting for the batch.
+const UPLOAD_PATIENCE: Duration = Duration::from_secs(5);
+/// Contents are packed only if a group has this much room: more than the log holds.
+const ROOM_MIN: u64 = 64 << 20;
+/// Pause before a request is sent again that no server has taken.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// Sends the log until the stop signal.
+pub(in crate::client) async fn serve(core: Arc<Core>, stop: StopSignal) {
+    let work = async {
+        loop {
+            core.next_work().await;
+            core.send_due_batch().await;
+            core.take_wished().await;
+        }
+    };
+    // `Client::close` has waited for the log. What is left is lost.
+    tokio::select! {
+        biased;
+        () = stop.stopped() => core.lose_grant(&ClientError::Closed),
+        _ = work => {}
+    }
+}
+
+impl Core {
+    /// Returns when a batch is due or inodes are wished for. Meanwhile ends a grant whose time is over.
+    async fn next_work(&self) {
+        loop {
+            let next_look = {
+                let (mut state, now) = (self.owner.state.write(), runtime::now());
+                if state
+                    .grant
+                    .as_ref()
+                    .is_some_and(|grant| grant.session.is_gone() || grant.should_end(self.epoch()))
+                {
+                    state.end();
+                }
+                if !state.wishes.is_empty() || state.log.due().is_some_and(|due| due <= now) {
+                    return;
+                }
+                state.grant.as_ref().map(|_| state.log.due().unwrap_or(now + GATHER))
+            };
+            match next_look {
+                // After a timeout too, the loop looks again.
+                Some(until) => drop(runtime::timeout_at(until, self.owner.work.notified()).await),
+                None => self.owner.work.notified().await,
+            }
+        }
+    }
+
+    fn lose_grant(&self, reason: &ClientError) {
+        self.owner.state.write().lose(reason);
+        self.owner.progress.notify_waiters();
+    }
+
+    fn with_grant<R>(&self, f: impl FnOnce(&mut Grant) -> R) -> R {
+        f(self.owner.state.write().grant.as_mut().expect("only the sender drops a grant"))
+    }
+
+    async fn send_due_batch(&self) {
+        let due = self.owner.state.read().log.due();
+        if due.is_some_and(|due| due <= runtime::now())
+            && let Err(error) = self.send_batch().await
+        {
+            self.lose_grant(&error);
+        }
+    }
+
+    /// Sends all steps that are in the log now.
+    async fn send_log(&self) {
+        let end = self.owner.state.write().log.hurry();
+        while !self.owner.state.read().log.has_passed(end) {
+            if let Err(error) = self.send_batch().await {
+                self.lose_grant(&error);
+            }
+        }
+    }
+
+    async fn send_batch(&self) -> Result<(), ClientError> {
+        let (session, number) = self.with_grant(|grant| (grant.session.clone(), grant.number));
+        let (entries, block) = self.store_contents(&session).await;
+        let steps: Result<Vec<Logged>, _> =
+            self.with_grant(|grant| entries.iter().map(|entry| resolved(entry, &grant.packs)).collect());
+        let steps = steps.map_err(|e| ClientError::Protocol(e.to_string()))?;
+        if let Some(at) = entries.iter().map(|entry| entry.at).max().filter(|at| *at > runtime::now()) {
+            runtime::sleep_until(at).await;
+        }
+        self.send_as_owner(&session, OwnerUpdate::Batch { grant: number, block, steps }).await?;
+        let state = &mut *self.owner.state.write();
+        state.log.remove(entries.len());
+        state.counts.batches += 1;
+        for entry in &entries {
+            match (&entry.step, &mut state.grant) {
+                (Logged::Release(inode), Some(grant)) => {
+                    grant.leaving.remove(inode);
+                }
+                (Logged::End, grant) => *grant = None,
+                _ => {}
+            }
+        }
+        self.owner.progress.notify_waiters();
+        Ok(())
+    }
+
+    /// The next batch, and the block with its contents. If no block can be stored, the contents travel inside
+    /// the batches and stay in the metadata: programs were told that they are written.
+    async fn store_contents(&self, session: &Session) -> (Vec<Entry>, Option<BlockRef>) {
+        let entries = self.owner.state.read().log.batch(Some(self.map().layout.block_len as usize));
+        let packed: Vec<usize> = entries.iter().flat_map(|entry| entry.packed.clone()).collect();
+        if packed.is_empty() {
+            return (entries, None);
+        }
+        if self.owner.state.read().habits.may_pack(runtime::now()) {
+            let bytes = self.with_grant(|grant| grant.packs.bytes(&packed)).concat().into();
+            match self.upload(session, bytes, &BlockIds::default(), runtime::now() + UPLOAD_PATIENCE).await {
+                Ok(block) => {
+                    self.with_grant(|grant| grant.packs.stored(&packed, block));
+                    return (entries, Some(block));
+                }
+                // The batch fails next.
+                Err(_) if session.is_gone() => {}
+                Err(error) => {
+                    tracing::warn!(%error, "the contents of closed files go to the metadata servers instead");
+                    self.owner.state.write().habits.stop_packing(runtime::now());
+                }
+            }
+        }
+        let mut state = self.owner.state.write();
+        // These contents stay in memory as long as their grant.
+        state.end();
+        (state.log.batch(None), None)
+    }
+
+    /// Sends an update of the grant until it is answered. Returns the unused ids.
+    async fn send_as_owner(
+        &self,
+        session: &Arc<Session>,
+        update: OwnerUpdate,
+    ) -> Result<std::ops::Range<u64>, ClientError> {
+        let sent = runtime::now();
+        loop {
+            match self.send_for_sure(session, &Cred::root(), Update::Owner(update.clone())).await {
+                Ok(UpdateReply::Owner(OwnerOutcome::Done { at, ids })) => {
+                    self.with_grant(|grant| grant.set_clock(at, sent));
+                    return Ok(ids);
+                }
+                Ok(UpdateReply::Owner(OwnerOutcome::Stopped(error))) => return Err(error.into()),
+                Ok(other) => return Err(ClientError::Protocol(format!("{other:?} to an owner"))),
+                // It had no effect, so it may get another request id.
+                Err(ClientError::Rpc { last, .. }) if last.retry() != RetryClass::Never => {
+                    runtime::sleep(RETRY_PAUSE).await;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Takes the inodes of as many wishes as fit into one update.
+    async fn take_wished(&self) {
+        let (mut inodes, mut waiting) = (Vec::new(), Vec::new());
+        let must_send = {
+            let state = &mut *self.owner.state.write();
+            while state
+                .wishes
+                .front()
+                .is_some_and(|(more, _)| inodes.len() + more.len() <= OwnerUpdate::TAKE_MAX)
+                && let Some((more, waker)) = state.wishes.pop_front()
+            {
+                inodes.extend(more);
+                waiting.push(waker);
+            }
+            state.grant.as_ref().is_some_and(|grant| grant.is_ending)
+        };
+        if waiting.is_empty() {
+            return;
+        }
+        if must_send {
+            self.send_log().await;
+        }
+        if let Err(error) = self.take(inodes).await {
+            tracing::debug!(%error, "nothing was taken: changes are sent one by one");
+            let mut state = self.owner.state.write();
+            state.habits.pause(runtime::now());
+            state.end();
+        }
+    }
+
+    /// Begins a grant if there is none. True if the grant needs ids.
+    fn begin_grant(&self, session: Arc<Session>) -> bool {
+        let State { grant, last_number, habits, .. } = &mut *self.owner.state.write();
+        let grant = grant.get_or_insert_with(|| {
+            if placement::choose(&self.map(), ROOM_MIN, 0, &[]).is_none() {
+                habits.stop_packing(runtime::now());
+            }
+            *last_number += 1;
+            Grant::new(session, *last_number)
+        });
+        self.claims.listen();
+        !grant.records.has_ids()
+    }
+
+    async fn take(&self, mut inodes: Vec<InodeId>) -> Result<(), ClientError> {
+        let Some(session) = self.live_session() else { return Ok(()) };
+        let needs_ids = self.begin_grant(session);
+        if needs_ids {
+            // New ids replace the old ones, which steps in the log may still need.
+            self.send_log().await;
+        }
+        let (session, take, with_cluster) = {
+            let mut state = self.owner.state.write();
+            let Some(grant) = state.grant.as_mut().filter(|grant| !grant.is_ending) else { return Ok(()) };
+            let mut seen = BTreeSet::new();
+            inodes.retain(|inode| !grant.records.has(*inode) && seen.insert(*inode));
+            if needs_ids {
+                grant.id_count = (grant.id_count * 4).clamp(ID_COUNT_MIN, ID_COUNT_MAX);
+            } else if inodes.is_empty() {
+                return Ok(());
+            }
+            let id_count = if needs_ids { grant.id_count } else { 0 };
+            let take = OwnerUpdate::Take { grant: grant.number, inodes: inodes.clone(), id_count };
+            (grant.session.clone(), take, grant.epoch.is_none())
+        };
+        let ids = self.send_as_owner(&session, take).await?;
+        self.records.forget(&inodes);
+        let request = OwnerRequest::Records { session: session.id(), inodes: inodes.clone(), with_cluster };
+        let (records, epoch) =
+            match self.request(&MetaRequest::Owner(request), Patience::Short, self.deadline()).await? {
+                MetaReply::Owner(OwnerReply::Records(records, epoch)) => (records, epoch),
+                other => return Err(unexpected(&other)),
+            };
+        let state = &mut *self.owner.state.write();
+        let Some(grant) = state.grant.as_mut().filter(|grant| !grant.is_ending) else { return Ok(()) };
+        // These were released or removed, and the cluster does not know it yet.
+        let logged = state.log.inodes();
+        grant.records.learn(records, |inode| !logged.contains(&inode));
+        if !namespace::level(&grant.records).is_ok_and(|(level, _)| level <= Level::NEWEST) {
+            return Err(ClientError::Protocol("the cluster works at a newer format level".into()));
+        }
+        grant.epoch.get_or_insert(epoch);
+        if needs_ids {
+            grant.records.set_ids(ids);
+        }
+        inodes.retain(|inode| !grant.records.has(*inode));
+        inodes.into_iter().for_each(|inode| state.release(inode));
+        Ok(())
+    }
+
+    /// Carries out the recall of an owned inode.
+    pub(in crate::client) async fn give_back_owned(&self, recalled: Claim) {
+        if self.owner.recall(recalled) {
+            return;
+        }
+        // The cluster has refused a batch without ending its grant.
+        let end = OwnerUpdate::Batch {
+            grant: recalled.number & !Claim::GRANT,
+            block: None,
+            steps: vec![Logged::Abandon],
+        };
+        if let Some(session) = self.live_session().filter(|session| session.id() == recalled.session)
+            && let Err(error) = self.send_for_sure(&session, &Cred::root(), Update::Owner(end)).await
+        {
+            tracing::debug!(%error, "a lost grant was not ended");
+        }
+    }
+}
+
+/// A step as it is sent: without stand-ins.
+fn resolved(entry: &Entry, packs: &Packs) -> Result<Logged, codec::CodecError> {
+    let mut step = entry.step.clone();
+    if let Logged::Change { update, .. } = &mut step
+        && !entry.packed.is_empty()
+        && let Update::Publish(mut publish) = codec::decode(update)?
+    {
+        packs.resolve(&mut publish.extents);
+        *update = codec::encode(&Update::Publish(publish))?.into();
+    }
+    Ok(step)
+}

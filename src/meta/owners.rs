@@ -1,0 +1,121 @@
+//! What a metadata server does about owners: it has inodes released for other clients, and hands records to
+//! owners.
+//!
+//! A grant is recalled like a claim (`claims`). Clients of this program recall for their queries by
+//! themselves; the server does it for all updates, and for the queries of older clients.
+//! Holds: no answer that rests on an owned inode leaves without naming its grant, and none has a lease.
+//! (Decision 0031.)
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use super::recalls::Turn;
+use super::service::Service;
+use crate::namespace;
+use crate::runtime::{self, Instant};
+use crate::types::{Claim, OwnerUpdate, Update, codec};
+use crate::wire::RpcError;
+use crate::wire::claims::ClaimsRequest;
+use crate::wire::message::{LeaseRequest, MetaReply, MetaRequest, UpdateRequest};
+use crate::wire::owners::{OwnerReply, OwnerRequest};
+
+impl Service {
+    pub(super) async fn answer_owner(&self, request: OwnerRequest) -> Result<OwnerReply, RpcError> {
+        match request {
+            OwnerRequest::WritesBack => Ok(OwnerReply::WritesBack(self.bounds.write_back)),
+            OwnerRequest::Records { inodes, .. } if inodes.len() > OwnerUpdate::TAKE_MAX => Err(too_much()),
+            OwnerRequest::Records { session, inodes, with_cluster } => {
+                // A leader that is replaced may lack the newest batches.
+                self.linearize(runtime::now() + self.bounds.request_max).await?;
+                self.read(|view, epoch| {
+                    Ok(OwnerReply::Records(
+                        namespace::owned_records(view, session, &inodes, with_cluster)?,
+                        epoch,
+                    ))
+                })
+            }
+        }
+    }
+
+    /// Call this first for each update. True if the update is an owner's.
+    pub(super) fn admit_owner(&self, request: &UpdateRequest) -> Result<bool, RpcError> {
+        let Update::Owner(update) = &request.update else { return Ok(false) };
+        if !update.is_bounded() {
+            return Err(too_much());
+        }
+        self.has_owners.store(true, Ordering::SeqCst);
+        // Programs were told that these changes are done, so full disks refuse no batch. The grant ends
+        // instead.
+        if let OwnerUpdate::Batch { grant, .. } = update
+            && self.pulses.is_full()
+        {
+            self.claims.tell(Claim::of_grant(request.session, *grant, Claim::ALL_INODES));
+        }
+        Ok(true)
+    }
+
+    /// Call this right before an update is proposed. `Some`: the update must begin anew, after these grants
+    /// were recalled. There may be none, if a batch has changed what the names of the update lead to.
+    pub(super) fn owners_in_the_way(
+        &self,
+        update: &Update,
+        turn: Option<&Turn>,
+    ) -> Result<Option<Vec<Claim>>, RpcError> {
+        if !self.has_owners.load(Ordering::SeqCst) {
+            return Ok(None);
+        }
+        let needed = namespace::needed_by(update);
+        self.read(|view, _| {
+            let targets = needed.find_targets(view)?;
+            let grants = needed.inodes.iter().chain(&targets).map(|inode| namespace::grant_on(view, *inode));
+            let grants: Vec<Claim> = grants.filter_map(Result::transpose).collect::<Result<_, _>>()?;
+            let is_recalled =
+                turn.is_some_and(|turn| turn.covers(&targets)) || !namespace::Touched::by(update).targets;
+            Ok((!grants.is_empty() || !is_recalled).then_some(grants))
+        })
+    }
+
+    /// Answers a query of a client that knows no grants: `answer` is repeated until it meets none.
+    pub(super) async fn answer_past_owners(
+        self: &Arc<Self>,
+        answer: impl Fn() -> Result<MetaReply, RpcError>,
+        deadline: Instant,
+    ) -> Result<MetaReply, RpcError> {
+        let until = runtime::now() + ClaimsRequest::WAIT_MAX;
+        loop {
+            let reply = answer()?;
+            let MetaReply::Owner(OwnerReply::Met { claims, .. }) = reply else { return Ok(reply) };
+            let request = MetaRequest::Claims(self.recall_before(until, claims)?);
+            let bytes = codec::encode(&request).map_err(|e| RpcError::Internal { reason: e.to_string() })?;
+            self.through_leader(bytes.into(), request, deadline).await?;
+            self.linearize(deadline).await?;
+        }
+    }
+
+    /// Answers a query with a lease, once it meets no grants.
+    pub(super) async fn lease_past_owners(&self, request: LeaseRequest) -> Result<MetaReply, RpcError> {
+        let until = runtime::now() + ClaimsRequest::WAIT_MAX;
+        loop {
+            let began = runtime::now();
+            self.linearize(began + self.bounds.request_max).await?;
+            match self.leases.answer(request.clone(), began, &self.reader, &self.consensus)? {
+                Ok(reply) => return Ok(reply),
+                Err(grants) => self.claims.answer(self.recall_before(until, grants)?).await?,
+            };
+        }
+    }
+
+    /// The request for one more round of recalls. After `until`, the client is told to ask again: it would
+    /// take a longer wait for a failure of this server.
+    fn recall_before(&self, until: Instant, mut grants: Vec<Claim>) -> Result<ClaimsRequest, RpcError> {
+        if runtime::now() >= until {
+            return Err(RpcError::Busy { peer: self.own.address.clone() });
+        }
+        grants.truncate(Claim::BATCH_MAX);
+        Ok(ClaimsRequest::Recall(grants))
+    }
+}
+
+fn too_much() -> RpcError {
+    RpcError::Refused { reason: "too much in one request of an owner".into() }
+}

@@ -1,0 +1,109 @@
+//! Finds the grants that a query or an update meets.
+//!
+//! An inode's record names a grant, and counts as owned while the session's grant has that number. So one
+//! write ends a grant for all its inodes. A missing inode is owned if a grant has reserved its id: the owner
+//! may have made it already. Not here: changes of grants (`ops/grant`).
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+
+use super::records::{Grant, Record, StoredInodeOwned, read};
+use super::view::scan;
+use super::{Touched, View, ViewError, keys};
+use crate::types::{Claim, InodeId, SessionId, Update};
+
+/// The grant that an inode bears, in the form in which it is recalled.
+///
+/// # Errors
+/// When the view cannot be read.
+pub fn grant_on(view: &dyn View, inode: InodeId) -> Result<Option<Claim>, ViewError> {
+    in_record(view, inode, view.get(&keys::inode(inode))?.as_ref())
+}
+
+fn in_record(view: &dyn View, inode: InodeId, record: Option<&Bytes>) -> Result<Option<Claim>, ViewError> {
+    let grant = match record {
+        None => reserving(view, inode)?,
+        // Most records need not be decoded.
+        Some(record) if record.first() != Some(&StoredInodeOwned::VERSION) => None,
+        Some(record) => unless_ended(view, StoredInodeOwned::decode(record)?.grant)?,
+    };
+    Ok(grant.map(|(session, number)| Claim::of_grant(session, number, inode)))
+}
+
+/// The grant that an inode names, if it still stands.
+pub(super) fn unless_ended(
+    view: &dyn View,
+    (session, number): (SessionId, u64),
+) -> Result<Option<(SessionId, u64)>, ViewError> {
+    let grant = read::<Grant>(view, &keys::grant(session))?;
+    Ok(grant.is_some_and(|grant| grant.number == number).then_some((session, number)))
+}
+
+/// The grant among whose unused ids `inode` is.
+pub(super) fn reserving(view: &dyn View, inode: InodeId) -> Result<Option<(SessionId, u64)>, ViewError> {
+    let mut found = None;
+    scan(view, &keys::all_grants(), |key, value| {
+        let grant = Grant::decode(value)?;
+        if !grant.ids.contains(&inode.0) {
+            return Ok(ControlFlow::Continue(()));
+        }
+        found = keys::first(key).map(|session| (SessionId(session), grant.number));
+        Ok(ControlFlow::Break(()))
+    })?;
+    Ok(found)
+}
+
+/// All that decides the result of an update, with the directories of its names first among the inodes.
+#[must_use]
+pub fn needed_by(update: &Update) -> Touched {
+    let only_read = match update {
+        Update::Owner(_) => return Touched::default(),
+        Update::Clone(clone) => Some(clone.from),
+        Update::MakeUnnamed(make) => Some(make.parent),
+        Update::SetAttrs(set) if update.subject().is_none() => Some(set.inode),
+        _ => None,
+    };
+    let Touched { inodes, names, .. } = Touched::by(update);
+    let inodes = names.iter().map(|(parent, _)| *parent).chain(inodes).chain(only_read).collect();
+    Touched { inodes, targets: !names.is_empty(), names }
+}
+
+/// A view that notes the grants on the inodes which are read through it.
+pub struct GrantFinder<'v> {
+    view: &'v dyn View,
+    found: RefCell<BTreeSet<Claim>>,
+}
+
+impl<'v> GrantFinder<'v> {
+    /// Reads through to `view`.
+    pub fn new(view: &'v dyn View) -> Self {
+        Self { view, found: RefCell::default() }
+    }
+
+    /// The grants, one for each owned inode.
+    pub fn finish(self) -> Vec<Claim> {
+        self.found.into_inner().into_iter().collect()
+    }
+}
+
+impl View for GrantFinder<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ViewError> {
+        let value = self.view.get(key)?;
+        if let (Some(&keys::INODE), Some(inode)) = (key.first(), keys::first(key)) {
+            self.found.borrow_mut().extend(in_record(self.view, InodeId(inode), value.as_ref())?);
+        }
+        Ok(value)
+    }
+
+    fn scan(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        each: &mut dyn FnMut(&[u8], &Bytes) -> ControlFlow<()>,
+    ) -> Result<(), ViewError> {
+        self.view.scan(from, to, each)
+    }
+}

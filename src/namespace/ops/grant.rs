@@ -1,0 +1,205 @@
+//! Grants: a session takes inodes, and from then on only its batches change them.
+//!
+//! Holds: an inode bears at most one grant, and neither the root nor an orphan bears one. A batch changes
+//! only inodes of its grant; every other update, also one of the owner, changes none of them.
+//! Not here: asking an owner to release an inode (`meta::claims`). (Decision 0031.)
+
+use super::super::command::Caller;
+use super::super::records::{Grant, Inode, read};
+use super::super::routes::Routes;
+use super::super::txn::{Step, Stop};
+use super::super::{Txn, ViewError, access, extents, grants, keys};
+use crate::types::{
+    BLOCK_LEN_MAX, BlockRef, Claim, FsError, InodeId, Logged, OwnerOutcome, OwnerUpdate, ROOT_INODE,
+    SessionId, Update, UpdateReply, codec,
+};
+
+/// A directory with more names is not taken: its owner would have to fetch all of them.
+const NAMES_MAX: u64 = 32_768;
+
+/// Carries out an ordinary update.
+pub(crate) type Run = fn(&mut Txn<'_>, &Caller<'_>, &Update) -> Step<UpdateReply>;
+
+/// The grant that an inode bears: its session and its number.
+pub(crate) fn standing(txn: &mut Txn<'_>, id: InodeId) -> Result<Option<(SessionId, u64)>, ViewError> {
+    match txn.any_inode(id)?.map(|inode| inode.grant) {
+        None => grants::reserving(&txn.records, id),
+        Some(None) => Ok(None),
+        Some(Some(grant)) => grants::unless_ended(&txn.records, grant),
+    }
+}
+
+/// The inodes that decide the result of an update.
+fn needed(txn: &mut Txn<'_>, update: &Update) -> Result<Vec<InodeId>, ViewError> {
+    let mut needed = grants::needed_by(update);
+    for (parent, name) in &needed.names {
+        needed.inodes.extend(txn.child(*parent, name)?.map(|(_, entry)| entry.inode));
+    }
+    Ok(needed.inodes)
+}
+
+/// Refuses an update that needs an owned inode. The refusal must not be remembered, because the update comes
+/// again.
+pub(crate) fn admit(txn: &mut Txn<'_>, update: &Update) -> Step<()> {
+    for id in needed(txn, update)? {
+        if standing(txn, id)?.is_some() {
+            return Err(FsError::TooManyInFlight.into());
+        }
+    }
+    Ok(())
+}
+
+pub(crate) fn update(
+    txn: &mut Txn<'_>,
+    caller: &Caller<'_>,
+    update: &OwnerUpdate,
+    run: Run,
+) -> Step<UpdateReply> {
+    if !update.is_bounded() {
+        return Err(FsError::Invalid.into());
+    }
+    let (OwnerUpdate::Take { grant: number, .. } | OwnerUpdate::Batch { grant: number, .. }) = *update;
+    let key = keys::grant(caller.session);
+    let stored = read::<Grant>(&txn.records, &key)?.filter(|grant| grant.number == number);
+    let mut grant = stored.clone().unwrap_or(Grant { number, ids: 0..0 });
+    let goes_on = match update {
+        OwnerUpdate::Take { inodes, id_count, .. } => {
+            take(txn, caller.session, &mut grant, inodes, *id_count).map(|()| true)
+        }
+        OwnerUpdate::Batch { .. } if stored.is_none() => return Err(FsError::Stale.into()),
+        OwnerUpdate::Batch { block, steps, .. } => batch(txn, caller, &mut grant, *block, steps, run),
+    };
+    match goes_on {
+        Ok(true) => txn.records.put(&key, &grant)?,
+        _ => txn.records.delete(&key)?,
+    }
+    match goes_on {
+        Ok(_) => Ok(UpdateReply::Owner(OwnerOutcome::Done { at: caller.at, ids: grant.ids })),
+        Err(Stop::Fs(error)) => Ok(UpdateReply::Owner(OwnerOutcome::Stopped(error))),
+        Err(unreadable) => Err(unreadable),
+    }
+}
+
+fn take(
+    txn: &mut Txn<'_>,
+    session: SessionId,
+    grant: &mut Grant,
+    ids: &[InodeId],
+    id_count: u16,
+) -> Step<()> {
+    let can_be_owned = |inode: &Inode| {
+        let is_too_large = inode.is_dir() && inode.size > NAMES_MAX;
+        inode.nlink > 0 && !is_too_large && inode.claim.is_none_or(|(writer, _)| writer == session)
+    };
+    for id in ids {
+        // Every client needs the root, so a dead owner must not hold it.
+        if *id != ROOT_INODE && txn.any_inode(*id)?.is_some_and(can_be_owned) && standing(txn, *id)?.is_none()
+        {
+            txn.with_inode(*id, |inode| inode.grant = Some((session, grant.number)))?;
+        }
+    }
+    if id_count > 0 {
+        let next = &mut txn.founded()?.next_inode;
+        grant.ids = next.0..next.0 + u64::from(id_count);
+        *next = InodeId(grant.ids.end);
+    }
+    Ok(())
+}
+
+/// False if the batch ends its grant.
+fn batch(
+    txn: &mut Txn<'_>,
+    sender: &Caller<'_>,
+    grant: &mut Grant,
+    mut block: Option<BlockRef>,
+    steps: &[Logged],
+    run: Run,
+) -> Step<bool> {
+    // The batch itself refers to its block. Otherwise a step that truncates the first file in the block would
+    // free the block before the second file is published.
+    if let Some(block) = &mut block {
+        if !(1..=BLOCK_LEN_MAX).contains(&block.len) {
+            return Err(FsError::BadExtent.into());
+        }
+        let group = block.group;
+        block.group = Routes::new(&txn.records).tag_to_store(block)?;
+        extents::admit(&txn.records, sender.session, block, group)?;
+        extents::count_references(&txn.records, *block, 1, 0)?;
+    }
+    let goes_on = replay(txn, sender, grant, steps, run);
+    if let Some(block) = block {
+        extents::count_references(&txn.records, block, 0, 1)?;
+    }
+    goes_on
+}
+
+fn replay(
+    txn: &mut Txn<'_>,
+    sender: &Caller<'_>,
+    grant: &mut Grant,
+    steps: &[Logged],
+    run: Run,
+) -> Step<bool> {
+    let session = sender.session;
+    for step in steps {
+        match step {
+            Logged::Change { at, cred, update } => {
+                let update = codec::decode(update).map_err(|_| FsError::Invalid)?;
+                let caller =
+                    Caller { at: *at, cred, rights: access::rights_of(&txn.records, cred)?, ..*sender };
+                change(txn, &caller, grant, &update, run)?;
+            }
+            Logged::EndClaim(inode, number) => {
+                super::claim::end(txn, &[Claim { session, number: *number, inode: *inode }])?;
+            }
+            Logged::Release(id) if bears(txn, *id, (session, grant.number))? => {
+                txn.with_inode(*id, |inode| inode.grant = None)?;
+            }
+            Logged::Release(_) => {}
+            Logged::Abandon => return Ok(false),
+            Logged::End => {
+                // The owner has shown none of the unused ids, so other inodes may get them.
+                let next = &mut txn.founded()?.next_inode;
+                if next.0 == grant.ids.end {
+                    *next = InodeId(grant.ids.start);
+                }
+                return Ok(false);
+            }
+        }
+    }
+    Ok(true)
+}
+
+fn bears(txn: &mut Txn<'_>, id: InodeId, grant: (SessionId, u64)) -> Result<bool, ViewError> {
+    Ok(txn.any_inode(id)?.is_some_and(|inode| inode.grant == Some(grant)))
+}
+
+/// One update of an owner: first on its own records, later on those of each server. The error is
+/// [`FsError::TooManyInFlight`] if the grant does not cover the update.
+pub(crate) fn change(
+    txn: &mut Txn<'_>,
+    caller: &Caller<'_>,
+    grant: &mut Grant,
+    update: &Update,
+    run: Run,
+) -> Step<UpdateReply> {
+    let own = (caller.session, grant.number);
+    let makes = matches!(update, Update::Make(_) | Update::MakeClaimed { .. });
+    if !update.can_be_logged() || (makes && grant.ids.is_empty()) {
+        return Err(FsError::TooManyInFlight.into());
+    }
+    for id in needed(txn, update)? {
+        if !bears(txn, id, own)? {
+            return Err(FsError::TooManyInFlight.into());
+        }
+    }
+    // A new inode gets the next id of the grant.
+    let new = InodeId(grant.ids.start);
+    let of_cluster = std::mem::replace(&mut txn.founded()?.next_inode, new);
+    let reply = run(txn, caller, update);
+    grant.ids.start = std::mem::replace(&mut txn.founded()?.next_inode, of_cluster).0;
+    if grant.ids.start > new.0 {
+        txn.with_inode(new, |inode| inode.grant = Some(own))?;
+    }
+    reply
+}

@@ -1,0 +1,174 @@
+//! The records of an owner against those of the cluster.
+
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
+use super::super::ops::fixture::{Bench, name};
+use super::super::{Op, Reply, check, grant_on};
+use super::*;
+use crate::types::*;
+
+const GRANT: u64 = 7;
+
+/// A cluster with the directory `d`, and the owner of that directory.
+fn owner(id_count: u16) -> (Bench, Owned, InodeId) {
+    let mut bench = Bench::new();
+    bench.with_groups();
+    bench.command(Op::RaiseLevel(Level::OWNERS)).unwrap();
+    let dir = bench.made(MakeNode { kind: FileKind::Dir, mode: 0o777, ..bench.file("d") });
+    let inodes = vec![ROOT_INODE, dir];
+    let taken =
+        bench.update(Update::Owner(OwnerUpdate::Take { grant: GRANT, inodes: inodes.clone(), id_count }));
+    let Ok(UpdateReply::Owner(OwnerOutcome::Done { ids, .. })) = taken else { panic!("{taken:?}") };
+    let mut owned = Owned::new(bench.session, GRANT);
+    owned.learn(owned_records(&bench.view, bench.session, &inodes, true).unwrap(), |_| true);
+    owned.set_ids(ids);
+    assert!(owned.has(dir) && !owned.has(ROOT_INODE));
+    (bench, owned, dir)
+}
+
+fn step(update: &Update) -> Logged {
+    Logged::Change { at: Timestamp(5), cred: Cred::root(), update: codec::encode(update).unwrap().into() }
+}
+
+fn send(bench: &mut Bench, block: Option<BlockRef>, steps: Vec<Logged>) -> Reply {
+    bench.update(Update::Owner(OwnerUpdate::Batch { grant: GRANT, block, steps }))
+}
+
+fn is_done(reply: &Reply) -> bool {
+    matches!(reply, Ok(UpdateReply::Owner(OwnerOutcome::Done { .. })))
+}
+
+fn block(index: u64) -> BlockRef {
+    BlockRef {
+        id: BlockId { session: SessionId(1), index },
+        group: GroupId(1),
+        len: 9,
+        checksum: Checksum(1),
+    }
+}
+
+fn any_update(bench: &Bench, inodes: &[InodeId], block: BlockRef, dice: &mut StdRng) -> Update {
+    let [parent, inode, to_parent] = [(); 3].map(|()| inodes[dice.random_range(0..inodes.len())]);
+    let [first, to_name] = [(); 2].map(|()| name(["a", "b", "c"][dice.random_range(0..3)]));
+    let (number, xattr) = (dice.random_range(0..9), Bytes::from_static(b"user.a"));
+    let make =
+        MakeNode { parent, name: first.clone(), mode: 0o777, exclusive: dice.random(), ..bench.file("a") };
+    let set = |set| Update::SetAttrs(SetAttrs { inode, set, by_handle: false });
+    let publish = |source| {
+        let extents = vec![Extent { offset: number, len: 4, source }];
+        Update::Publish(Publish { inode, extents, grow_to: None, append: number == 0, mtime: None })
+    };
+    match dice.random_range(0..16) {
+        0 => Update::Make(MakeNode { kind: FileKind::Dir, ..make }),
+        1 => Update::Make(MakeNode { kind: FileKind::Symlink, content: xattr, ..make }),
+        2 | 3 => Update::MakeClaimed { make, number },
+        4 => Update::Link(Link { inode, parent, name: first }),
+        5 | 6 => Update::Unlink(Unlink { parent, name: first, dir: number < 3 }),
+        7 | 8 => {
+            let mode = if number < 3 { RenameMode::Exchange } else { RenameMode::Replace };
+            Update::Rename(Rename { from_parent: parent, from_name: first, to_parent, to_name, mode })
+        }
+        9 => {
+            set(SetAttr { mode: Some(0o2775), uid: Some(7), mtime: Some(SetTime::Now), ..SetAttr::default() })
+        }
+        10 => set(SetAttr { size: Some(number / 2), ..SetAttr::default() }),
+        11 => Update::SetXattr(SetXattr { inode, name: xattr.clone(), value: xattr, mode: XattrMode::Any }),
+        12 => Update::RemoveXattr(RemoveXattr { inode, name: xattr }),
+        13 => publish(ExtentSource::Inline(Bytes::from_static(b"some"))),
+        14 => publish(ExtentSource::Block { block, block_offset: 2 }),
+        _ => Update::Range(RangeChange { inode, offset: number, len: 3, mode: FallocateMode::Punch }),
+    }
+}
+
+/// After each batch, owner and cluster have the same bytes for every owned inode, although other updates take
+/// ids and advance the time in between. An error on the owner's records is the cluster's error, too.
+#[test]
+fn an_owner_computes_what_the_cluster_computes() {
+    let mut logged = 0;
+    for seed in 0..20 {
+        let (mut bench, mut owned, dir) = owner(100);
+        let mut dice = StdRng::seed_from_u64(seed);
+        for round in 1..30 {
+            let mut steps = Vec::new();
+            for time in 0..dice.random_range(1..60) {
+                let inodes: Vec<InodeId> = owned.inodes.iter().copied().chain([dir, ROOT_INODE]).collect();
+                let update = any_update(&bench, &inodes, block(round), &mut dice);
+                let (at, cred) =
+                    (Timestamp(time), Cred { uid: dice.random_range(0..2) * 7, gid: 7, groups: vec![] });
+                let result = owned.change(at, &cred, &update);
+                let change = Logged::Change { at, cred, update: codec::encode(&update).unwrap().into() };
+                match result {
+                    Some(Ok(_)) => steps.push(change),
+                    Some(Err(error)) if steps.is_empty() => {
+                        let reply =
+                            send(&mut Bench { view: bench.view.clone(), ..bench }, None, vec![change]);
+                        assert_eq!(
+                            reply,
+                            Ok(UpdateReply::Owner(OwnerOutcome::Stopped(error))),
+                            "seed {seed}"
+                        );
+                    }
+                    _ => {}
+                }
+            }
+            if let Some(newest) = owned.inodes.last().copied().filter(|id| *id != dir && round % 7 == 0) {
+                owned.release(newest);
+                steps.push(Logged::Release(newest));
+            }
+            logged += steps.len();
+            bench.make_file(&format!("other-{round}"));
+            let reply = send(&mut bench, Some(block(round)), steps);
+            assert!(is_done(&reply), "seed {seed}: {reply:?}");
+            let all: Vec<InodeId> = (1..200).map(InodeId).collect();
+            let mut theirs = Owned::new(bench.session, GRANT);
+            theirs.learn(owned_records(&bench.view, bench.session, &all, true).unwrap(), |_| true);
+            // The first record is the superblock, whose counters differ.
+            assert!(
+                owned.records.iter().skip(1).eq(theirs.records.iter().skip(1)),
+                "seed {seed}, round {round}"
+            );
+            assert_eq!(check(&bench.view).unwrap(), Vec::<String>::new());
+        }
+    }
+    assert!(logged > 2000, "{logged} steps");
+}
+
+#[test]
+fn other_updates_wait_until_the_inode_is_released_or_the_grant_ends() {
+    let ends: [fn(&mut Bench, InodeId) -> Reply; 3] = [
+        |bench, dir| send(bench, None, vec![Logged::Release(dir)]),
+        |bench, _| send(bench, None, vec![Logged::End]),
+        |bench, _| bench.command(Op::ExpireSessions(vec![SessionId(1)])),
+    ];
+    for end in ends {
+        let (mut bench, _, dir) = owner(9);
+        bench.update(Update::OpenSession(OpenSession { ttl_ms: 9_000, label: String::new() })).unwrap();
+        let (session, request) = (SessionId(2), RequestId(1));
+        let other =
+            |update| Op::Client { session, request, lowest_unanswered: request, cred: Cred::root(), update };
+        let make = Update::Make(MakeNode { parent: dir, ..bench.file("f") });
+        let rmdir = Update::Unlink(Unlink { parent: ROOT_INODE, name: name("d"), dir: true });
+        let in_unsent_dir = Update::Make(MakeNode { parent: dir.next(), ..bench.file("f") });
+        for update in [make.clone(), rmdir, in_unsent_dir] {
+            assert_eq!(bench.command(other(update)), Err(FsError::TooManyInFlight));
+        }
+        end(&mut bench, dir).unwrap();
+        assert!(!is_done(&send(&mut bench, None, vec![step(&make)])), "the former owner is kept out");
+        assert!(matches!(bench.command(other(make)), Ok(UpdateReply::Made { created: true, .. })));
+    }
+}
+
+#[test]
+fn a_bad_step_ends_the_grant_and_leaves_the_steps_before_it() {
+    let file = |parent, text| step(&Update::Make(MakeNode { parent, ..Bench::new().file(text) }));
+    let nested = step(&Update::Owner(OwnerUpdate::Batch { grant: GRANT, block: None, steps: vec![] }));
+    let noise = Logged::Change { at: Timestamp(0), cred: Cred::root(), update: Bytes::from_static(b"\xff") };
+    for (id_count, bad) in [(9, file(ROOT_INODE, "x")), (9, nested), (9, noise), (1, file(InodeId(2), "x"))] {
+        let (mut bench, _, dir) = owner(id_count);
+        let reply = send(&mut bench, Some(block(1)), vec![file(dir, "a"), bad, file(dir, "b")]);
+        assert!(matches!(reply, Ok(UpdateReply::Owner(OwnerOutcome::Stopped(_)))), "{reply:?}");
+        assert_eq!((bench.attr(dir).size, grant_on(&bench.view, dir).unwrap()), (1, None));
+        assert_eq!(check(&bench.view).unwrap(), Vec::<String>::new());
+    }
+}

@@ -1,0 +1,117 @@
+//! A grant: one session owns some inodes, changes them without asking, and sends its log in batches.
+//!
+//! A session has at most one grant at a time. Every other client has an inode released before it reads or
+//! changes the inode (decision 0031).
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{BlockRef, Cred, FsError, InodeId, Timestamp};
+
+/// An update of an owner. `grant` is the client's number for its grant. New variants go to the end.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OwnerUpdate {
+    /// Begin the grant if it is new, and add inodes to it. Inodes that cannot be owned are left out.
+    Take {
+        /// Which grant.
+        grant: u64,
+        /// At most [`OwnerUpdate::TAKE_MAX`].
+        inodes: Vec<InodeId>,
+        /// Unless 0: so many ids for new inodes replace the unused ones.
+        id_count: u16,
+    },
+    /// The next steps of the owner's log.
+    Batch {
+        /// Which grant.
+        grant: u64,
+        /// A new block with the contents of several files. No other batch refers to it.
+        block: Option<BlockRef>,
+        /// At most [`OwnerUpdate::STEPS_MAX`], in order.
+        steps: Vec<Logged>,
+    },
+}
+
+impl OwnerUpdate {
+    /// Most inodes that are taken at a time.
+    pub const TAKE_MAX: usize = 512;
+    /// Most steps in a batch: a server applies them within some milliseconds.
+    pub const STEPS_MAX: usize = 2048;
+
+    /// The inodes that the update asks for.
+    #[must_use]
+    pub fn taken(&self) -> &[InodeId] {
+        match self {
+            Self::Take { inodes, .. } => inodes,
+            Self::Batch { .. } => &[],
+        }
+    }
+
+    /// True if the update keeps its bounds.
+    #[must_use]
+    pub fn is_bounded(&self) -> bool {
+        match self {
+            Self::Take { grant, inodes, .. } => {
+                *grant < super::Claim::GRANT && inodes.len() <= Self::TAKE_MAX
+            }
+            Self::Batch { steps, .. } => steps.len() <= Self::STEPS_MAX,
+        }
+    }
+
+    /// About how many bytes the update takes in a message.
+    #[must_use]
+    pub fn weight(&self) -> usize {
+        match self {
+            Self::Take { inodes, .. } => size_of_val(inodes.as_slice()),
+            Self::Batch { steps, .. } => steps.iter().map(Logged::weight).sum(),
+        }
+    }
+}
+
+/// One step of an owner's log. New variants go to the end.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Logged {
+    /// An update that has succeeded on the owner's records.
+    Change {
+        /// The time that the owner has shown for it.
+        at: Timestamp,
+        /// Its caller.
+        cred: Cred,
+        /// The encoded [`Update`](super::Update). As bytes, updates cannot nest without a bound.
+        update: Bytes,
+    },
+    /// The owner's claim with this number on a file has ended.
+    EndClaim(InodeId, u64),
+    /// The inode leaves the grant.
+    Release(InodeId),
+    /// The grant ends, for all its inodes.
+    End,
+    /// The same after a loss of steps. These may have used ids, so no other inode gets the remaining ones.
+    Abandon,
+}
+
+impl Logged {
+    /// Most bytes that the step takes in a message.
+    #[must_use]
+    pub fn weight(&self) -> usize {
+        32 + match self {
+            Self::Change { cred, update, .. } => 5 * cred.groups.len() + update.len(),
+            Self::EndClaim(..) | Self::Release(_) | Self::End | Self::Abandon => 0,
+        }
+    }
+}
+
+/// Answer to an [`OwnerUpdate`]. New variants go to the end.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OwnerOutcome {
+    /// The whole update took effect.
+    Done {
+        /// The time of the cluster, which the owner's clock follows.
+        at: Timestamp,
+        /// The unused ids for new inodes.
+        ids: Range<u64>,
+    },
+    /// A step of the batch failed. The steps before it took effect, and the grant has ended.
+    Stopped(FsError),
+}

@@ -1,0 +1,41 @@
+//! Questions of owners, and the answer to a query that meets owned inodes (decision 0031).
+
+use serde::{Deserialize, Serialize};
+
+use crate::types::{Claim, Epoch, FsResult, InodeId, LogIndex, QueryReply, Records, SessionId};
+
+/// A question to the leader, which may be repeated. New variants go to the end.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OwnerRequest {
+    /// Do mounts write back unless their options say otherwise?
+    WritesBack,
+    /// All records of those inodes that the session owns. Very large inodes are left out.
+    Records {
+        /// The owner.
+        session: SessionId,
+        /// At most [`OwnerUpdate::TAKE_MAX`](crate::types::OwnerUpdate::TAKE_MAX).
+        inodes: Vec<InodeId>,
+        /// True: also the records of the cluster that updates and queries read.
+        with_cluster: bool,
+    },
+}
+
+/// An answer about owners. New variants go to the end.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OwnerReply {
+    /// To `WritesBack`.
+    WritesBack(bool),
+    /// To `Records`, with the epoch of the cluster map.
+    Records(Records, Epoch),
+    /// To a query, in place of `Answered`, if the query has read owned inodes and the caller knows grants.
+    Met {
+        /// The answer. It lacks what the owners have not written back.
+        result: FsResult<QueryReply>,
+        /// The grants that the query has met, and the claims on the files in the answer.
+        claims: Vec<Claim>,
+        /// Current epoch of the cluster map.
+        epoch: Epoch,
+        /// As in `Answered`.
+        as_of: Option<LogIndex>,
+    },
+}

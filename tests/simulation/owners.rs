@@ -1,0 +1,197 @@
+//! Clients that write back: each fills directories of its own, and now and then visits those of the others.
+//!
+//! The rules: a file whose close has returned is seen whole by every client, and no name is made twice. The
+//! exception is a file that no sync has covered, if its client died or its session expired; then all later
+//! files of that session are missing too. A client whose sessions live loses nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use pohmelfs::client::{Client, ClientError};
+use pohmelfs::runtime;
+use pohmelfs::types::{Cred, FileKind, FsError, InodeId, MakeNode, Name, ROOT_INODE, SessionId};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
+use super::cluster::{DATA, META, meta_addresses};
+use super::faults::{Disturbance, Fault, Timed};
+use super::workload;
+
+/// Calls of each client.
+const CALLS: u32 = 150;
+
+/// A file whose close has returned.
+#[derive(Clone, Copy, Debug)]
+struct Made {
+    dir: InodeId,
+    name: u32,
+    inode: InodeId,
+    session: SessionId,
+    is_synced: bool,
+}
+
+#[derive(Default)]
+struct Notes {
+    /// The newest directory of each client, and the next name in it.
+    places: BTreeMap<u32, (InodeId, u32)>,
+    files: Vec<Made>,
+    /// Indexes of the files that a client did not find whole.
+    missed: BTreeSet<usize>,
+    /// Sessions that lived until their client had synced everything.
+    lasting: BTreeSet<SessionId>,
+    broken: Vec<String>,
+    /// Changes that were logged, and those that were lost.
+    counts: (u64, u64),
+}
+
+/// Shared by all clients of a run.
+#[derive(Clone, Default)]
+pub struct Owners(Arc<Mutex<Notes>>);
+
+/// Stops a client, in some runs for longer than its session lives.
+pub fn stop_one(seed: u64, from: Duration, to: Duration) -> Disturbance {
+    let mut dice = StdRng::seed_from_u64(!seed);
+    let (at, host) = (dice.random_range(from..to), META + DATA);
+    let end = at + Duration::from_secs(dice.random_range(1..25));
+    vec![Timed { at, fault: Fault::Pause(host) }, Timed { at: end, fault: Fault::Resume(host) }]
+}
+
+fn name_of(number: u32) -> Name {
+    Name::new(format!("o{number}").as_bytes()).unwrap()
+}
+
+fn contents(inode: InodeId) -> Bytes {
+    inode.0.to_le_bytes().repeat(if inode.0.is_multiple_of(3) { 700 } else { 9 }).into()
+}
+
+impl Owners {
+    /// Makes the calls of client `number`, within about `time`.
+    pub async fn run(&self, number: u32, seed: u64, time: Duration) {
+        let mut dice = StdRng::seed_from_u64(seed ^ (u64::from(number) << 32));
+        let client = workload::connect(&format!("owner-{number}"), &meta_addresses()).await;
+        client.start_write_back();
+        let (first_session, mut unsynced) = (client.session_id(), Vec::new());
+        for call in 0..CALLS {
+            let (places, count) = {
+                let notes = self.0.lock();
+                (notes.places.clone(), notes.files.len())
+            };
+            match dice.random_range(0..20) {
+                draw if draw < 2 || !places.contains_key(&number) => {
+                    let parent =
+                        places.get(&number).filter(|_| draw == 0).map_or(ROOT_INODE, |place| place.0);
+                    if let Ok(dir) =
+                        client.mkdir_at(parent, name_of((number + 1) * 10_000 + call), 0o755).await
+                    {
+                        self.0.lock().places.insert(number, (dir.inode, 0));
+                    }
+                }
+                2 => {
+                    self.sync(&client, &mut unsynced).await;
+                }
+                3 | 4 if count > 0 => {
+                    self.look(&client, dice.random_range(count.saturating_sub(6)..count)).await
+                }
+                // The name that another client has just made, or the one that it makes next.
+                5 => {
+                    let (dir, next) = *places.values().nth(dice.random_range(0..places.len())).unwrap();
+                    unsynced
+                        .extend(self.make(&client, dir, next.saturating_sub(dice.random_range(0..2))).await);
+                }
+                _ => {
+                    let (dir, next) = places[&number];
+                    self.0.lock().places.insert(number, (dir, next + 1));
+                    unsynced.extend(self.make(&client, dir, next).await);
+                }
+            }
+            runtime::sleep(dice.random_range(Duration::ZERO..time * 2 / CALLS)).await;
+        }
+        while !self.sync(&client, &mut unsynced).await {}
+        {
+            let (mut notes, usage) = (self.0.lock(), client.write_back_use());
+            notes.lasting.extend(client.session_id());
+            notes.counts = (notes.counts.0 + usage.changes, notes.counts.1 + usage.lost);
+            if usage.lost > 0 && client.session_id() == first_session {
+                notes.broken.push(format!("owner {number} has lost changes although its session lives"));
+            }
+        }
+        client.close().await;
+    }
+
+    /// Returns the index of the new file, unless a call fails.
+    async fn make(&self, client: &Client, dir: InodeId, name: u32) -> Option<usize> {
+        let session = client.session_id();
+        let make = MakeNode {
+            parent: dir,
+            name: name_of(name),
+            kind: FileKind::File,
+            mode: 0o644,
+            umask: 0,
+            rdev: 0,
+            content: Bytes::new(),
+            exclusive: true,
+        };
+        let file = client.make_claimed(make).await.ok()?.1?;
+        let inode = file.inode();
+        file.write_coherently(&Cred::root(), 0, contents(inode)).await.ok()?;
+        file.close().await.ok()?;
+        let session = session.filter(|_| session == client.session_id())?;
+        let files = &mut self.0.lock().files;
+        files.push(Made { dir, name, inode, session, is_synced: false });
+        Some(files.len() - 1)
+    }
+
+    /// A sync that reports no loss vouches for all files since the last report. False without an answer.
+    async fn sync(&self, client: &Client, unsynced: &mut Vec<usize>) -> bool {
+        match client.sync_changes(ROOT_INODE, &client.sync_mark()).await {
+            Ok(()) => unsynced.drain(..).for_each(|index| self.0.lock().files[index].is_synced = true),
+            Err(ClientError::Io(_)) => unsynced.clear(),
+            Err(_) => return false,
+        }
+        true
+    }
+
+    async fn look(&self, client: &Client, index: usize) {
+        let (made, mut bytes) = (self.0.lock().files[index], Vec::new());
+        let read = async {
+            client.get_inode(client.lookup(made.dir, &name_of(made.name)).await?.attr.inode, &mut bytes).await
+        };
+        let is_missed = match read.await {
+            Ok(_) => bytes != contents(made.inode),
+            Err(error) => matches!(error.fs(), Some(FsError::NotFound | FsError::Stale)),
+        };
+        self.0.lock().missed.extend(is_missed.then_some(index));
+    }
+
+    /// Looks at all files once more, and returns the rules that were broken.
+    pub async fn judge(self) -> Vec<String> {
+        let client = workload::connect("judge of the owners", &meta_addresses()).await;
+        let count = self.0.lock().files.len();
+        for index in 0..count {
+            self.look(&client, index).await;
+        }
+        client.close().await;
+        let Notes { files, missed, lasting, mut broken, counts, .. } = std::mem::take(&mut *self.0.lock());
+        println!(
+            "OWNERS {count} files, {} missed; {} changes logged, {} lost",
+            missed.len(),
+            counts.0,
+            counts.1
+        );
+        let mut cut = BTreeSet::new();
+        for (index, made) in files.iter().enumerate() {
+            if missed.contains(&index) {
+                cut.insert(made.session);
+                if made.is_synced || lasting.contains(&made.session) {
+                    broken.push(format!("a closed file of an owner was not seen whole: {made:?}"));
+                }
+            } else if cut.remove(&made.session) {
+                broken.push(format!("an owner has left no prefix: a file before {made:?} is missing"));
+            }
+        }
+        broken
+    }
+}
