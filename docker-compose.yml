@@ -2,7 +2,10 @@
 # `docker-compose up -d`; the status page is at http://127.0.0.1:8001/ then. Any metadata server takes any request.
 #
 #   docker-compose exec meta-1 pohmelfs status
-#   pohmelfs mount --cluster 127.0.0.1:7201,127.0.0.1:7202,127.0.0.1:7203 /mnt      # on the host
+#   docker cp "$(docker-compose ps -q meta-1)":/keys/admin.key .
+#   pohmelfs mount --cluster 127.0.0.1:7201,127.0.0.1:7202,127.0.0.1:7203 --key admin.key /mnt      # on the host
+#
+# `POHMELFS_ALLOW_KEYLESS=true docker-compose up -d` also lets in clients without a key.
 #
 # Clients get the addresses of the data servers from the cluster, so one address must work on both sides. A name such as
 # data-1.localhost is the container within this network, and 127.0.0.1 on the host, where the same port is published.
@@ -10,9 +13,18 @@
 # Accepted by docker-compose 1.29 and by Compose v2.
 version: "3.8"
 
+x-keys: &keys
+  POHMELFS_KEY_FILE: /keys/servers.key
+  POHMELFS_ALLOW_KEYLESS: ${POHMELFS_ALLOW_KEYLESS:-false}
+  # For commands in the container.
+  POHMELFS_KEY: /keys/admin.key
+
 x-server: &server
   image: ${POHMELFS_IMAGE:-pohmelfs:local}
   restart: unless-stopped
+  depends_on:
+    keys:
+      condition: service_completed_successfully
   # Longer than a server waits for its tasks before it gives up on them.
   stop_grace_period: 20s
   healthcheck: &health
@@ -23,41 +35,56 @@ x-server: &server
     start_period: 60s
 
 services:
+  # Makes the keys at the first start, and ends. `docker-compose run --rm keys keys client NAME` makes another.
+  keys:
+    image: ${POHMELFS_IMAGE:-pohmelfs:local}
+    command: ["keys", "init", "--hosts", "servers"]
+    environment:
+      POHMELFS_KEYS: /keys
+    volumes:
+      - keys:/keys
+
   meta-1:
     <<: *server
     command: ["meta", "--config", "/etc/pohmelfs/meta-1.toml"]
     hostname: meta-1
     environment:
+      <<: *keys
       POHMELFS_HTTP_ADVERTISE: 127.0.0.1:${POHMELFS_META_1_HTTP:-8001}
     ports:
       - "127.0.0.1:${POHMELFS_META_1_PORT:-7201}:7000"
       - "127.0.0.1:${POHMELFS_META_1_HTTP:-8001}:8000"
     volumes:
       - meta-1:/data
+      - keys:/keys:ro
 
   meta-2:
     <<: *server
     command: ["meta", "--config", "/etc/pohmelfs/meta-2.toml"]
     hostname: meta-2
     environment:
+      <<: *keys
       POHMELFS_HTTP_ADVERTISE: 127.0.0.1:${POHMELFS_META_2_HTTP:-8002}
     ports:
       - "127.0.0.1:${POHMELFS_META_2_PORT:-7202}:7000"
       - "127.0.0.1:${POHMELFS_META_2_HTTP:-8002}:8000"
     volumes:
       - meta-2:/data
+      - keys:/keys:ro
 
   meta-3:
     <<: *server
     command: ["meta", "--config", "/etc/pohmelfs/meta-3.toml"]
     hostname: meta-3
     environment:
+      <<: *keys
       POHMELFS_HTTP_ADVERTISE: 127.0.0.1:${POHMELFS_META_3_HTTP:-8003}
     ports:
       - "127.0.0.1:${POHMELFS_META_3_PORT:-7203}:7000"
       - "127.0.0.1:${POHMELFS_META_3_HTTP:-8003}:8000"
     volumes:
       - meta-3:/data
+      - keys:/keys:ro
 
   data-1:
     <<: *server
@@ -67,6 +94,7 @@ services:
       default:
         aliases: [data-1.localhost]
     environment:
+      <<: *keys
       POHMELFS_LISTEN: 0.0.0.0:${POHMELFS_DATA_1_PORT:-7221}
       POHMELFS_ADVERTISE: data-1.localhost:${POHMELFS_DATA_1_PORT:-7221}
       POHMELFS_HTTP_ADVERTISE: 127.0.0.1:${POHMELFS_DATA_1_HTTP:-8101}
@@ -75,6 +103,7 @@ services:
       - "127.0.0.1:${POHMELFS_DATA_1_HTTP:-8101}:8000"
     volumes:
       - data-1:/data
+      - keys:/keys:ro
 
   data-2:
     <<: *server
@@ -84,6 +113,7 @@ services:
       default:
         aliases: [data-2.localhost]
     environment:
+      <<: *keys
       POHMELFS_LISTEN: 0.0.0.0:${POHMELFS_DATA_2_PORT:-7222}
       POHMELFS_ADVERTISE: data-2.localhost:${POHMELFS_DATA_2_PORT:-7222}
       POHMELFS_HTTP_ADVERTISE: 127.0.0.1:${POHMELFS_DATA_2_HTTP:-8102}
@@ -92,6 +122,7 @@ services:
       - "127.0.0.1:${POHMELFS_DATA_2_HTTP:-8102}:8000"
     volumes:
       - data-2:/data
+      - keys:/keys:ro
 
   data-3:
     <<: *server
@@ -101,6 +132,7 @@ services:
       default:
         aliases: [data-3.localhost]
     environment:
+      <<: *keys
       POHMELFS_LISTEN: 0.0.0.0:${POHMELFS_DATA_3_PORT:-7223}
       POHMELFS_ADVERTISE: data-3.localhost:${POHMELFS_DATA_3_PORT:-7223}
       POHMELFS_HTTP_ADVERTISE: 127.0.0.1:${POHMELFS_DATA_3_HTTP:-8103}
@@ -109,8 +141,10 @@ services:
       - "127.0.0.1:${POHMELFS_DATA_3_HTTP:-8103}:8000"
     volumes:
       - data-3:/data
+      - keys:/keys:ro
 
 volumes:
+  keys: {}
   meta-1: {}
   meta-2: {}
   meta-3: {}

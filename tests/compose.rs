@@ -233,8 +233,9 @@ impl Project {
 
     /// Runs `pohmelfs` in a container of its own, which the faults of this test do not touch.
     fn tool(&self, args: &[&str], input: &[u8]) -> Output {
-        let network = self.network();
-        let mut all = vec!["run", "--rm", "-i", "--network", &network, &self.image];
+        let (network, keys) = (self.network(), format!("{}_keys:/keys:ro", self.name));
+        let mut all = vec!["run", "--rm", "-i", "--network", &network, "-v", &keys, &self.image];
+        all.extend(["--key", "/keys/admin.key"]);
         all.extend(args);
         bounded(Command::new("docker").args(all), input)
     }
@@ -340,11 +341,11 @@ fn compose_cluster_survives_kill_pause_and_disconnect_under_load() {
         assert!(read.status.success(), "/load/{index}: {}", String::from_utf8_lossy(&read.stderr));
         assert!(read.stdout == contents(index), "/load/{index} reads back as something else");
     }
-    let (status, body) = project.http("meta-1", "/lookup?path=/load/4").unwrap();
-    let found: Value = serde_json::from_str(&body).unwrap();
-    assert_eq!(status, 200, "{body}");
+    assert!(matches!(project.http("meta-1", "/lookup?path=/load/4"), Some((401 | 403, _))));
+    let found: Value =
+        serde_json::from_slice(&project.tool(&["locate", "--json", "/load/4"], b"").stdout).unwrap();
     assert_eq!(found["size"], (4 << 20) + 1);
-    assert!(found["extents"][0]["servers"].as_array().unwrap().len() >= 2, "{found:#}");
+    assert!(found["extents"][0]["replicas"].as_array().unwrap().len() >= 2, "{found:#}");
 }
 
 /// The host reaches every server and every page, although it does not know the names of the containers.
@@ -355,8 +356,15 @@ fn use_from_the_host(project: &Project) {
     });
     let cluster: Vec<_> =
         NODES[..3].iter().map(|node| format!("127.0.0.1:{}", project.client_ports[node])).collect();
+    let keys = tempfile::tempdir().unwrap();
+    let key = keys.path().join("admin.key");
+    done(
+        "docker",
+        &["cp", &format!("{}:/keys/admin.key", project.container("meta-1")), key.to_str().unwrap()],
+    );
     let on_host = |args: &[&str], input: &[u8]| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_pohmelfs"));
+        command.env("POHMELFS_KEY", &key);
         let out = bounded(command.env("POHMELFS_CLUSTER", cluster.join(",")).args(args), input);
         assert!(out.status.success(), "{args:?}: {}", String::from_utf8_lossy(&out.stderr));
     };

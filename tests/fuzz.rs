@@ -103,7 +103,7 @@ macro_rules! decoders {
 }
 
 decoders! {
-    frame hello rpc_error meta_request meta_reply data_message tokens
+    frame hello key_file login rpc_error meta_request meta_reply data_message tokens
     consensus commands updates namespace_records
     log_record log_segment snapshot dump view_record block_file identity config
 }

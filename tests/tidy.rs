@@ -26,7 +26,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("data", &["types", "placement", "wire", "runtime", "net", "config"]),
     ("client", &["types", "namespace", "placement", "wire", "runtime", "net"]),
     ("mount", &["types", "placement", "wire", "runtime", "net", "config", "client"]),
-    ("http", &["types", "wire", "runtime", "config"]),
+    ("http", &["types", "wire", "runtime", "net", "config"]),
     (
         "cli",
         &[
@@ -44,7 +44,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "http",
         ],
     ),
-    ("fuzz", &["types", "namespace", "wire", "config", "meta", "data", "cli"]),
+    ("fuzz", &["types", "namespace", "wire", "net", "config", "meta", "data", "cli"]),
 ];
 
 /// Folders of pure functions: these take all they need as arguments, and return all their effects.

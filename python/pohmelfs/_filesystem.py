@@ -88,12 +88,20 @@ class PohmelFileSystem(AbstractFileSystem):
         Metadata servers: ``"host1:7000,host2:7000"`` or a list. Default: the variable ``POHMELFS_CLUSTER``.
     timeout:
         Longest time of one call to the cluster, in seconds.
+    key:
+        The file from ``pohmelfs keys client``. Default: the variable ``POHMELFS_KEY``.
     """
 
     protocol = "pohmelfs"
     root_marker = "/"
 
-    def __init__(self, cluster: str | list[str] | None = None, timeout: float = 30, **kwargs: Any) -> None:
+    def __init__(
+        self,
+        cluster: str | list[str] | None = None,
+        timeout: float = 30,
+        key: str | os.PathLike[str] | None = None,
+        **kwargs: Any,
+    ) -> None:
         super().__init__(**kwargs)
         cluster = cluster or os.environ.get("POHMELFS_CLUSTER")
         if not cluster:
@@ -104,10 +112,11 @@ class PohmelFileSystem(AbstractFileSystem):
             raise ValueError(f"timeout is {timeout}: give seconds, above 0 and up to {TIMEOUT_MAX}")
         self.cluster = cluster if isinstance(cluster, str) else ",".join(cluster)
         self.timeout = float(timeout)
+        self.key = os.path.abspath(os.path.expanduser(key)) if key else None
         self._connect()
 
     def _connect(self) -> None:
-        self._connected = (os.getpid(), Connection(self.cluster, timedelta(seconds=self.timeout)))
+        self._connected = (os.getpid(), Connection(self.cluster, timedelta(seconds=self.timeout), self.key))
 
     @property
     def _connection(self) -> Connection:
@@ -117,7 +126,7 @@ class PohmelFileSystem(AbstractFileSystem):
 
     def __reduce__(self) -> tuple[Any, ...]:
         # A worker on another machine may lack POHMELFS_CLUSTER.
-        return type(self), (self.cluster, self.timeout)
+        return type(self), (self.cluster, self.timeout, self.key)
 
     _strip_protocol = StripProtocol()
 

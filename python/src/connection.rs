@@ -71,8 +71,8 @@ impl Connection {
 #[pymethods]
 impl Connection {
     #[new]
-    fn new(py: Python<'_>, cluster: &str, timeout: Duration) -> PyResult<Self> {
-        Ok(Self(OfProcess::new(Arc::new(Session::connect(py, cluster, timeout)?))))
+    fn new(py: Python<'_>, cluster: &str, timeout: Duration, key: Option<PathBuf>) -> PyResult<Self> {
+        Ok(Self(OfProcess::new(Arc::new(Session::connect(py, cluster, timeout, key)?))))
     }
 
     fn stat(&self, py: Python<'_>, path: PathBuf, follow: bool) -> PyResult<Info> {

@@ -3,10 +3,11 @@
 //! Holds: other Python threads run while a call waits; Ctrl-C ends the wait; a forked child never touches
 //! the session or the threads of its parent.
 
+use std::path::PathBuf;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
-use pohmelfs::{Client, ClientError, ClientOptions};
+use pohmelfs::{Client, ClientError, ClientOptions, Key};
 use pyo3::exceptions::{PyOSError, PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
 use tokio::runtime::{Builder, Runtime};
@@ -49,15 +50,18 @@ pub struct Session {
 }
 
 impl Session {
-    pub fn connect(py: Python<'_>, cluster: &str, timeout: Duration) -> PyResult<Self> {
+    pub fn connect(py: Python<'_>, cluster: &str, timeout: Duration, key: Option<PathBuf>) -> PyResult<Self> {
         let servers =
             pohmelfs::NodeAddress::parse_list(cluster).map_err(|e| PyValueError::new_err(e.to_string()))?;
+        let key = key.map_or_else(Key::from_env, |file| Key::load(file).map(Some));
+        let key = key.map_err(|e| PyValueError::new_err(e.to_string()))?;
         let mut options = ClientOptions::of_process();
         options.call_timeout = timeout;
         options.connect_timeout = options.connect_timeout.min(timeout);
         let threads = pohmelfs::runtime::processor_count().min(THREADS_MAX);
         let runtime = Builder::new_multi_thread().worker_threads(threads).enable_all().build()?;
-        let client = wait(py, &runtime, async move { Client::connect(&servers, options).await })?;
+        let client =
+            wait(py, &runtime, async move { Client::connect_with_key(&servers, options, key).await })?;
         Ok(Self { client: client.with_umask(pohmelfs::runtime::umask()), runtime })
     }
 

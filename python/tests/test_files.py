@@ -31,6 +31,14 @@ def test_the_programs_of_the_manual_work(fs, tmp_path, monkeypatch):
     assert command("cat", "/data/sales.csv") == Path("sales.csv").read_bytes()
 
 
+def test_a_key_can_be_named_instead_of_the_variable(home, monkeypatch):
+    key = os.environ["POHMELFS_KEY"]
+    monkeypatch.setenv("POHMELFS_KEY", "/no/such.key")
+    with pytest.raises(ValueError, match="key file /no/such"):
+        fsspec.filesystem("pohmelfs", skip_instance_cache=True)
+    assert fsspec.filesystem("pohmelfs", key=Path(key)).isdir(home)
+
+
 def test_random_calls_give_the_results_of_a_local_file(fs, home, tmp_path):
     dice = random.Random(1)
     with fs.open(f"{home}/f", "w+b") as ours, open(tmp_path / "f", "w+b") as local:

@@ -16,7 +16,7 @@ pub(super) async fn connect(global: &Global, options: ClientOptions) -> Result<C
     let ClientOptions { label, cred, .. } = ClientOptions::of_process();
     let options = ClientOptions { label, cred, ..options };
     let servers = global.servers()?;
-    let mut connecting = std::pin::pin!(Client::connect(&servers, options));
+    let mut connecting = std::pin::pin!(Client::connect_with_key(&servers, options, global.key()?));
     // Nothing is lost when the sleep ends first: `connecting` is awaited again below.
     tokio::select! {
         connected = &mut connecting => return Ok(connected?),

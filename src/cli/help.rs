@@ -53,6 +53,7 @@ fn shorten(mut command: Command, top: Option<&str>, lone_h: bool) -> Command {
     let is_in = |list: &[&str]| top.is_some_and(|top| list.contains(&top));
     let command = command.mut_args(|arg| match arg.get_id().as_str() {
         "cluster" if arg.is_global_set() => arg.hide_short_help(is_in(WITHOUT_CLUSTER)),
+        "key_file" => arg.hide_short_help(!matches!(top, None | Some("init" | "mount" | "status"))),
         "log" | "log_format" if arg.is_global_set() => arg.hide_short_help(!is_in(WITH_LOG)),
         "version" => arg.hide_short_help(top.is_some()),
         "human" if lone_h => arg.action(ArgAction::HelpShort),

@@ -24,6 +24,7 @@ mod health;
 mod help;
 mod interrupt;
 mod keep;
+mod keys;
 mod locate;
 mod logging;
 mod machine;
@@ -76,6 +77,9 @@ pub(crate) struct Global {
     /// Metadata servers, HOST:PORT, separated by commas
     #[arg(long, global = true, env = "POHMELFS_CLUSTER", value_name = "ADDRESSES", help_heading = COMMON)]
     pub(crate) cluster: Option<String>,
+    /// The key to show, from `pohmelfs keys`. Default: POHMELFS_KEY, or the key of this machine's servers
+    #[arg(long = "key", global = true, value_name = "FILE", help_heading = COMMON)]
+    pub(crate) key_file: Option<PathBuf>,
     /// What to log: a level, or directives such as `info,pohmelfs::net=debug`
     #[arg(long, global = true, env = "POHMELFS_LOG", value_name = "FILTER", help_heading = COMMON)]
     pub(crate) log: Option<String>,
@@ -103,6 +107,8 @@ enum Command {
     Try(machine::trial::TryArgs),
     /// Write the configuration of a new cluster: one file for each machine
     Init(machine::init::InitArgs),
+    /// Make, list, renew and revoke the keys of a cluster
+    Keys(keys::commands::KeysArgs),
     /// Run the servers of this machine
     Serve(machine::service::ServiceArgs),
     /// Print an example of a configuration, or check one
@@ -278,8 +284,13 @@ pub fn main() -> ExitCode {
 fn run(cli: Cli) -> Result<ExitCode, Failure> {
     let Cli { global, command } = cli;
     match command {
+        // A server that ignored the flag would run without a key.
+        Command::Serve(_) | Command::Meta(_) | Command::Data(_) if global.key_file.is_some() => {
+            Err(Failure::usage("a server takes its key from its configuration: give --set key_file=FILE"))
+        }
         Command::Try(args) => tool(&global, machine::trial::run(&global, &args)),
-        Command::Init(args) => tool(&global, machine::init::run(&args)),
+        Command::Init(args) => tool(&global, machine::init::run(&global, &args)),
+        Command::Keys(args) => tool(&global, keys::commands::run(&global, &args)),
         Command::Serve(args) => machine::service::run(&global, &args),
         Command::Config(args) => machine::configure::run(&global, &args),
         Command::Completions(args) => manual::completions(&args),
@@ -392,6 +403,7 @@ mod tests {
         for (name, text) in [
             ("README.md", include_str!("../../README.md")),
             ("docs/start.md", include_str!("../../docs/start.md")),
+            ("docs/security.md", include_str!("../../docs/security.md")),
             ("docs/configuration.md", include_str!("../../docs/configuration.md")),
             ("docs/members.md", include_str!("../../docs/members.md")),
             ("docs/backup.md", include_str!("../../docs/backup.md")),

@@ -66,7 +66,7 @@ pub(super) async fn run(global: &Global, args: &RestoreArgs) -> Result<ExitCode,
     let contents = Contents::verify(&args.file)?;
     let clock = runtime::wall_clock();
     let floor = floor_of(&contents, clock, runtime::random_u64())?;
-    let cluster = Cluster { channels: channels(&servers) };
+    let cluster = Cluster { channels: channels(&servers, global.key()?.as_ref()) };
     let into = cluster.fits(&contents).await?;
 
     let dump = contents.header.stamp;

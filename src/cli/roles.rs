@@ -10,7 +10,9 @@ use futures::future::BoxFuture;
 use crate::config::{DataConfig, MetaConfig};
 use crate::data::DataServer;
 use crate::meta::MetaServer;
+use crate::net::Key;
 use crate::runtime;
+use crate::runtime::disk::RealDisk;
 use crate::wire::status::StatusSource;
 
 /// A running server.
@@ -29,11 +31,14 @@ pub(super) trait Role: Send + Sync {
 const FULL_PAUSE: Duration = Duration::from_secs(2);
 
 /// Starts a metadata server; waits while its disk is full. An error says what happened and what to do.
-pub(super) fn start_meta(config: MetaConfig) -> BoxFuture<'static, Result<Box<dyn Role>, String>> {
+pub(super) fn start_meta(
+    config: MetaConfig,
+    key: Option<Key>,
+) -> BoxFuture<'static, Result<Box<dyn Role>, String>> {
     async move {
         let mut is_waiting = false;
         loop {
-            match MetaServer::start(config.clone()).await {
+            match MetaServer::start_with_key(Arc::new(RealDisk), config.clone(), key.clone()).await {
                 Ok(server) => return Ok(Box::new(server.with_history()) as Box<dyn Role>),
                 Err(error) if error.is_full => {
                     if !std::mem::replace(&mut is_waiting, true) {
@@ -63,11 +68,14 @@ impl Role for MetaServer {
 }
 
 /// Starts a data server. An error says what happened and what to do.
-pub(super) fn start_data(config: DataConfig) -> BoxFuture<'static, Result<Box<dyn Role>, String>> {
+pub(super) fn start_data(
+    config: DataConfig,
+    key: Option<Key>,
+) -> BoxFuture<'static, Result<Box<dyn Role>, String>> {
     async move {
         // This path leads to the running program even after its file was replaced by a newer one.
         let program = PathBuf::from("/proc/self/exe");
-        let server = DataServer::start_kept(program, config).await.map_err(|e| e.to_string())?;
+        let server = DataServer::start_kept(program, config, key).await.map_err(|e| e.to_string())?;
         Ok(Box::new(server) as Box<dyn Role>)
     }
     .boxed()

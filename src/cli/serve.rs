@@ -13,6 +13,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
+use super::keys::own::of_server;
 use super::roles::{self, Role};
 use super::{Failure, Global, ServeArgs, logging, runtime, text};
 use crate::config::{self, Source};
@@ -43,8 +44,10 @@ pub(super) fn meta(global: &Global, args: &ServeArgs) -> Result<ExitCode, Failur
         http: config.http_address().0,
         ..starting()
     };
-    let http = HttpOptions { listen: config.http_listen.clone(), lists_files: config.http_files };
-    serve(global, args, identity, &http, || roles::start_meta(config))
+    let key = of_server(&config.key_file, config.allow_keyless)?;
+    let http =
+        HttpOptions { listen: config.http_listen.clone(), lists_files: config.http_files, key: key.clone() };
+    serve(global, args, identity, &http, || roles::start_meta(config, key))
 }
 
 pub(super) fn data(global: &Global, args: &ServeArgs) -> Result<ExitCode, Failure> {
@@ -58,8 +61,10 @@ pub(super) fn data(global: &Global, args: &ServeArgs) -> Result<ExitCode, Failur
         http: config.http_address().0,
         ..starting()
     };
-    let http = HttpOptions { listen: config.http_listen.clone(), lists_files: config.http_files };
-    serve(global, args, identity, &http, || roles::start_data(config))
+    let key = of_server(&config.key_file, config.allow_keyless)?;
+    let http =
+        HttpOptions { listen: config.http_listen.clone(), lists_files: config.http_files, key: key.clone() };
+    serve(global, args, identity, &http, || roles::start_data(config, key))
 }
 
 /// For tests of mixed clusters: with `POHMELFS_PRETEND=VERSION,LEVEL-LEVEL,PROTOCOL-PROTOCOL` a metadata

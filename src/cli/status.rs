@@ -15,7 +15,7 @@ use futures::stream::FuturesUnordered;
 use indicatif::HumanBytes;
 
 use super::{Failure, Global, text};
-use crate::net::{Channel, ChannelOptions};
+use crate::net::{Channel, ChannelOptions, Key};
 use crate::types::{NodeAddress, Timestamp, codec};
 use crate::wire::message::{MetaReply, MetaRequest, kind};
 use crate::wire::status::{ClusterStatus, DataNodeStatus, GraceStatus, Health, MetaNodeStatus};
@@ -50,7 +50,7 @@ fn seconds(text: &str) -> Result<f64, String> {
 }
 
 pub(super) async fn run(global: &Global, args: &StatusArgs) -> Result<ExitCode, Failure> {
-    let channels = channels(&global.servers()?);
+    let channels = channels(&global.servers()?, global.key()?.as_ref());
     loop {
         let answer = ask(&channels).await;
         if !args.watch {
@@ -70,10 +70,10 @@ pub(super) async fn run(global: &Global, args: &StatusArgs) -> Result<ExitCode, 
 }
 
 /// Channels to metadata servers, for a command.
-pub(super) fn channels(servers: &[NodeAddress]) -> Vec<(NodeAddress, Channel)> {
+pub(super) fn channels(servers: &[NodeAddress], key: Option<&Key>) -> Vec<(NodeAddress, Channel)> {
     let hello = Hello::new(Role::Tool, "pohmelfs status");
     let open = |a: &NodeAddress| {
-        (a.clone(), Channel::new(a.clone(), hello.clone(), Class::Metadata, ChannelOptions::default()))
+        (a.clone(), Channel::new(a.clone(), hello.clone(), Class::Metadata, ChannelOptions::with_key(key)))
     };
     servers.iter().map(open).collect()
 }

@@ -70,7 +70,7 @@ fn pause(given: &str) -> Result<Duration, String> {
 }
 
 pub(super) async fn run(global: &Global, args: &TopArgs) -> Result<ExitCode, Failure> {
-    let channels = status::channels(&global.servers()?);
+    let channels = status::channels(&global.servers()?, global.key()?.as_ref());
     let can_redraw = !args.json && args.count != Some(1) && !std::env::var("TERM").is_ok_and(|t| t == "dumb");
     for round in 1.. {
         let is_last = args.count == Some(round);

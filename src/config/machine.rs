@@ -4,7 +4,7 @@
 //! directory.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 use serde_json::json;
@@ -45,6 +45,10 @@ pub struct Server {
     pub http: NodeAddress,
     /// Where it stores.
     pub directories: Vec<PathBuf>,
+    /// Its key; empty if it has none.
+    pub key_file: PathBuf,
+    /// It also talks to peers without a key.
+    pub allow_keyless: bool,
 }
 
 impl Machine {
@@ -110,6 +114,8 @@ impl Machine {
             address: meta.address(),
             http: meta.http_address(),
             directories: vec![meta.directory.clone()],
+            key_file: meta.key_file.clone(),
+            allow_keyless: meta.allow_keyless,
         });
         meta.chain(self.data.iter().map(|data| Server {
             part: Part::Data,
@@ -119,7 +125,17 @@ impl Machine {
             address: data.address(),
             http: data.http_address(),
             directories: data.directories.clone(),
+            key_file: data.key_file.clone(),
+            allow_keyless: data.allow_keyless,
         }))
+    }
+
+    /// The same machine, whose servers have the key in `file`.
+    #[must_use]
+    pub fn with_key(mut self, file: &Path) -> Self {
+        self.meta.iter_mut().for_each(|meta| meta.key_file = file.to_owned());
+        self.data.iter_mut().for_each(|data| data.key_file = file.to_owned());
+        self
     }
 
     /// The addresses of the metadata servers that this machine knows.

@@ -62,6 +62,22 @@ impl std::str::FromStr for Host {
 }
 
 impl Host {
+    /// The hosts in the values of `--hosts`, separated by commas or spaces.
+    ///
+    /// # Errors
+    /// Names the first that is no host.
+    pub fn parse_lists(lists: &[String]) -> Result<Vec<Self>, String> {
+        let names =
+            lists.iter().flat_map(|list| list.split([',', ' ', '\n'])).filter(|name| !name.is_empty());
+        names.map(|name| name.parse().map_err(|why| format!("--hosts {name}: {why}"))).collect()
+    }
+
+    /// Its name or IP address.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
     /// Its name in the names of files.
     #[must_use]
     pub fn label(&self) -> String {

@@ -78,17 +78,20 @@ impl DataServer {
         Self::start_with(disk, config, key, None).await
     }
 
-    /// As [`DataServer::start`], with a process of `program` that watches each directory, so that the server
-    /// can end while a directory does not answer (`runtime::disk::Keeper`).
+    /// As [`DataServer::start_with_key`], with a process of `program` that watches each directory, so that
+    /// the server can end while a directory does not answer (`runtime::disk::Keeper`).
     ///
     /// # Errors
     /// As [`DataServer::start`].
-    pub async fn start_kept(program: PathBuf, config: DataConfig) -> Result<Self, StartError> {
-        let key = Key::of_server(&config.key_file, config.allow_keyless)?;
+    pub async fn start_kept(
+        program: PathBuf,
+        config: DataConfig,
+        key: Option<Key>,
+    ) -> Result<Self, StartError> {
         Self::start_with(Arc::new(RealDisk), config, key, Some(program)).await
     }
 
-    pub(crate) async fn start_with(
+    async fn start_with(
         disk: Arc<dyn Disk>,
         config: DataConfig,
         key: Option<Key>,

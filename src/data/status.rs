@@ -146,6 +146,7 @@ pub(super) async fn server_now(core: &Core) -> ServerStatus {
         resident_bytes: runtime::resident_bytes(),
         workers: core.workers().map(super::worker::Worker::status).to_vec(),
         traffic: Some(core.server.traffic()),
+        key_notes: core.server.key_notes(),
         meta: None,
         data: Some(data),
     }

@@ -17,6 +17,8 @@ pub(super) mod code {
     pub(in crate::http) const TOO_LONG: u16 = 2906;
     pub(in crate::http) const INTERNAL: u16 = 2907;
     pub(in crate::http) const FOREIGN: u16 = 2908;
+    pub(in crate::http) const NEEDS_TLS: u16 = 2909;
+    pub(in crate::http) const NEEDS_LOGIN: u16 = 2910;
 }
 
 /// A response with `value` as JSON.

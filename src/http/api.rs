@@ -16,7 +16,8 @@ use utoipa::{OpenApi, ToSchema};
 
 use super::answer::{code, error, json, refuse, text};
 use super::origins::Origins;
-use super::{docs, metrics, page};
+use super::{docs, login, metrics, page};
+use crate::net::Key;
 use crate::runtime;
 use crate::types::Cookie;
 use crate::wire::message::Topic;
@@ -53,6 +54,7 @@ pub(super) fn router(
     source: Arc<dyn StatusSource>,
     metrics: Option<PrometheusHandle>,
     lists_files: bool,
+    key: Option<Key>,
 ) -> Router {
     let app = Arc::new(App {
         source,
@@ -62,16 +64,18 @@ pub(super) fn router(
         lists_files,
     });
     Router::new()
+        .route("/lookup", get(lookup))
+        .route("/files", get(files))
+        .route("/usage", get(usage))
+        // The routes above tell names of files. Those below are open.
+        .route_layer(axum::middleware::from_fn_with_state(key, login::guard))
         .route("/", get(status_page))
         .route("/healthz", get(healthz))
         .route("/readyz", get(readyz))
         .route("/status", get(status))
         .route("/cluster", get(cluster))
-        .route("/lookup", get(lookup))
         .route("/activity", get(activity))
         .route("/history", get(history))
-        .route("/files", get(files))
-        .route("/usage", get(usage))
         .route("/metrics", get(prometheus))
         .route("/openapi.json", get(openapi_json))
         .route("/docs", get(docs_page))
@@ -330,7 +334,7 @@ fn html(markup: maud::Markup) -> Response {
     let mut response = text(StatusCode::OK, "text/html; charset=utf-8", markup.into_string());
     // The page loads nothing from elsewhere. It may connect to any address, because it learns of the other
     // servers only after it has been loaded.
-    let policy = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; connect-src 'self' http:; \
+    let policy = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; connect-src 'self' http: https:; \
                   img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
     response.headers_mut().insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(policy));
     response
@@ -382,7 +386,8 @@ fn after_of(query: &str) -> Result<Cookie, &'static str> {
     tags(
         (name = "health", description = "For load balancers and orchestrators"),
         (name = "status", description = "For people and dashboards"),
-        (name = "namespace", description = "Files, and where their data is stored"),
+        (name = "namespace", description = "Files, and where their data is stored. With keys, these need \
+            TLS and `Authorization: Bearer TOKEN`, from `pohmelfs keys login`"),
         (name = "pages", description = "For browsers")
     )
 )]

@@ -2,20 +2,28 @@
 //!
 //! Holds: at most [`CONNECTION_COUNT_MAX`] connections, none older than [`CONNECTION_LIFE`]. A client that
 //! opens many connections and sends nothing can delay other HTTP clients for that time at most.
+//! A server with a key speaks TLS on the same port, and closes the oldest connections of such a client.
 
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use axum::extract::connect_info::Connected;
+use axum::serve::IncomingStream;
 use futures::FutureExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, MaybeDone, maybe_done, select};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
+use tokio_util::either::Either;
 
+use crate::net::{Key, Lobby, TLS_FIRST_BYTE};
 use crate::runtime::{self, Failures};
 
 /// Connections at the same time. Browsers open up to six each, Prometheus one: enough for 40 browsers.
@@ -32,15 +40,19 @@ pub(super) struct Bounded {
     listener: TcpListener,
     address: SocketAddr,
     free: Arc<Semaphore>,
+    key: Option<Key>,
+    lobby: Lobby,
 }
 
 impl Bounded {
-    pub(super) async fn bind(listen: &str) -> io::Result<Self> {
+    pub(super) async fn bind(listen: &str, key: Option<Key>) -> io::Result<Self> {
         let listener = TcpListener::bind(listen)
             .await
             .map_err(|e| runtime::cannot_listen(format_args!("{listen} for HTTP"), &e))?;
         let address = listener.local_addr()?;
-        Ok(Self { listener, address, free: Arc::new(Semaphore::new(CONNECTION_COUNT_MAX)) })
+        // One permit stays free for the newcomer that displaces another connection.
+        let lobby = Lobby::new(CONNECTION_COUNT_MAX - 1);
+        Ok(Self { listener, address, key, lobby, free: Arc::new(Semaphore::new(CONNECTION_COUNT_MAX)) })
     }
 
     pub(super) const fn address(&self) -> SocketAddr {
@@ -60,8 +72,13 @@ impl axum::serve::Listener for Bounded {
             };
             match self.listener.accept().await {
                 Ok((stream, peer)) => {
-                    let end = runtime::sleep(CONNECTION_LIFE).boxed();
-                    return (Connection { stream, end, _permit: permit }, peer);
+                    let mut end = runtime::sleep(CONNECTION_LIFE).boxed();
+                    if self.key.is_some() {
+                        end = select(end, self.lobby.enter(peer.ip()).displaced().boxed()).map(drop).boxed();
+                    }
+                    let privacy = Privacy(Arc::new(peer.ip().to_canonical().is_loopback().into()));
+                    let stream = maybe_done(open(stream, self.key.clone(), privacy.clone()).boxed());
+                    return (Connection { stream, privacy, end, _permit: permit }, peer);
                 }
                 Err(error) => {
                     static FAILURES: Failures = Failures::new();
@@ -79,14 +96,55 @@ impl axum::serve::Listener for Bounded {
     }
 }
 
+/// Tells whether the bytes of a connection are hidden from the network.
+#[derive(Clone)]
+pub(super) struct Privacy(Arc<AtomicBool>);
+
+impl Privacy {
+    pub(super) fn is_private(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+impl Connected<IncomingStream<'_, Bounded>> for Privacy {
+    fn connect_info(incoming: IncomingStream<'_, Bounded>) -> Self {
+        incoming.io().privacy.clone()
+    }
+}
+
+type Stream = Either<TcpStream, TlsStream<TcpStream>>;
+
+/// Begins TLS if the client does, and the server has a key.
+async fn open(stream: TcpStream, key: Option<Key>, privacy: Privacy) -> io::Result<Stream> {
+    let Some(key) = key else { return Ok(Either::Left(stream)) };
+    let mut first = [0];
+    if stream.peek(&mut first).await? == 0 || first != [TLS_FIRST_BYTE] {
+        return Ok(Either::Left(stream));
+    }
+    let acceptor = TlsAcceptor::from(key.for_browsers().await.map_err(io::Error::other)?);
+    let stream = acceptor.accept(stream).await?;
+    privacy.0.store(true, Ordering::Relaxed);
+    Ok(Either::Right(stream))
+}
+
 /// A connection that fails after [`CONNECTION_LIFE`].
 pub(super) struct Connection {
-    stream: TcpStream,
+    /// The handshake runs in the task of the connection, so that it delays no other.
+    stream: MaybeDone<BoxFuture<'static, io::Result<Stream>>>,
+    privacy: Privacy,
     end: BoxFuture<'static, ()>,
     _permit: OwnedSemaphorePermit,
 }
 
 impl Connection {
+    fn stream(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Pin<&mut Stream>>> {
+        ready!(self.stream.poll_unpin(cx));
+        Poll::Ready(match Pin::new(&mut self.stream).output_mut() {
+            Some(Ok(stream)) => Ok(Pin::new(stream)),
+            _ => Err(io::Error::other("the TLS handshake failed")),
+        })
+    }
+
     fn check_end(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         match self.end.poll_unpin(cx) {
             Poll::Pending => Ok(()),
@@ -107,22 +165,23 @@ impl AsyncRead for Connection {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         self.check_end(cx)?;
-        Pin::new(&mut self.stream).poll_read(cx, buf)
+        ready!(self.stream(cx))?.poll_read(cx, buf)
     }
 }
 
 impl AsyncWrite for Connection {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         self.check_end(cx)?;
-        Pin::new(&mut self.stream).poll_write(cx, buf)
+        ready!(self.stream(cx))?.poll_write(cx, buf)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.check_end(cx)?;
-        Pin::new(&mut self.stream).poll_flush(cx)
+        ready!(self.stream(cx))?.poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+        self.check_end(cx)?;
+        ready!(self.stream(cx))?.poll_shutdown(cx)
     }
 }

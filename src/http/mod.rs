@@ -10,6 +10,7 @@ mod api;
 mod docs;
 mod get;
 mod listener;
+mod login;
 mod metrics;
 mod origins;
 mod page;
@@ -23,6 +24,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use crate::net::Key;
 use crate::runtime::Tasks;
 use crate::wire::status::StatusSource;
 
@@ -33,6 +35,8 @@ pub struct HttpOptions {
     pub listen: String,
     /// Whether `/files` and `/usage` answer.
     pub lists_files: bool,
+    /// The key of the server. With it the port also speaks TLS, and names of files need a login.
+    pub key: Option<Key>,
 }
 
 /// The HTTP server of one metadata or data server.
@@ -52,9 +56,10 @@ impl HttpServer {
         source: Arc<dyn StatusSource>,
         metrics: Option<PrometheusHandle>,
     ) -> io::Result<Self> {
-        let listener = listener::Bounded::bind(&options.listen).await?;
+        let listener = listener::Bounded::bind(&options.listen, options.key.clone()).await?;
         let address = listener.address();
-        let router = api::router(source, metrics, options.lists_files);
+        let router = api::router(source, metrics, options.lists_files, options.key.clone())
+            .into_make_service_with_connect_info::<listener::Privacy>();
         let tasks = Tasks::new();
         let stopping = tasks.stopping();
         tasks.spawn("http", async move {

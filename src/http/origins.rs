@@ -30,7 +30,8 @@ struct Known {
 impl Origins {
     /// True if `origin`, the value of an `Origin` header, is the page of a server of this cluster.
     pub(super) async fn has_page(&self, source: &dyn StatusSource, origin: &str) -> bool {
-        let Some(page) = origin.strip_prefix("http://").map(host_and_port) else { return false };
+        let page = origin.strip_prefix("http://").or_else(|| origin.strip_prefix("https://"));
+        let Some(page) = page.map(host_and_port) else { return false };
         self.known(source).await.pages.contains(&page)
     }
 

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::fuse;
+use crate::net::Key;
 use crate::types::NodeAddress;
 
 /// What to mount, and how.
@@ -11,6 +12,8 @@ use crate::types::NodeAddress;
 pub struct MountOptions {
     /// Addresses of metadata servers.
     pub cluster: Vec<NodeAddress>,
+    /// The key that the mount shows.
+    pub key: Option<Key>,
     /// The directory of the cluster that becomes the root of the mount.
     pub subdir: PathBuf,
     /// Longest time of an operation.

@@ -81,7 +81,9 @@ impl Service {
             cache_max: memory / 8,
             ..ClientOptions::default()
         };
-        let client = Client::connect(&options.cluster, client_options).await.map_err(StartError::Cluster)?;
+        let client = Client::connect_with_key(&options.cluster, client_options, options.key.clone())
+            .await
+            .map_err(StartError::Cluster)?;
         let started = Self::mount(&client, dir, &within_key(&client, options)).await;
         if !matches!(&started, Ok(Self { behind: Behind::Own(_), .. })) {
             // The client is not needed.

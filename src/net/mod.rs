@@ -23,6 +23,7 @@ pub mod simulated;
 mod socket;
 mod stream;
 mod unix;
+mod visitors;
 
 pub use channel::{Channel, ChannelOptions};
 pub use handshake::TLS_FIRST_BYTE;
@@ -30,9 +31,10 @@ pub use handshake::TLS_FIRST_BYTE;
 pub use keys::Authority;
 pub use keys::{Key, KeyError, read_secret};
 pub use lobby::{Guest, Lobby};
-pub use server::{Handler, Limits, PeerInfo, Proof, Request, Server};
+pub use server::{Handler, Limits, Request, Server};
 pub use socket::{is_free, is_this_machine};
 pub use unix::{ROOT_SOCKETS, UnixSocket, make_own};
+pub use visitors::{PeerInfo, Proof};
 
 use bytes::Bytes;
 

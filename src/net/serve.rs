@@ -41,7 +41,8 @@ use super::lobby::Guest;
 use super::meter::{Account, Stopwatch};
 use super::origin::{Place, Seat};
 use super::pipe::Pipe;
-use super::server::{Counted, Handler, PeerInfo, Proof, REFUSED_MAX, Request, Shared};
+use super::server::{Counted, Handler, REFUSED_MAX, Request, Shared};
+use super::visitors::{PeerInfo, Proof};
 
 /// How long a stopping server waits for the handlers of a connection.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -164,7 +165,7 @@ pub(super) async fn connection<H: Handler>(
     let mut side = Callee {
         handler,
         account: account(&shared, &peer),
-        peer: Arc::new(peer),
+        peer: shared.visitors.enter(peer),
         outbox: outbox.clone(),
         running: Arc::default(),
         waiting: FuturesUnordered::new(),

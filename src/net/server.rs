@@ -15,10 +15,10 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::runtime::{Failures, Instant, Tasks, sleep};
-use crate::types::{ClusterId, KeyInfo, NodeAddress, NodeId};
+use crate::types::{ClusterId, NodeAddress};
 use crate::wire::frame::{FrameLimit, WAITS_MAX, widest};
 use crate::wire::traffic::Traffic;
-use crate::wire::{Class, Hello, Program, Role, RpcError};
+use crate::wire::{Hello, RpcError};
 
 use super::keys::Key;
 use super::lobby::Lobby;
@@ -26,6 +26,7 @@ use super::meter::Meter;
 use super::origin::{Origins, Seat};
 use super::pipe::Pipe;
 use super::stream::Listener;
+use super::visitors::{PeerInfo, Visitors};
 use super::{Reply, serve, socket};
 
 /// A client that acknowledges nothing for this long counts as gone, so that nothing waits for its locks and
@@ -38,40 +39,6 @@ pub(super) const REFUSED_MAX: usize = 64;
 const LOBBY_MAX: usize = super::BACKLOG as usize;
 /// Wait after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-
-/// How a peer has shown that it belongs to the cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Proof {
-    /// Not at all: this server has no key, or still lets in peers without one.
-    Keyless,
-    /// It has no key, but came over the Unix socket, which only root of this machine can open.
-    LocalRoot,
-    /// With this key.
-    Key(Arc<KeyInfo>),
-}
-
-/// The peer of a connection, as described by its hello.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PeerInfo {
-    /// Where the connection comes from.
-    pub remote: SocketAddr,
-    /// Its role.
-    pub role: Role,
-    /// What the connection carries.
-    pub class: Class,
-    /// Its cluster, if it knows one. The same as ours, unless we knew none when the connection began.
-    pub cluster: Option<ClusterId>,
-    /// Its node id, if it has one.
-    pub node: Option<NodeId>,
-    /// Its name, for logs.
-    pub name: String,
-    /// Its program and version.
-    pub program: Program,
-    /// The protocol version agreed with the peer. It is sent nothing that later versions added.
-    pub version: u16,
-    /// What it has proved. All that its hello says is only a claim.
-    pub proof: Proof,
-}
 
 /// A request as it arrived. `meta` and `payload` share the buffer into which they were read: copy what is
 /// kept for long.
@@ -190,6 +157,7 @@ pub(super) struct Shared {
     /// Decides which failed accepts and refused connections are logged.
     pub(super) failures: Failures,
     pub(super) origins: Origins,
+    pub(super) visitors: Visitors,
     pub(super) meter: Arc<Meter>,
 }
 
@@ -242,10 +210,13 @@ impl Server {
             refused: AtomicUsize::new(0),
             failures: Failures::new(),
             origins: Origins::default(),
+            visitors: Visitors::default(),
             meter: Arc::new(Meter::new()),
         });
         tasks.spawn("net-listener", accept(listener, shared.clone(), Arc::new(handler), tasks.clone()));
-        Ok(Self { local, shared })
+        let server = Self { local, shared };
+        server.key_notes().iter().for_each(|note| tracing::warn!(%local, "{note}"));
+        Ok(server)
     }
 
     /// The address on which the server listens.
@@ -264,6 +235,12 @@ impl Server {
     #[must_use]
     pub fn key(&self) -> Option<&Key> {
         self.shared.limits.key.as_ref()
+    }
+
+    /// What an operator should know about its key, and about the keys of its callers.
+    #[must_use]
+    pub fn key_notes(&self) -> Vec<String> {
+        self.shared.visitors.notes(self.key(), self.local)
     }
 
     /// What clients ask of this server.

@@ -105,6 +105,12 @@ impl KeyInfo {
         }
     }
 
+    /// True if less than 30 days are left `at` that time.
+    #[must_use]
+    pub fn expires_soon(&self, at: Timestamp) -> bool {
+        self.expires < at.plus_millis(30 * 86_400_000)
+    }
+
     /// True if it is bound to a path, to reading, or to users.
     #[must_use]
     pub fn is_bound(&self) -> bool {

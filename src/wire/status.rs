@@ -83,6 +83,9 @@ pub struct ServerStatus {
     pub workers: Vec<WorkerStatus>,
     /// What clients ask of it; absent while it starts, or if its program does not say.
     pub traffic: Option<Traffic>,
+    /// What an operator should know about its key and those of its callers; absent if there is nothing.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub key_notes: Vec<String>,
     /// The rest, of a metadata server.
     pub meta: Option<MetaStatus>,
     /// The rest, of a data server.

@@ -82,6 +82,8 @@ impl Shape {
 pub struct Cluster {
     /// Metadata servers first.
     pub nodes: Vec<Node>,
+    /// The key that new clients show.
+    pub key: Option<pohmelfs::Key>,
     meta_count: usize,
     shape: Shape,
     /// Ids of metadata servers that were not there at the start.
@@ -191,7 +193,15 @@ impl Cluster {
             })
             .collect();
         let strangers = BTreeSet::new();
-        let cluster = Self { nodes, meta_count: shape.meta, shape, strangers, root: Some(root), _turn: turn };
+        let cluster = Self {
+            nodes,
+            key: None,
+            meta_count: shape.meta,
+            shape,
+            strangers,
+            root: Some(root),
+            _turn: turn,
+        };
         cluster.write_configs();
         cluster
     }
@@ -527,7 +537,9 @@ impl Cluster {
     pub async fn client_with(&self, options: ClientOptions) -> Client {
         let addresses = self.addresses();
         until("a session", async || {
-            Client::connect(&addresses, options.clone()).await.map_err(|e| e.to_string())
+            Client::connect_with_key(&addresses, options.clone(), self.key.clone())
+                .await
+                .map_err(|e| e.to_string())
         })
         .await
     }

@@ -28,9 +28,9 @@ fails() { ! on "$@"; }
 is_healthy() { [[ $(on host2 'pohmelfs status --json') == *$'\n  "health": "ok"'* ]]; }
 
 # Reads the first commands below a heading of docs/start.md into `commands`.
-read_commands() { # HEADING
+read_commands() { # HEADING COUNT
     mapfile -t commands < <(sed -n "/^## $1\$/,/^\`\`\`\$/p" "$root/docs/start.md" | sed '1,/^```sh/d; $d; s/ *#.*//; s/^sudo //')
-    [ "${#commands[@]}" = 3 ]
+    [ "${#commands[@]}" = "$2" ]
 }
 
 step "packages and machines"
@@ -43,7 +43,7 @@ step "the tarball has a program that runs"
 on host3 'tar -C /tmp --strip-components=1 -xf pohmelfs-*.tar.gz; /tmp/bin/pohmelfs version; test -s /tmp/share/man/man1/pohmelfs.1.gz'
 
 step "one machine: from the package to a mounted directory"
-read_commands "On one machine"
+read_commands "On one machine" 3
 on host1 "${commands[0]}"
 on host1 "${commands[1]}" >"$work/try" &
 await grep 'Stop it' "$work/try"
@@ -60,13 +60,25 @@ as_user "$(grep export "$work/user"); pohmelfs fs put file /file; $(grep -o 'kil
 wait $!
 fails host1 'ls -d /tmp/pohmelfs-try-* || grep fuse.pohmelfs /proc/mounts'
 
-step "three machines: three commands on each"
-read_commands "On three machines"
-for command in "${commands[@]}"; do
-    for host in host1 host2 host3; do on "$host" "$command"; done
+step "three machines: one command for the keys, then one file and three commands for each"
+read_commands "On three machines" 4
+for host in host1 host2 host3; do on "$host" "${commands[0]}"; done
+on host1 "cd; ${commands[1]}"
+for host in host1 host2 host3; do cp "$work/host1/root/pohmelfs-keys/$host.key" "$work/$host/root/"; done
+fails host2 "${commands[2]% --key*}"
+for command in "${commands[@]:2}"; do
+    for host in host1 host2 host3; do on "$host" "cd; ${command/HOST/$host}"; done
 done
 on host1 'cp file /mnt/'
 on host3 'cmp file /mnt/file'
+
+step "nobody gets in without a key, and servers keep theirs out of core files"
+says() { [[ $(on "$1" "$2 2>&1 || true") == *"$3"* ]]; }
+says host3 'pohmelfs fs ls / --cluster 10.0.0.1:7000' 'needs a key'
+says host3 'setpriv --reuid=nobody pohmelfs fs ls /' 'run this as root'
+says host3 'exec 3<>/dev/tcp/host1/7010; printf "GET /lookup?path=/ HTTP/1.0\r\n\r\n" >&3; cat <&3' 'only over TLS'
+# The files in /proc of a process that writes no core file belong to root.
+says host3 'stat -c %U "/proc/$(pgrep --full "^pohmelfs meta")/mem"' root
 
 step "the user, the helper of mount(8), completions and pages"
 on host1 'test "$(pgrep --count --uid pohmelfs --full "^pohmelfs (serve|meta|data)")" -ge 2'
@@ -111,6 +123,11 @@ for host in host2 host3; do
     fails "$host" 'systemctl is-active pohmelfs'
     on "$host" 'dpkg --purge pohmelfs; test -z "$(find /etc /var/log -name "*pohmelfs*")"'
 done
-for host in host2 host3; do on "$host" "dpkg -i next/*.deb; ${commands[1]}"; done
+for host in host2 host3; do on "$host" "dpkg -i next/*.deb; cd; ${commands[2]/HOST/$host}"; done
 await on host3 'pohmelfs fs cat /file | cmp - file'
+
+step "servers without keys say that they are open"
+for host in host2 host3; do on "$host" 'sed -i /^key_file/d /etc/pohmelfs/pohmelfs.toml; systemctl restart pohmelfs'; done
+await says host3 'pohmelfs status' 'data-2, data-3: no key'
+says host3 'journalctl -u pohmelfs' 'no key: everybody'
 step "all held"

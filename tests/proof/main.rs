@@ -21,6 +21,7 @@ mod moved;
 mod orphans;
 mod power;
 mod rights;
+mod rolling_keys;
 mod unmounted;
 mod watching;
 mod wipe;

@@ -309,3 +309,12 @@ fn a_flood_displaces_only_connections_of_its_own_address() {
     assert_eq!(early.displaced().now_or_never(), None);
     assert_eq!(flood.into_iter().filter_map(|guest| guest.displaced().now_or_never()).count(), 6);
 }
+
+/// Key files contain these bytes.
+#[test]
+fn the_bytes_of_what_a_key_says_never_change() {
+    let users = pohmelfs::types::KeyUsers::Only { uid: 7, gid: 8 };
+    let info = KeyInfo { read_only: true, users, begins: Timestamp(3), expires: Timestamp(5), ..client() };
+    assert_eq!(codec::encode(&info).unwrap(), b"\x02\x06laptop\x02\x01\x07/photos\x01\x02\x07\x08\x06\x0a");
+    assert_eq!(codec::encode(&server()).unwrap()[..10], *b"\x01\x04host\0\0\0\0");
+}

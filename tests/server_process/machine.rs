@@ -13,6 +13,8 @@ use serde_json::Value;
 
 use super::{PATIENCE, output, pohmelfs, signal, stderr};
 
+const ADMIN: &str = "pohmelfs-keys/admin.key";
+
 /// The directory in which commands run. It is their temporary directory too.
 struct Folder(tempfile::TempDir);
 
@@ -115,13 +117,15 @@ fn try_with_three_servers_survives_two_kills_and_keeps_its_files() {
     assert!(folder.printed(" mount --cluster ").ends_with(r"/it'\''s/mnt'"));
     folder.refused("try it's", 1, "runs already");
     folder.write("file", &"large".repeat(100_000));
-    folder.done(&format!("--cluster {cluster} fs put file /file"));
+    folder.done(&format!("--cluster {cluster} --key it's/{ADMIN} fs put file /file"));
     for name in ["meta-1", "data-2"] {
         let id = folder.read(&format!("it's/{name}.pid")).trim().parse().unwrap();
         kill_process(Pid::from_raw(id).unwrap(), Signal::KILL).unwrap();
         folder.printed(&format!("{name} has ended"));
     }
-    let is_kept = || folder.done(&format!("--cluster {cluster} fs cat /file")) == folder.read("file");
+    let is_kept = || {
+        folder.done(&format!("--cluster {cluster} --key it's/{ADMIN} fs cat /file")) == folder.read("file")
+    };
     assert!(is_kept());
     signal(&trial.0, Signal::USR1);
     let page = folder.printed("http://127.0.0.1:").trim_end_matches('/').parse().unwrap();
@@ -143,7 +147,7 @@ fn try_starts_again_after_a_drain_with_or_without_the_removed_server() {
     let folder = Folder::new();
     let trial = folder.start("try dir --servers 4");
     let cluster = folder.printed("export POHMELFS_CLUSTER=");
-    folder.done(&format!("--cluster {cluster} cluster drain data-2"));
+    folder.done(&format!("--cluster {cluster} --key dir/{ADMIN} cluster drain data-2"));
     trial.stop(Signal::TERM);
     let starts = || {
         let trial = folder.start("try dir");
@@ -190,7 +194,8 @@ async fn clients_that_wait_for_the_first_start_are_served() {
     let cluster = [NodeAddress(at(folder.init_one()))];
     let service = folder.start("serve --config one.toml");
     let options = ClientOptions { connect_timeout: PATIENCE, ..ClientOptions::default() };
-    let clients = (0..64).map(|_| Client::connect(&cluster, options.clone()));
+    let key = pohmelfs::Key::load(folder.0.path().join(ADMIN)).unwrap();
+    let clients = (0..64).map(|_| Client::connect_with_key(&cluster, options.clone(), Some(key.clone())));
     for connected in futures::future::join_all(clients).await {
         assert_eq!(connected.unwrap().map().layout.replica_count, 1);
     }
@@ -211,11 +216,55 @@ fn a_mount_names_the_data_server_that_it_cannot_reach() {
     folder.wait_until(|| is_ready(port + 50));
     fs::create_dir(folder.0.path().join("mnt")).unwrap();
     let said = stderr(
-        &folder.command(&format!("mount --cluster {} --log-file log mnt", at(port))).output().unwrap(),
+        &folder
+            .command(&format!("mount --cluster {} -o key={ADMIN} --log-file log mnt", at(port)))
+            .output()
+            .unwrap(),
     );
     folder.done("umount mnt");
     assert!(said.contains("cannot reach 1 of 1 data servers") && said.contains(&wrong.to_string()), "{said}");
     service.stop(Signal::TERM);
+}
+
+#[test]
+fn keys_say_what_was_asked_for_and_only_their_owner_reads_them() {
+    use std::os::unix::fs::PermissionsExt;
+    let folder = Folder::new();
+    folder.refused("keys client a", 2, "`pohmelfs keys init`");
+    folder.done("keys init --hosts Host1,10.0.0.2");
+    let first = folder.read(ADMIN);
+    folder.done("keys init --hosts host1");
+    assert!(folder.read(ADMIN) == first, "a second run replaces nothing");
+    folder.done("keys client Frame --path //photos/./2024/ --read-only --uid 1000 --days 3");
+    let info = || pohmelfs::Key::load(folder.0.path().join("pohmelfs-keys/frame.key")).unwrap().info();
+    let before = info();
+    assert!(before.path.as_deref() == Some("/photos/2024") && before.read_only);
+    assert!(
+        before.begins.plus_millis(86_400_000) < pohmelfs::runtime::wall_clock(),
+        "a clock may be a day late"
+    );
+    folder.done("keys renew FRAME --days 4");
+    assert!(info().serial == before.serial && info().path == before.path && info().expires > before.expires);
+    for (line, why) in [
+        ("keys client frame", "already"),
+        ("keys client ../x", "the name of a key"),
+        ("keys client x --path photos", "begins with /"),
+        ("keys client x --path /a/../b", "without `..`"),
+        ("keys client x --admin --read-only", "cannot be used with"),
+        ("keys client x --days 0", "--days"),
+        ("keys renew x", "there is no key x"),
+        ("keys renew --drop-old-authority", "no old authority"),
+        ("keys revoke admin", "uses that key itself"),
+        ("keys login --key pohmelfs-keys/frame.key", "cannot log in"),
+        ("serve --key pohmelfs-keys/host1.key", "key_file"),
+    ] {
+        folder.refused(line, 2, why);
+    }
+    let list: Vec<Value> = serde_json::from_str(&folder.done("keys list --json")).unwrap();
+    assert!(list.len() == 4 && list[3]["users"] == "1000:1000" && list[3]["state"] == "expiring", "{list:?}");
+    for file in fs::read_dir(folder.0.path().join("pohmelfs-keys")).unwrap() {
+        assert_eq!(file.unwrap().metadata().unwrap().permissions().mode() & 0o077, 0);
+    }
 }
 
 #[test]

@@ -17,7 +17,12 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 fn pohmelfs() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_pohmelfs"));
-    command.env_remove("POHMELFS_CLUSTER").env_remove("POHMELFS_LOG").stdin(Stdio::null());
+    command
+        .env_remove("POHMELFS_CLUSTER")
+        .env_remove("POHMELFS_LOG")
+        .env_remove("POHMELFS_KEY")
+        .env_remove("POHMELFS_KEYS")
+        .stdin(Stdio::null());
     command
 }
 

@@ -61,7 +61,7 @@ async fn connect(global: &Global, label: &str) -> Result<Client, Failure> {
         memory_max: 128 << 20,
         ..ClientOptions::default()
     };
-    Client::connect(&global.servers()?, options).await.map_err(Failure::new)
+    Client::connect_with_key(&global.servers()?, options, global.key()?).await.map_err(Failure::new)
 }
 
 /// Makes a directory for a bench, runs the bench, and removes the directory even if the bench failed.

@@ -190,7 +190,7 @@ struct Wait {
 }
 
 pub(super) async fn run(global: &Global, args: &ClusterArgs) -> Result<ExitCode, Failure> {
-    let mut printer = Printer { operator: Operator::new(&global.servers()?), json: args.json };
+    let mut printer = Printer { operator: Operator::of(global)?, json: args.json };
     let operator = &mut printer.operator;
     let (outcome, wanted) = match &args.command {
         Command::Members => {

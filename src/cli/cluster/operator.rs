@@ -10,8 +10,8 @@ use bytes::Bytes;
 
 use super::super::{status, text};
 use super::Failure;
-use crate::cli::progress;
-use crate::net::Channel;
+use crate::cli::{Global, progress};
+use crate::net::{Channel, Key};
 use crate::runtime::{self, Instant};
 use crate::types::{NodeAddress, NodeId, codec};
 use crate::wire::RpcError;
@@ -42,13 +42,25 @@ pub type Outcome = Result<MembersOutcome, Refusal>;
 #[derive(Debug)]
 pub struct Operator {
     channels: Vec<(NodeAddress, Channel)>,
+    key: Option<Key>,
 }
 
 impl Operator {
     /// Connects to these metadata servers, and finds the others through them. Call it inside a runtime.
     #[must_use]
     pub fn new(servers: &[NodeAddress]) -> Self {
-        Self { channels: status::channels(servers) }
+        Self::with_key(servers, None)
+    }
+
+    /// As [`Operator::new`], with an admin's key.
+    #[must_use]
+    pub fn with_key(servers: &[NodeAddress], key: Option<Key>) -> Self {
+        Self { channels: status::channels(servers, key.as_ref()), key }
+    }
+
+    /// With the servers and the key of a command line.
+    pub(in crate::cli) fn of(global: &Global) -> Result<Self, Failure> {
+        Ok(Self::with_key(&global.servers()?, global.key()?))
     }
 
     /// Adds a waiting server as a learner. With `promote`, waits at most that long for it to catch up, then
@@ -151,7 +163,7 @@ impl Operator {
         for member in status.meta.iter().filter(|m| m.role == "voter" && m.reachable) {
             let address = NodeAddress(member.address.clone());
             if !self.channels.iter().any(|(known, _)| *known == address) {
-                self.channels.extend(status::channels(&[address]));
+                self.channels.extend(status::channels(&[address], self.key.as_ref()));
             }
         }
         let leader = status.meta.iter().find(|m| Some(m.node) == status.leader).map(|m| m.address.clone());

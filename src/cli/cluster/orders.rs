@@ -130,7 +130,7 @@ pub(in crate::cli) async fn policy(global: &Global, args: &PolicyArgs) -> Result
             path.display()
         )));
     }
-    let mut operator = Operator::new(&global.servers()?);
+    let mut operator = Operator::of(global)?;
     if let PolicyCommand::Set { replicas, write_rule, .. } = args.command {
         let ordered =
             operator.order(Order::Policy { replica_count: replicas, durable_min: write_rule }).await?;
@@ -150,7 +150,7 @@ pub(in crate::cli) async fn policy(global: &Global, args: &PolicyArgs) -> Result
 }
 
 pub(in crate::cli) async fn workers(global: &Global, args: &WorkersArgs) -> Result<ExitCode, Failure> {
-    let mut operator = Operator::new(&global.servers()?);
+    let mut operator = Operator::of(global)?;
     let (order, effect) = match args.command {
         Some(WorkersCommand::Pause { job }) => (Order::Pause(job), format!("the {} is paused", job.name())),
         Some(WorkersCommand::Resume { job }) => (Order::Resume(job), format!("the {} goes on", job.name())),

@@ -107,7 +107,7 @@ pub(super) async fn run(global: &Global, args: &DumpArgs) -> Result<ExitCode, Fa
         None => global.servers()?,
     };
     let mut target = Target::new(&args.file)?;
-    let channels = channels(&servers);
+    let channels = channels(&servers, global.key()?.as_ref());
     let mut last = String::new();
     for (address, channel) in channels.iter().cycle().take(ROUNDS * channels.len()) {
         // After a signal, dropping `target` removes the incomplete file.

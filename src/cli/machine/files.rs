@@ -49,8 +49,11 @@ pub(super) fn is_new(file: &Path, machine: &Machine) -> Result<bool, Failure> {
     if file.symlink_metadata().is_err() {
         return Ok(true);
     }
+    // Loading resolves the path of the key.
+    let key = machine.servers().map(|server| server.key_file).find(|key| !key.as_os_str().is_empty());
+    let loaded = machine.clone().with_key(&key.map(|key| file.with_file_name(key)).unwrap_or_default());
     match Machine::load(&Source { file: Some(file.to_owned()), ..Source::default() }) {
-        Ok(there) if there == *machine => Ok(false),
+        Ok(there) if there == loaded => Ok(false),
         _ => Err(Failure::new(format!(
             "{} exists and says something else: edit it, or move it away; nothing was changed",
             file.display()

@@ -1,6 +1,6 @@
 //! `pohmelfs init`: writes the files of a new cluster, or sets this machine up as one of its hosts.
 //!
-//! Holds: the same command can be given again, and on every machine.
+//! Holds: the same command can be given again; a cluster is without keys only if the command says so.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -8,7 +8,8 @@ use std::process::ExitCode;
 use clap::Args;
 
 use super::{files, systemd};
-use crate::cli::{Failure, text};
+use crate::cli::keys::folder::{ADMIN, FOLDER, Folder};
+use crate::cli::{Failure, Global, text};
 use crate::config::{Host, MACHINE_FILE, Machine, Plan, STATE_DIRECTORY};
 use crate::net;
 use crate::types::NodeAddress;
@@ -16,10 +17,11 @@ use crate::types::NodeAddress;
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
 Examples:
-  pohmelfs init --hosts host1,host2,host3           writes three files here
-  pohmelfs init --hosts host1,host2,host3 --start   on each host, as root
+  pohmelfs init --hosts host1,host2,host3           writes all files here
+  pohmelfs init --hosts host1,host2,host3 --start --key host1.key
   pohmelfs init --hosts 10.0.0.1,10.0.0.2,10.0.0.3 --data-dirs /disk1,/disk2
 
+Give --start on each host, as root, with its key from `pohmelfs keys init`.
 Each host gets a data server, and the first three a metadata server too.
 A host uses the ports 7000, 7010, 7020 and 7050; HOST:PORT moves all four.")]
 pub(in crate::cli) struct InitArgs {
@@ -32,6 +34,9 @@ pub(in crate::cli) struct InitArgs {
     /// With --start: which host this machine is [default: the one that has an address of this machine]
     #[arg(long, value_name = "HOST", requires = "start")]
     this: Option<Host>,
+    /// Use no keys: everybody who reaches a port may do everything
+    #[arg(long)]
+    no_keys: bool,
     /// Where the files are written
     #[arg(long, value_name = "DIR", default_value = ".", conflicts_with = "start")]
     out: PathBuf,
@@ -43,24 +48,26 @@ pub(in crate::cli) struct InitArgs {
     data_dirs: Vec<PathBuf>,
 }
 
-pub(in crate::cli) async fn run(args: &InitArgs) -> Result<ExitCode, Failure> {
-    let names =
-        args.hosts.iter().flat_map(|list| list.split([',', ' ', '\n'])).filter(|name| !name.is_empty());
-    let host = |name: &str| name.parse().map_err(|why| Failure::usage(format!("--hosts {name}: {why}")));
+pub(in crate::cli) async fn run(global: &Global, args: &InitArgs) -> Result<ExitCode, Failure> {
     let plan = Plan {
-        hosts: names.map(host).collect::<Result<_, _>>()?,
+        hosts: Host::parse_lists(&args.hosts).map_err(Failure::usage)?,
         meta_directory: args.meta_dir.clone(),
         data_directories: args.data_dirs.clone(),
     };
     let machines = plan.machines().map_err(Failure::usage)?;
+    if global.key_file.is_some() && (args.no_keys || !args.start) {
+        return Err(Failure::usage("--key goes with --start, and not with --no-keys"));
+    }
     let mut report = if args.start {
         systemd::check()?;
-        let states = systemd::start(&machines[own_index(&plan.hosts, args.this.as_ref()).await?]).await?;
+        let own = &machines[own_index(&plan.hosts, args.this.as_ref()).await?];
+        let key = (!args.no_keys).then(|| systemd::read_key(global.key_file.as_deref())).transpose()?;
+        let states = systemd::start(own.clone(), key).await?;
         format!(
-            "Wrote {MACHINE_FILE} and started the service pohmelfs.\n{states}\nOnce that is done on every host:\n  pohmelfs status\n  pohmelfs mount /mnt\n"
+            "Wrote {MACHINE_FILE} and started the service pohmelfs.\n{states}\nOnce that is done on every host, as root:\n  pohmelfs status\n  pohmelfs mount /mnt\n"
         )
     } else {
-        write_all(&plan.hosts, &machines, &args.out)?
+        write_all(&plan.hosts, &machines, args)?
     };
     report.extend(
         machines[0].meta.iter().map(|meta| format!("The page is at http://{}/\n", meta.http_address())),
@@ -71,20 +78,40 @@ pub(in crate::cli) async fn run(args: &InitArgs) -> Result<ExitCode, Failure> {
     text::end(text::print(&report), ExitCode::SUCCESS)
 }
 
-/// Writes a file for each host, and says what to do with them.
-fn write_all(hosts: &[Host], machines: &[Machine], dir: &Path) -> Result<String, Failure> {
-    let paths: Vec<PathBuf> = hosts.iter().map(|host| dir.join(format!("{}.toml", host.label()))).collect();
-    for (path, machine) in paths.iter().zip(machines) {
-        files::is_new(path, machine)?;
+/// Writes the files of each host, and says what to do with them.
+fn write_all(hosts: &[Host], machines: &[Machine], args: &InitArgs) -> Result<String, Failure> {
+    let name = |host: &Host, ending: &str| PathBuf::from(format!("{}.{ending}", host.label()));
+    let mut planned = Vec::new();
+    for (host, machine) in hosts.iter().zip(machines) {
+        let key = if args.no_keys { PathBuf::new() } else { name(host, "key") };
+        let (path, machine) = (args.out.join(name(host, "toml")), machine.clone().with_key(&key));
+        files::is_new(&path, &machine)?;
+        planned.push((path, machine));
     }
-    let mut report = "Wrote a file for each host. Run each one on its host:\n".to_owned();
-    for (path, machine) in paths.iter().zip(machines) {
+    let mut commands = String::new();
+    for (path, machine) in &planned {
         files::write(path, machine)?;
-        report += &format!("  pohmelfs serve --config {}\n", files::quoted(path));
+        commands += &format!("  pohmelfs serve --config {}\n", files::quoted(path));
+    }
+    commands +=
+        &format!("\nThen, on any machine:\n  pohmelfs mount --cluster {}", machines[0].cluster().join(","));
+    if args.no_keys {
+        return Ok(format!("Wrote a file for each host. Run each one on its host:\n{commands} /mnt\n"));
+    }
+    let folder = args.out.join(FOLDER);
+    for (host, file) in hosts.iter().zip(Folder::init(&folder, hosts)?) {
+        // A link, so that it also leads to a renewed key.
+        let (link, target) =
+            (args.out.join(name(host, "key")), Path::new(FOLDER).join(file.file_name().unwrap_or_default()));
+        if !link.read_link().is_ok_and(|there| there == target) {
+            std::os::unix::fs::symlink(target, &link).map_err(files::cannot("make the link", &link))?;
+        }
     }
     Ok(format!(
-        "{report}\nThen, on any machine:\n  pohmelfs mount --cluster {} /mnt\n",
-        machines[0].cluster().join(",")
+        "Wrote HOST.toml and HOST.key for each host. Copy both to it, and run there:\n{commands} --key {} /mnt\n\
+         Keep {} secret, and keep a backup: `pohmelfs keys` needs it.\n",
+        files::quoted(&Folder::file(&folder, ADMIN)),
+        files::quoted(&folder)
     ))
 }
 

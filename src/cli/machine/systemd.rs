@@ -10,10 +10,13 @@ use std::time::Duration;
 use super::files::{self, cannot};
 use super::process::{LOOK_GAP, why_not_ready};
 use crate::cli::Failure;
+use crate::cli::keys::folder::write_secret;
+use crate::cli::keys::own::of_server;
 use crate::config::{MACHINE_FILE, Machine, STATE_DIRECTORY};
-use crate::runtime;
+use crate::{net, runtime};
 
 const UNIT: &str = "pohmelfs.service";
+const KEY_FILE: &str = "/etc/pohmelfs/server.key";
 const USER: &str = "pohmelfs";
 /// A server that answers and is not ready after this time probably waits for other machines.
 const READY_WAIT: Duration = Duration::from_secs(2);
@@ -38,8 +41,21 @@ pub(super) fn check() -> Result<(), Failure> {
     )))
 }
 
+/// The text of the server's key in the `given` file, or else of the one that is installed.
+pub(super) fn read_key(given: Option<&Path>) -> Result<Vec<u8>, Failure> {
+    let file = given.or(Some(Path::new(KEY_FILE)).filter(|file| file.exists())).ok_or_else(|| {
+        Failure::usage(
+            "this host needs its key: run `pohmelfs keys init --hosts ...` on one machine, copy each key to its \
+             host, and give it with --key FILE; or give --no-keys",
+        )
+    })?;
+    of_server(file, false)?;
+    Ok(net::read_secret(file)?)
+}
+
 /// Makes `machine` the configuration of this machine and starts it. Returns a line for each server.
-pub(super) async fn start(machine: &Machine) -> Result<String, Failure> {
+pub(super) async fn start(machine: Machine, key: Option<Vec<u8>>) -> Result<String, Failure> {
+    let machine = &if key.is_some() { machine.with_key(Path::new(KEY_FILE)) } else { machine };
     let file = Path::new(MACHINE_FILE);
     let is_new = files::is_new(file, machine)?;
     let directories: Vec<_> = machine.servers().flat_map(|server| server.directories).collect();
@@ -56,6 +72,11 @@ pub(super) async fn start(machine: &Machine) -> Result<String, Failure> {
         // The service and the commands of all users read it, whatever the umask of root is.
         std::fs::set_permissions(file, std::fs::Permissions::from_mode(0o644))
             .map_err(cannot("set the mode of", file))?;
+    }
+    if let Some(key) = key {
+        let user =
+            uzers::get_user_by_name(USER).ok_or_else(|| Failure::new(format!("there is no user {USER}")))?;
+        write_secret(Path::new(KEY_FILE), &key, Some(user.uid()))?;
     }
     // `enable` also reloads the units, and so the service learns which disks it waits for.
     run(Command::new("systemctl").args(["enable", UNIT]))?;

@@ -15,6 +15,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::files::{cannot, quoted};
 use super::process::{LOOK_GAP, Process, stop_all, this_program, why_not_ready};
 use super::trial_dir::TrialDir;
+use crate::cli::keys::own::of_server;
 use crate::cli::serve::Stop;
 use crate::cli::{Failure, Global, text};
 use crate::client::{Client, ClientOptions};
@@ -45,6 +46,9 @@ pub(in crate::cli) struct TryArgs {
     /// The first of 60 ports [default: free ports]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1024..=65_400))]
     port: Option<u16>,
+    /// Make a new cluster without keys, open to all users of this machine
+    #[arg(long)]
+    no_keys: bool,
 }
 
 pub(in crate::cli) async fn run(global: &Global, args: &TryArgs) -> Result<ExitCode, Failure> {
@@ -76,7 +80,7 @@ impl Trial {
     /// Returns when all servers have ended.
     async fn run(&mut self, global: &Global, args: &TryArgs) -> Result<(), Failure> {
         let mut again = signal(SignalKind::user_defined1())?;
-        for server in self.dir.servers(args.servers, args.port)? {
+        for server in self.dir.servers(args.servers, args.port, !args.no_keys)? {
             let file = self.dir.file(&server.name, "toml");
             self.processes.push(Process::new(global, server, &file));
         }
@@ -160,7 +164,9 @@ impl Trial {
             cred: Cred::root(),
             ..ClientOptions::default()
         };
-        let client = Client::connect(&self.cluster(), options).await?;
+        let first = &self.processes[0].server;
+        let key = of_server(&first.key_file, first.allow_keyless)?;
+        let client = Client::connect_with_key(&self.cluster(), options, key).await?;
         let (user, group) = (rustix::process::geteuid(), rustix::process::getegid());
         let mark = self.dir.new_mark();
         if mark.exists() {
@@ -197,15 +203,19 @@ impl Trial {
         } else {
             "Its files are kept."
         };
+        let has_keys = !self.processes[0].server.key_file.as_os_str().is_empty();
+        let key = quoted(&self.dir.admin_key());
+        let [export, flag] = [format!("  export POHMELFS_KEY={key}\n"), format!(" --key {key}")]
+            .map(|text| if has_keys { text } else { String::new() });
         let line = |process: &Process| {
             let (server, id) = (&process.server, process.id().unwrap_or_default());
             format!("  {}  {}  process {id}\n", server.name, server.address)
         };
         format!(
             "A cluster with {replicas} runs in {dir}\n{servers}\n\
-             Use it, in another terminal:\n  export POHMELFS_CLUSTER={cluster}\n  {program} status\n\n\
+             Use it, in another terminal:\n  export POHMELFS_CLUSTER={cluster}\n{export}  {program} status\n\n\
              Its page:\n  http://{page}/\n\n\
-             Mount it:\n  {program} mount --cluster {cluster} {mount_point}\n\n\
+             Mount it:\n  {program} mount --cluster {cluster}{flag} {mount_point}\n\n\
              Stop it with Ctrl-C or `kill {own}`.\n{fate}\n",
             dir = quoted(&self.dir.path),
             servers = self.processes.iter().map(line).collect::<String>(),

@@ -3,6 +3,7 @@
 //! ```text
 //! meta-1/  meta-1.toml  meta-1.log  meta-1.pid     the same for each server
 //! mnt/                                             a place to mount on
+//! pohmelfs-keys/                                   the authority and its keys
 //! try.new                                          there until the first start has succeeded
 //! try.pid                                          locked while the cluster runs
 //! ```
@@ -16,6 +17,7 @@ use std::path::{Path, PathBuf};
 
 use super::files::{self, cannot};
 use crate::cli::Failure;
+use crate::cli::keys::folder::{ADMIN, FOLDER, Folder};
 use crate::config::{Machine, Part, Plan, Server};
 use crate::{net, runtime};
 
@@ -24,6 +26,8 @@ use crate::{net, runtime};
 const PORTS: std::ops::Range<u64> = 10_000..32_000;
 /// Even if a tenth of all ports is in use, one of so many draws succeeds.
 const DRAWS_MAX: usize = 100;
+/// The name of the key that all servers share.
+const SERVERS: &str = "servers";
 
 pub(super) struct TrialDir {
     pub(super) path: PathBuf,
@@ -71,6 +75,10 @@ impl TrialDir {
         self.path.join(format!("{name}.{ending}"))
     }
 
+    pub(super) fn admin_key(&self) -> PathBuf {
+        Folder::file(&self.path.join(FOLDER), ADMIN)
+    }
+
     pub(super) fn mount_point(&self) -> PathBuf {
         self.path.join("mnt")
     }
@@ -87,9 +95,14 @@ impl TrialDir {
     }
 
     /// The servers that are configured here, the metadata servers first. Without any, it configures new ones.
-    pub(super) fn servers(&self, count: Option<u8>, port: Option<u16>) -> Result<Vec<Server>, Failure> {
+    pub(super) fn servers(
+        &self,
+        count: Option<u8>,
+        port: Option<u16>,
+        has_keys: bool,
+    ) -> Result<Vec<Server>, Failure> {
         if self.configurations(Part::Meta).is_empty() {
-            self.configure(count.unwrap_or(1), port)?;
+            self.configure(count.unwrap_or(1), port, has_keys)?;
         }
         let mut servers = Vec::new();
         for part in [Part::Meta, Part::Data] {
@@ -129,10 +142,15 @@ impl TrialDir {
         check_ports(server)
     }
 
-    fn configure(&self, count: u8, port: Option<u16>) -> Result<(), Failure> {
+    fn configure(&self, count: u8, port: Option<u16>, has_keys: bool) -> Result<(), Failure> {
         let machines = self.plan(count, port)?;
         fs::write(self.new_mark(), "").map_err(cannot("write", &self.new_mark()))?;
-        for Machine { meta, data } in machines {
+        let mut key = PathBuf::new();
+        if has_keys {
+            Folder::init(&self.path.join(FOLDER), &[SERVERS.parse().map_err(Failure::new)?])?;
+            key = Folder::file(Path::new(FOLDER), SERVERS);
+        }
+        for Machine { meta, data } in machines.into_iter().map(|machine| machine.with_key(&key)) {
             for single in [Machine { meta, data: None }, Machine { meta: None, data }] {
                 single
                     .servers()

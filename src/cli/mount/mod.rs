@@ -48,7 +48,7 @@ pub(crate) struct MountArgs {
     /// memory=, timeout=, connect_timeout=SECONDS (longest wait for a cluster that does not answer yet;
     /// default 10), log=FILE, fsname=NAME (shown as the source), separate (see
     /// --help), writeback (changes are durable after fsync or a second), nowriteback, long_cookies,
-    /// remount, and those that only mount(8) reads
+    /// key=FILE, remount, and those that only mount(8) reads
     #[arg(long = "options", short = 'o', value_name = "OPTIONS")]
     options: Vec<String>,
     /// How requests come from the kernel: auto, uring, dev
@@ -97,6 +97,7 @@ pub(super) fn run(global: &Global, args: &MountArgs) -> Result<ExitCode, Failure
     if args.fake {
         return Ok(ExitCode::SUCCESS);
     }
+    let key = Global { key_file: global.key_file.clone().or(given.key), ..global.clone() }.key()?;
     if !args.foreground {
         return if is_mounted_so(args) { Ok(ExitCode::SUCCESS) } else { daemon::start(args, log_file) };
     }
@@ -122,6 +123,7 @@ pub(super) fn run(global: &Global, args: &MountArgs) -> Result<ExitCode, Failure
     ];
     let options = MountOptions {
         cluster,
+        key,
         subdir: given.subdir.or_else(|| args.subdir.clone()).unwrap_or_else(|| PathBuf::from("/")),
         timeout: timeout.unwrap_or(options::TIMEOUT),
         connect_timeout: given.connect_timeout.unwrap_or(options::CONNECT_TIMEOUT),

@@ -25,6 +25,7 @@ const MEMORY_MIN: usize = 32 << 20;
 pub(super) struct Given {
     pub(super) fuse: fuse::Options,
     pub(super) subdir: Option<PathBuf>,
+    pub(super) key: Option<PathBuf>,
     pub(super) transport: Option<Transport>,
     pub(super) memory: Option<usize>,
     pub(super) timeout: Option<Duration>,
@@ -123,6 +124,7 @@ pub(super) fn parse(list: &str, sloppy: bool) -> Result<Given, String> {
                 return Err(format!("-o {name} takes no value: use writeback or nowriteback"));
             }
             "writeback" | "nowriteback" | "dirsync" => given.write_back = Some(name == "writeback"),
+            "key" => given.key = Some(PathBuf::from(value("a file")?)),
             "log" => given.log_file = Some(PathBuf::from(value("a file")?)),
             _ if PASSED_OVER.contains(&name)
                 || name.starts_with("x-")
@@ -132,7 +134,7 @@ pub(super) fn parse(list: &str, sloppy: bool) -> Result<Given, String> {
                 return Err(format!(
                     "unknown option -o {name}: use ro, suid, dev, noexec, sync, allow_other, separate, subdir=PATH, \
                      transport=auto|uring|dev, memory=SIZE, timeout=SECONDS, connect_timeout=SECONDS, \
-                     writeback, nowriteback, long_cookies, log=FILE, fsname=NAME, and those of mount(8)"
+                     writeback, nowriteback, long_cookies, key=FILE, log=FILE, fsname=NAME, and those of mount(8)"
                 ));
             }
         }

@@ -143,6 +143,7 @@ pub(in crate::client) async fn exchange(
     let start = if watch.is_update() { servers.start_of_update() } else { servers.start() };
     let mut attempts: u32 = 0;
     let mut strangers: u32 = 0;
+    let mut bad_key = None;
     let mut applied = Applied::No;
     loop {
         let now = runtime::now();
@@ -215,7 +216,12 @@ pub(in crate::client) async fn exchange(
         };
         if runtime::now() + pause >= deadline {
             servers.tried_in_vain(began.elapsed());
-            return Err(failure(error));
+            // A refused key says more than a server that is down.
+            let is_down = matches!(error, RpcError::Unreachable { .. });
+            return Err(failure(bad_key.filter(|_| is_down).unwrap_or(error)));
+        }
+        if error.is_bad_key() {
+            bad_key = Some(error);
         }
         if !pause.is_zero() {
             runtime::sleep(pause).await;

@@ -15,10 +15,11 @@ async function load(place, target, render) {
   const box = el("div", "", remark("Loading…"));
   place.replaceChildren(box);
   try {
-    const answer = await ask(target);
+    const answer = await askWithLogin(target);
     if (box.isConnected) box.replaceChildren(...render(answer));
   } catch (error) {
-    box.replaceChildren(failure(error), button("Try again", () => load(place, target, render)));
+    const again = () => load(place, target, render);
+    box.replaceChildren(...(loginView(error, again) ?? [failure(error), button("Try again", again)]));
   }
 }
 

@@ -12,6 +12,7 @@ pub(super) const STYLE: &str = include_str!("style.css");
 const SCRIPT: &str = concat!(
     include_str!("elements.js"),
     include_str!("servers.js"),
+    include_str!("login.js"),
     include_str!("charts.js"),
     include_str!("overview.js"),
     include_str!("activity.js"),

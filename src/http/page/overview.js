@@ -2,7 +2,7 @@
 
 const answers = (server) => server.state === "up" || server.state === "draining";
 const sumOf = (servers, key) => servers.reduce((sum, server) => sum + (server[key] ?? 0), 0);
-const pageOf = (server) => (server.http ? link(server.http, `http://${server.http}/`) : UNKNOWN);
+const pageOf = (server) => (server.http ? link(server.http, `${location.protocol}//${server.http}/`) : UNKNOWN);
 
 function showHealth(health) {
   $("health").textContent = health;

@@ -14,13 +14,13 @@ let cluster = null;
 // Requests on their way. They end when the page gives up a server, so that no view waits with old figures.
 const pending = new Set();
 
-async function ask(target, server = current, patience = REPORT_PATIENCE) {
+async function ask(target, server = current, patience = REPORT_PATIENCE, headers = {}) {
   let answer, body;
   const request = new AbortController();
   const timer = setTimeout(() => request.abort(), patience);
   pending.add(request);
   try {
-    answer = await fetch(server.base + target, { signal: request.signal });
+    answer = await fetch(server.base + target, { signal: request.signal, headers });
     body = await answer.json();
   } catch (cause) {
     const hint = "The server does not run, hangs, or cannot be reached.";
@@ -29,7 +29,7 @@ async function ask(target, server = current, patience = REPORT_PATIENCE) {
     clearTimeout(timer);
     pending.delete(request);
   }
-  if (!answer.ok) throw Object.assign(new Error(`${server.name} reports: ${body.error}`), { hint: body.hint });
+  if (!answer.ok) throw Object.assign(new Error(`${server.name} reports: ${body.error}`), { hint: body.hint, code: body.code });
   return body;
 }
 
@@ -38,7 +38,7 @@ function otherServers() {
   return all
     .filter((server) => server.http && server.http !== location.host && server.state !== "removed")
     .slice(0, OTHERS_MAX)
-    .map((server) => ({ name: server.name, base: `http://${server.http}` }));
+    .map((server) => ({ name: server.name, base: `${location.protocol}//${server.http}` }));
 }
 
 async function statusFrom(server) {

@@ -207,6 +207,7 @@ impl MetaStatusSource {
             resident_bytes: runtime::resident_bytes(),
             workers: vec![WorkerStatus { name: "proposer".into(), line, error_count: 0 }],
             traffic: self.listener.get().map(Server::traffic),
+            key_notes: self.listener.get().map(Server::key_notes).unwrap_or_default(),
             meta: Some(meta),
             data: None,
         }
@@ -255,6 +256,7 @@ impl MetaStatusSource {
             (status.name.clone(), status.meta.as_ref().map_or_else(Vec::new, |meta| meta.notes.clone()))
         });
         let mut notes = notes::together(said);
+        notes.extend(notes::together(self.reports.key_notes(&answers)));
         let leads = led_by(&own, &others);
         let mut meta = vec![meta_line(&map, service.node, Ok(own.clone()))];
         meta.extend(others.into_iter().map(|(id, status)| meta_line(&map, id, status)));

@@ -16,7 +16,9 @@ use super::{MetaStatusSource, usage};
 use crate::types::{Cookie, Cred, FileKind, FsError, InodeId, Listed, Query, QueryReply};
 use crate::wire::RpcError;
 use crate::wire::message::Topic;
-use crate::wire::status::{EntryStatus, Files, History, StatusError, Usage, kind_word, percent_encode};
+use crate::wire::status::{
+    EntryStatus, Files, History, ServerStatus, StatusError, Usage, kind_word, percent_encode,
+};
 use crate::{namespace, runtime};
 
 /// Entries in one page of a directory.
@@ -30,8 +32,20 @@ const INHERIT_PATIENCE: Duration = Duration::from_secs(2);
 #[derive(Default)]
 pub(super) struct Reports {
     surveyor: Surveyor,
+    /// The survey behind the newest point of the history.
+    sampled: Mutex<Arc<[Answer]>>,
     recorder: Mutex<Recorder>,
     walking: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Reports {
+    /// The notes on keys of each server: of `meta`, and of the data servers in the last survey.
+    pub(super) fn key_notes(&self, meta: &[&ServerStatus]) -> Vec<(String, Vec<String>)> {
+        let sampled = self.sampled.lock();
+        let data =
+            sampled.iter().filter_map(|answer| answer.status.as_ref().ok()).filter(|s| s.data.is_some());
+        meta.iter().copied().chain(data).map(|s| (s.name.clone(), s.key_notes.clone())).collect()
+    }
 }
 
 impl MetaStatusSource {
@@ -69,6 +83,7 @@ impl MetaStatusSource {
     /// `span`: the time since the last sample; none for the first, which only notes the counters.
     async fn sample(&self, span: Option<Duration>) {
         let answers = self.survey().await;
+        *self.reports.sampled.lock() = answers.clone();
         let space = self.cluster_now().await.totals;
         let servers = answers.iter().filter_map(|answer| answer.status.as_ref().ok());
         let mut recorder = self.reports.recorder.lock();

@@ -7,7 +7,7 @@
 use crate::types::{KeyInfo, KeyRole, KeyUsers, NAME_LEN_MAX, codec};
 
 pub(super) const URI_PREFIX: &str = "pohmelfs:1:";
-const NAME_MAX: usize = 253;
+const NAME_MAX: usize = 200;
 const PATH_MAX: usize = 1024;
 
 /// Tags of DER, and the identifier of the extension with the alternative names (RFC 5280).
@@ -43,6 +43,13 @@ pub(super) fn is_self_issued(certificate: &[u8]) -> bool {
     fields(certificate).nth(3).is_some_and(|issuer| Some(issuer) == fields(certificate).nth(5))
 }
 
+/// The public key of the subject.
+#[cfg(feature = "server")]
+pub(super) fn public_key(certificate: &[u8]) -> Option<&[u8]> {
+    // A string of bits begins with the number of its unused bits.
+    values(fields(certificate).nth(6)?.1).nth(1)?.1.strip_prefix(&[0])
+}
+
 /// What the certificate says. The caller verifies its signature.
 pub(super) fn info(certificate: &[u8]) -> Option<KeyInfo> {
     let (_, extensions) = fields(certificate).find(|(tag, _)| *tag == TAG_EXTENSIONS)?;
@@ -59,7 +66,7 @@ pub(super) fn check(info: &KeyInfo) -> Result<(), &'static str> {
         && info.name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
     if !is_name || info.name.len() > NAME_MAX {
         return Err(
-            "the name of a key has up to 253 letters, digits, '-', '_' or '.', and begins with a letter \
+            "the name of a key has up to 200 letters, digits, '-', '_' or '.', and begins with a letter \
                     or digit",
         );
     }

@@ -173,9 +173,10 @@ impl Key {
             return Ok(());
         }
         let contents = valid_now(&text).map_err(|e| e.at(path))?;
-        let rights = |info: &KeyInfo| (info.role, info.path.clone(), info.read_only, info.users);
-        if rights(&contents.info) != rights(&self.info()) {
-            return Err(KeyError::new("it has other rights now: restart this program to use it").at(path));
+        // The sessions and tokens of a client belong to its serial.
+        let holder = |info: &KeyInfo| (info.role, (info.role == KeyRole::Client).then_some(info.serial));
+        if holder(&contents.info) != holder(&self.info()) {
+            return Err(KeyError::new("it holds another key now: restart this program to use it").at(path));
         }
         tracing::info!(file = %path.display(), key = %contents.info.name, "the key file has changed");
         *self.shared.contents.write() = (Arc::new(contents), hash);

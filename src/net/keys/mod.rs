@@ -1,7 +1,8 @@
 //! Keys: how a program proves that it belongs to a cluster, and whom it believes (decision 0029).
 //!
 //! Reading order: `certificate` (what a certificate says), `contents` (a key file), `key` (a key while it is
-//! used), `authority` (makes key files). Holds: no error, log line or `Debug` text contains a private key.
+//! used), `authority` (makes key files), `login` (tokens for HTTP).
+//! Holds: no error, log line or `Debug` text contains a private key.
 //! Not here: the handshake (`handshake`), and what a key may do, which the servers decide.
 
 #[cfg(feature = "server")]
@@ -10,6 +11,8 @@ mod certificate;
 mod contents;
 mod file;
 mod key;
+#[cfg(feature = "server")]
+mod login;
 
 #[cfg(feature = "server")]
 pub use authority::Authority;

@@ -66,6 +66,11 @@ impl Browser {
         panic!("the browser has ended");
     }
 
+    /// Acts like a person who goes on after the warning about an unknown authority.
+    pub fn accept_certificates(&mut self) {
+        self.call("Security.setIgnoreCertificateErrors", json!({"ignore": true}));
+    }
+
     pub fn resize(&mut self, width: u32) {
         let size = json!({"width": width, "height": 800, "deviceScaleFactor": 1, "mobile": false});
         self.call("Emulation.setDeviceMetricsOverride", size);

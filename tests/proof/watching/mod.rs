@@ -1,6 +1,7 @@
 //! What people see of a cluster is true, also while its servers die: the page, `pohmelfs top`, the metrics.
 
 mod browser;
+mod login;
 mod metrics;
 mod page;
 mod top;

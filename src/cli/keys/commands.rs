@@ -1,0 +1,306 @@
+//! `pohmelfs keys`.
+//!
+//! Holds: only `revoke` needs the cluster; no command prints a private key.
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use clap::{Args, Subcommand};
+use comfy_table::Cell;
+use serde_json::json;
+
+use super::folder::{ADMIN, DAYS, Entry, FOLDER, Folder};
+use crate::cli::connect::connect;
+use crate::cli::{Failure, Global, status, text};
+use crate::client::ClientOptions;
+use crate::config::Host;
+use crate::runtime::wall_clock;
+use crate::types::{KeyInfo, KeyRole, KeySerial, KeyUsers};
+
+#[derive(Clone, Debug, Args)]
+#[command(after_help = "\
+Examples:
+  pohmelfs keys init --hosts host1,host2,host3
+  pohmelfs keys client laptop --path /photos --read-only
+  pohmelfs keys revoke laptop
+
+Each key is one file, to be copied to its machine. To move a running cluster
+over: restart each server with `key_file` and `allow_keyless = true`, give all
+clients keys, then restart each server without `allow_keyless`.")]
+pub(in crate::cli) struct KeysArgs {
+    /// The directory with the authority and its keys
+    #[arg(long, global = true, env = "POHMELFS_KEYS", default_value = FOLDER)]
+    dir: PathBuf,
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Clone, Debug, Subcommand)]
+enum Command {
+    /// Make the authority of a cluster, and its first keys
+    #[command(after_help = "\
+Examples:
+  pohmelfs keys init --hosts host1,host2,host3
+
+Run it on one machine only. A second run adds what is missing.")]
+    Init {
+        /// The machines that run servers, separated by commas
+        #[arg(long, num_args = 1..)]
+        hosts: Vec<String>,
+    },
+    /// Make the key of a machine that runs servers
+    #[command(after_help = "Examples:\n  pohmelfs keys server host4 --alias 10.0.0.4")]
+    Server {
+        /// The name or the IP address of the machine
+        name: Host,
+        /// Further names under which browsers reach its page
+        #[arg(long, value_name = "HOSTS", value_delimiter = ',')]
+        alias: Vec<Host>,
+        /// How long the key is valid
+        #[arg(long, default_value_t = DAYS, value_parser = days())]
+        days: u16,
+    },
+    /// Make the key of a client, or of an operator
+    #[command(after_help = "\
+Examples:
+  pohmelfs keys client laptop
+  pohmelfs keys client frame --path /photos --read-only --uid 1000
+  pohmelfs keys client alice --admin --days 90")]
+    Client(ClientArgs),
+    /// List the keys, what they allow, and when they expire
+    #[command(after_help = "Examples:\n  pohmelfs keys list --json")]
+    List {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Write new files for keys, or change the authority
+    #[command(after_help = "\
+Examples:
+  pohmelfs keys renew laptop
+  pohmelfs keys renew --new-authority         then copy all files
+  pohmelfs keys renew --drop-old-authority    then copy all files again
+
+Copy each file over the old one. Running programs use it within seconds.")]
+    Renew(RenewArgs),
+    /// Make the cluster refuse a key, for good
+    #[command(after_help = "Examples:\n  pohmelfs keys revoke laptop --cluster host1:7000")]
+    Revoke {
+        /// The name or the serial of the key
+        name: String,
+    },
+    /// Print a token with which the page and HTTP show files
+    #[command(after_help = "Examples:\n  pohmelfs keys login --key admin.key")]
+    Login {
+        /// How long the token is valid
+        #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u16).range(1..))]
+        hours: u16,
+    },
+}
+
+fn days() -> clap::builder::RangedI64ValueParser<u16> {
+    clap::value_parser!(u16).range(1..=36_500)
+}
+
+#[derive(Clone, Debug, Args)]
+struct ClientArgs {
+    /// A name for the key
+    name: String,
+    /// Allow only this directory of the cluster
+    #[arg(long, value_name = "DIR")]
+    path: Option<String>,
+    /// Allow no changes
+    #[arg(long)]
+    read_only: bool,
+    /// Count every caller as this user
+    #[arg(long)]
+    uid: Option<u32>,
+    /// With --uid: the group [default: the same number]
+    #[arg(long, requires = "uid")]
+    gid: Option<u32>,
+    /// Count root as the user nobody
+    #[arg(long, conflicts_with_all = ["uid", "gid"])]
+    squash_root: bool,
+    /// Also allow members, policies, revocations, dumps and restores
+    #[arg(long, conflicts_with_all = ["path", "read_only", "uid", "gid", "squash_root"])]
+    admin: bool,
+    /// How long the key is valid
+    #[arg(long, default_value_t = DAYS, value_parser = days())]
+    days: u16,
+}
+
+#[derive(Clone, Debug, Args)]
+struct RenewArgs {
+    /// Names or serials [default: all that are not revoked]
+    #[arg(conflicts_with_all = ["new_authority", "drop_old_authority"])]
+    names: Vec<String>,
+    /// How long the keys are valid [default: as long as before]
+    #[arg(long, value_parser = days())]
+    days: Option<u16>,
+    /// Step 1: sign with a new authority. The new keys work together with the old ones
+    #[arg(long, conflicts_with = "drop_old_authority")]
+    new_authority: bool,
+    /// Step 2: refuse the old authority. Every machine must have its file of step 1
+    #[arg(long)]
+    drop_old_authority: bool,
+}
+
+pub(in crate::cli) async fn run(global: &Global, args: &KeysArgs) -> Result<ExitCode, Failure> {
+    let dir = &args.dir;
+    let report = match &args.command {
+        Command::Init { hosts } => init(dir, hosts)?,
+        Command::Server { name, alias, days } => {
+            let file = Folder::open(dir)?.add(Entry::of_server(name, alias, *days))?;
+            format!("Wrote {}\nCopy it to its host. {SERVER_USE}", file.display())
+        }
+        Command::Client(client) => {
+            let file = Folder::open(dir)?.add(client.entry()?)?;
+            format!(
+                "Wrote {}\nCopy it to its machine. Name it there with --key, -o key= or POHMELFS_KEY.\n",
+                file.display()
+            )
+        }
+        Command::List { json } => list(&Folder::open(dir)?.entries, *json),
+        Command::Renew(args) => renew(Folder::open(dir)?, args)?,
+        Command::Revoke { name } => revoke(&as_admin(global, dir), dir, name).await?,
+        Command::Login { hours } => {
+            let key = as_admin(global, dir).key()?;
+            let key = key.ok_or_else(|| Failure::usage("a token is signed by a key: give --key FILE"))?;
+            key.login(wall_clock().plus_millis(u64::from(*hours) * 3_600_000))? + "\n"
+        }
+    };
+    text::end(text::print(&report), ExitCode::SUCCESS)
+}
+
+const SERVER_USE: &str = "There, `pohmelfs init ... --start --key FILE`\ninstalls it, or `key_file` in the configuration names it.\n";
+
+/// The same flags, with the admin's key in `dir` if they name no key.
+fn as_admin(global: &Global, dir: &Path) -> Global {
+    let admin = Some(Folder::file(dir, ADMIN)).filter(|file| file.exists());
+    Global { key_file: global.named_key().or(admin), ..global.clone() }
+}
+
+fn init(dir: &Path, hosts: &[String]) -> Result<String, Failure> {
+    let files = Folder::init(dir, &Host::parse_lists(hosts).map_err(Failure::usage)?)?;
+    let lines: String = files.iter().map(|file| format!("  {}\n", file.display())).collect();
+    let servers = if files.is_empty() {
+        "`pohmelfs keys server HOST` makes the key of a machine that runs servers.\n".to_owned()
+    } else {
+        format!("Copy each key to its host. {SERVER_USE}{lines}")
+    };
+    Ok(format!(
+        "The authority is in {}. Keep it secret, and keep a backup.\nYour own key is {}\n\n{servers}",
+        dir.display(),
+        Folder::file(dir, ADMIN).display()
+    ))
+}
+
+impl ClientArgs {
+    fn entry(&self) -> Result<Entry, Failure> {
+        let mut entry =
+            Entry::new(&self.name, if self.admin { KeyRole::Admin } else { KeyRole::Client }, self.days);
+        if let Some(path) = &self.path {
+            if !path.starts_with('/') {
+                return Err(Failure::usage(format!(
+                    "--path {path:?}: give a directory of the cluster that begins with /"
+                )));
+            }
+            let names = path.split('/').filter(|name| !matches!(*name, "" | "."));
+            let path: String = names.flat_map(|name| ["/", name]).collect();
+            entry.key.path = Some(path).filter(|path| !path.is_empty());
+        }
+        entry.key.read_only = self.read_only;
+        entry.key.users = match self.uid {
+            Some(uid) => KeyUsers::Only { uid, gid: self.gid.unwrap_or(uid) },
+            None if self.squash_root => KeyUsers::SquashRoot,
+            None => KeyUsers::Any,
+        };
+        Ok(entry)
+    }
+}
+
+fn list(entries: &[Entry], json: bool) -> String {
+    let state = |entry: &Entry| match () {
+        () if entry.revoked => "revoked",
+        () if entry.key.expires < wall_clock() => "expired",
+        () if entry.key.expires_soon(wall_clock()) => "expiring",
+        () => "valid",
+    };
+    let users = |key: &KeyInfo| match key.users {
+        KeyUsers::Any => "any".to_owned(),
+        KeyUsers::SquashRoot => "squash-root".to_owned(),
+        KeyUsers::Only { uid, gid } => format!("{uid}:{gid}"),
+    };
+    let path = |key: &KeyInfo| key.path.clone().unwrap_or_else(|| "/".to_owned());
+    if json {
+        let each = entries.iter().map(|entry @ Entry { key, .. }| {
+            json!({
+                "name": key.name, "serial": key.serial.to_string(), "role": key.role.to_string(),
+                "path": path(key), "read_only": key.read_only, "users": users(key),
+                "expires": key.expires.secs(), "state": state(entry),
+            })
+        });
+        return format!("{:#}\n", each.collect::<serde_json::Value>());
+    }
+    let rows = entries.iter().map(|entry @ Entry { key, .. }| {
+        let files = path(key) + if key.read_only { " (read-only)" } else { "" };
+        let expires = text::local(key.expires).format("%Y-%m-%d").to_string();
+        let (role, serial) = (key.role.to_string(), key.serial.to_string());
+        [key.name.as_str(), &role, &files, &users(key), &expires, state(entry), &serial]
+            .map(Cell::new)
+            .to_vec()
+    });
+    status::table(&["name", "role", "files", "users", "expires", "state", "serial"], rows, &[], None)
+}
+
+fn renew(folder: Folder, args: &RenewArgs) -> Result<String, Failure> {
+    let mut chosen: Vec<usize> = args.names.iter().map(|name| folder.find(name)).collect::<Result<_, _>>()?;
+    if let Some(entry) = chosen.iter().map(|index| &folder.entries[*index]).find(|entry| entry.revoked) {
+        return Err(Failure::usage(format!("the key {} was revoked: make a new one", entry.key.name)));
+    }
+    if chosen.is_empty() {
+        chosen.extend((0..folder.entries.len()).filter(|index| !folder.entries[*index].revoked));
+    }
+    let mut folder = match () {
+        () if args.new_authority => folder.with_new_authority()?,
+        () if args.drop_old_authority => folder.without_old_authority()?,
+        () => folder,
+    };
+    let mut report = "Copy each file over the old one on its machine. Nothing needs a restart.\n".to_owned();
+    for index in chosen {
+        let days = &mut folder.entries[index].days;
+        *days = args.days.unwrap_or(*days);
+        let again = |why| Failure::new(format!("{why}; `pohmelfs keys renew` writes the files again"));
+        report += &format!("  {}\n", folder.issue(index).map_err(again)?.display());
+    }
+    if args.new_authority {
+        report += "Once every machine has its file: pohmelfs keys renew --drop-old-authority\n";
+    }
+    Ok(report)
+}
+
+async fn revoke(global: &Global, dir: &Path, name: &str) -> Result<String, Failure> {
+    // With a serial, it also works far from the authority.
+    let (serial, listed) = match name.parse::<KeySerial>() {
+        Ok(serial) if !Folder::exists(dir) => (serial, None),
+        _ => {
+            let folder = Folder::open(dir)?;
+            let index = folder.find(name)?;
+            (folder.entries[index].key.serial, Some((folder, index)))
+        }
+    };
+    if global.key()?.is_some_and(|key| key.info().serial == serial) {
+        return Err(Failure::usage(
+            "this command uses that key itself: make another with `pohmelfs keys client NAME --admin`, and give it with --key",
+        ));
+    }
+    let client = connect(global, ClientOptions::default()).await?;
+    let revoked = client.revoke_key(serial).await;
+    client.close().await;
+    revoked?;
+    if let Some((mut folder, index)) = listed {
+        folder.entries[index].revoked = true;
+        folder.save()?;
+    }
+    Ok(format!("The key {name} is revoked. Its connections end within seconds.\n"))
+}

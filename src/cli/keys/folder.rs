@@ -1,0 +1,227 @@
+//! [`Folder`]: the directory in which an operator keeps the authority and its keys.
+//!
+//! ```text
+//! authority.secret    signs keys
+//! authority.crt       for browsers and curl; not secret
+//! keys.json           what each key says, so that it can be renewed and revoked without its file
+//! NAME.key            each key
+//! ```
+//!
+//! Holds: a file is replaced in one step, and is never open to other users; a key is listed before its file
+//! exists, so every key can be revoked; one command at a time uses the directory.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use super::own::forbid_core_files;
+use crate::cli::Failure;
+use crate::config::Host;
+use crate::net::{Authority, read_secret};
+use crate::runtime;
+use crate::types::{KeyInfo, KeyRole, KeySerial, Timestamp};
+
+/// The name of the directory, unless a command names another.
+pub(in crate::cli) const FOLDER: &str = "pohmelfs-keys";
+/// The name of the first key.
+pub(in crate::cli) const ADMIN: &str = "admin";
+/// How long a key is valid by default. A server whose key expires is cut off, so this is long.
+pub(super) const DAYS: u16 = 1826;
+/// A key is valid from this many days before it was made, so that a clock may be wrong by a day.
+const EARLY_DAYS: i64 = 2;
+const DAY_SECS: i64 = 86_400;
+const AUTHORITY: &str = "authority.secret";
+const LIST: &str = "keys.json";
+
+/// One key of the list.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Entry {
+    pub(super) key: KeyInfo,
+    /// The names under which browsers reach a server.
+    pub(super) hosts: Vec<String>,
+    /// How long each of its certificates is valid.
+    pub(super) days: u16,
+    pub(super) revoked: bool,
+}
+
+impl Entry {
+    pub(super) fn new(name: &str, role: KeyRole, days: u16) -> Self {
+        let key = KeyInfo::new(KeySerial(runtime::random_u64()), name.trim().to_ascii_lowercase(), role);
+        Self { key, hosts: Vec::new(), days, revoked: false }
+    }
+
+    pub(super) fn of_server(host: &Host, aliases: &[Host], days: u16) -> Self {
+        let names = aliases.iter().map(Host::name).chain([host.name(), "localhost", "127.0.0.1"]);
+        let name = host.label();
+        let entry = Self::new(name.trim_start_matches('-'), KeyRole::Server, days);
+        Self { hosts: names.map(str::to_owned).collect(), ..entry }
+    }
+}
+
+/// The open directory.
+pub(in crate::cli) struct Folder {
+    path: PathBuf,
+    authority: Authority,
+    pub(super) entries: Vec<Entry>,
+    _lock: File,
+}
+
+impl Folder {
+    /// Makes what is missing of: the directory, the authority, an admin's key, and a key for each host.
+    /// Returns the files of the hosts.
+    pub(in crate::cli) fn init(path: &Path, hosts: &[Host]) -> Result<Vec<PathBuf>, Failure> {
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(at(path))?;
+        let lock = lock(path)?;
+        // If only the authority was moved to a safe place, a new one would not fit the keys.
+        if !path.join(AUTHORITY).exists() && !path.join(LIST).exists() {
+            save_authority(path, &Authority::new()?)?;
+        }
+        let mut folder = Self::read(path, lock)?;
+        folder.add_missing(Entry::new(ADMIN, KeyRole::Admin, DAYS))?;
+        hosts.iter().map(|host| folder.add_missing(Entry::of_server(host, &[], DAYS))).collect()
+    }
+
+    /// The file of the key `name` in the directory `path`.
+    pub(in crate::cli) fn file(path: &Path, name: &str) -> PathBuf {
+        path.join(format!("{name}.key"))
+    }
+
+    pub(super) fn exists(path: &Path) -> bool {
+        !matches!(path.join(AUTHORITY).try_exists(), Ok(false))
+    }
+
+    pub(super) fn open(path: &Path) -> Result<Self, Failure> {
+        if !Self::exists(path) {
+            return Err(Failure::usage(format!(
+                "{} has no {AUTHORITY}: name the directory of the keys with --dir, or begin with `pohmelfs keys init`",
+                path.display()
+            )));
+        }
+        Self::read(path, lock(path)?)
+    }
+
+    fn read(path: &Path, lock: File) -> Result<Self, Failure> {
+        let (secret, list) = (path.join(AUTHORITY), path.join(LIST));
+        let authority = Authority::from_text(&read_secret(&secret)?).map_err(|e| e.at(&secret))?;
+        let entries = match fs::read(&list) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            read => read.and_then(|json| Ok(serde_json::from_slice(&json)?)).map_err(at(&list))?,
+        };
+        Ok(Self { path: path.to_owned(), authority, entries, _lock: lock })
+    }
+
+    /// The index of the newest key with this name, or of the key with this serial.
+    pub(super) fn find(&self, word: &str) -> Result<usize, Failure> {
+        let is_meant =
+            |entry: &Entry| entry.key.name.eq_ignore_ascii_case(word) || word.parse() == Ok(entry.key.serial);
+        let unknown = || Failure::usage(format!("there is no key {word}: `pohmelfs keys list` shows all"));
+        self.entries.iter().rposition(is_meant).ok_or_else(unknown)
+    }
+
+    fn in_use(&self, name: &str) -> Option<usize> {
+        self.entries.iter().position(|entry| entry.key.name == name && !entry.revoked)
+    }
+
+    fn add_missing(&mut self, entry: Entry) -> Result<PathBuf, Failure> {
+        let file = Self::file(&self.path, &entry.key.name);
+        match self.in_use(&entry.key.name).filter(|index| self.entries[*index].key.role == entry.key.role) {
+            Some(_) if file.exists() => Ok(file),
+            Some(index) => self.issue(index),
+            None => self.add(entry),
+        }
+    }
+
+    /// Makes a new key, and returns its file.
+    pub(super) fn add(&mut self, entry: Entry) -> Result<PathBuf, Failure> {
+        let name = &entry.key.name;
+        if self.in_use(name).is_some() {
+            return Err(Failure::usage(format!(
+                "there is a key {name} already: take another name, or use `pohmelfs keys renew|revoke {name}`"
+            )));
+        }
+        let file = Self::file(&self.path, name);
+        if file.exists() && self.find(name).is_err() {
+            return Err(Failure::usage(format!(
+                "{} exists: move it away, or take another name",
+                file.display()
+            )));
+        }
+        self.entries.push(entry);
+        self.issue(self.entries.len() - 1)
+    }
+
+    /// Writes the file of a key, valid from now on.
+    pub(super) fn issue(&mut self, index: usize) -> Result<PathBuf, Failure> {
+        let in_days = |days: i64| Timestamp::from_parts(runtime::wall_clock().secs() + days * DAY_SECS, 0);
+        let Entry { key, hosts, days, .. } = &mut self.entries[index];
+        (key.begins, key.expires) = (in_days(-EARLY_DAYS), in_days((*days).into()));
+        let (file, text) = (Self::file(&self.path, &key.name), self.authority.issue_for(key, hosts)?);
+        self.save()?;
+        write_secret(&file, text.as_bytes(), None)?;
+        Ok(file)
+    }
+
+    pub(super) fn save(&self) -> Result<(), Failure> {
+        write_secret(
+            &self.path.join(LIST),
+            &serde_json::to_vec_pretty(&self.entries).map_err(Failure::new)?,
+            None,
+        )
+    }
+
+    /// The first step of a change of the authority.
+    pub(super) fn with_new_authority(self) -> Result<Self, Failure> {
+        if self.authority.has_former() {
+            return Err(Failure::usage(
+                "a change of the authority has begun already: once every machine has its new key, end it with \
+                 `pohmelfs keys renew --drop-old-authority`",
+            ));
+        }
+        let authority = self.authority.successor()?;
+        save_authority(&self.path, &authority)?;
+        Ok(Self { authority, ..self })
+    }
+
+    /// The second step.
+    pub(super) fn without_old_authority(self) -> Result<Self, Failure> {
+        if !self.authority.has_former() {
+            return Err(Failure::usage(
+                "there is no old authority: `pohmelfs keys renew --new-authority` begins a change",
+            ));
+        }
+        let authority = self.authority.without_former();
+        save_authority(&self.path, &authority)?;
+        Ok(Self { authority, ..self })
+    }
+}
+
+fn lock(path: &Path) -> Result<File, Failure> {
+    forbid_core_files()?;
+    File::open(path).and_then(|dir| dir.lock().map(|()| dir)).map_err(at(path))
+}
+
+fn save_authority(path: &Path, authority: &Authority) -> Result<(), Failure> {
+    write_secret(&path.join("authority.crt"), authority.certificates().as_bytes(), None)?;
+    write_secret(&path.join(AUTHORITY), authority.to_text().as_bytes(), None)
+}
+
+/// Replaces `file` durably by one that only its owner may read: the user `owner`, or else the caller.
+pub(in crate::cli) fn write_secret(file: &Path, bytes: &[u8], owner: Option<u32>) -> Result<(), Failure> {
+    let new = file.with_file_name(format!(".new-{:016x}", runtime::random_u64()));
+    let mut opened = File::options().write(true).create_new(true).mode(0o600).open(&new).map_err(at(file))?;
+    let written = std::os::unix::fs::fchown(&opened, owner, None)
+        .and_then(|()| opened.write_all(bytes))
+        .and_then(|()| opened.sync_all())
+        .and_then(|()| fs::rename(&new, file));
+    if written.is_err() {
+        fs::remove_file(&new).map_err(at(&new))?;
+    }
+    written.and_then(|()| File::open(file.with_file_name("."))?.sync_all()).map_err(at(file))
+}
+
+fn at(path: &Path) -> impl Fn(io::Error) -> Failure {
+    move |error| Failure::new(format!("{}: {error}", path.display()))
+}

@@ -1,0 +1,6 @@
+//! The keys of a cluster: `commands` makes, lists, renews and revokes them in a `folder`; `own` finds the key
+//! with which any other command connects.
+
+pub(super) mod commands;
+pub(super) mod folder;
+pub(super) mod own;

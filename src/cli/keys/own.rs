@@ -1,0 +1,60 @@
+//! Finds the key of this process.
+//!
+//! Holds: a process that has read a key writes no core file.
+
+use std::path::{Path, PathBuf};
+
+use rustix::process::{DumpableBehavior, set_dumpable_behavior};
+
+use crate::cli::{Failure, Global};
+use crate::config::{MACHINE_FILE, Machine, Source};
+use crate::net::{Key, KeyError};
+
+impl From<KeyError> for Failure {
+    fn from(error: KeyError) -> Self {
+        Self::usage(error)
+    }
+}
+
+pub(super) fn forbid_core_files() -> Result<(), Failure> {
+    set_dumpable_behavior(DumpableBehavior::NotDumpable)
+        .map_err(|e| Failure::new(format!("cannot keep the key out of core files: {e}")))
+}
+
+/// The key of a server; none if `file` is empty.
+pub(in crate::cli) fn of_server(file: &Path, allow_keyless: bool) -> Result<Option<Key>, Failure> {
+    let key = Key::of_server(file, allow_keyless)?;
+    key.map(|key| forbid_core_files().map(|()| key)).transpose()
+}
+
+impl Global {
+    /// The file that `--key` or `POHMELFS_KEY` names.
+    pub(crate) fn named_key(&self) -> Option<PathBuf> {
+        let of_variable = || std::env::var_os("POHMELFS_KEY").filter(|file| !file.is_empty());
+        self.key_file.clone().or_else(|| of_variable().map(PathBuf::from))
+    }
+
+    /// The key that the command names; or else that of this machine, if the command is for its cluster.
+    ///
+    /// # Errors
+    /// That key cannot be used.
+    pub(crate) fn key(&self) -> Result<Option<Key>, Failure> {
+        if let Some(file) = self.named_key() {
+            forbid_core_files()?;
+            return Ok(Some(Key::load(file)?));
+        }
+        // Most machines have no such file, and `servers` reports its mistakes where they matter.
+        let source = Source { file: Some(MACHINE_FILE.into()), ..Source::default() };
+        let Ok(machine) = Machine::load(&source) else { return Ok(None) };
+        let (own, asked) = (machine.cluster(), self.servers()?);
+        let is_own = asked.iter().any(|asked| own.iter().any(|own| own.eq_ignore_ascii_case(&asked.0)));
+        let Some(server) = machine.servers().next().filter(|_| is_own) else { return Ok(None) };
+        match of_server(&server.key_file, server.allow_keyless) {
+            Err(_) if server.allow_keyless => Ok(None),
+            Err(why) if !rustix::process::geteuid().is_root() => {
+                Err(Failure::usage(format!("{why}; run this as root, or give --key FILE")))
+            }
+            found => found,
+        }
+    }
+}

@@ -1,0 +1,39 @@
+//! Asks for a token before a route tells names of files, on a server that requires keys.
+//!
+//! Holds: a token counts only over TLS or from this machine, so nobody gets used to sending it openly.
+
+use axum::extract::{ConnectInfo, Request, State};
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::middleware::Next;
+use axum::response::Response;
+
+use super::answer::{code, refuse};
+use super::listener::Privacy;
+use crate::net::Key;
+
+pub(super) async fn guard(
+    State(key): State<Option<Key>>,
+    ConnectInfo(privacy): ConnectInfo<Privacy>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let Some(key) = key.filter(|key| !key.allows_keyless()) else { return next.run(request).await };
+    if !privacy.is_private() {
+        let hint = "use https:// with the same host and port";
+        return refuse(StatusCode::FORBIDDEN, code::NEEDS_TLS, "names of files are sent only over TLS", hint);
+    }
+    let what = match token(&request).map(|token| key.check_login(token)) {
+        Some(Ok(())) => return next.run(request).await,
+        Some(Err(error)) => error.to_string(),
+        None => "names of files need a login".to_owned(),
+    };
+    let hint = "`pohmelfs keys login` prints a token; send it as `Authorization: Bearer TOKEN`";
+    let mut response = refuse(StatusCode::UNAUTHORIZED, code::NEEDS_LOGIN, what, hint);
+    response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+    response
+}
+
+fn token(request: &Request) -> Option<&[u8]> {
+    let (scheme, token) = request.headers().get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim().as_bytes())
+}

@@ -1,0 +1,129 @@
+//! Keys for HTTP: TLS without a certificate of the caller, and tokens in its place.
+//!
+//! A token is an end time, signed by a key, with the certificates of that key. Holds: every server can check
+//! it without a shared secret; it ends with its key; it opens nothing but HTTP.
+
+use std::sync::Arc;
+
+use ring::signature::{ECDSA_P256_SHA256_ASN1, ED25519, UnparsedPublicKey};
+use rustls::pki_types::CertificateDer;
+use rustls::server::WebPkiClientVerifier;
+use rustls::{ServerConfig, SignatureScheme};
+use serde::{Deserialize, Serialize};
+
+use crate::runtime::wall_clock;
+use crate::types::{KeyInfo, KeyUsers, Timestamp, codec};
+
+use super::certificate::{from_hex, public_key, to_hex};
+use super::contents::{explain, serving};
+use super::file::KeyError;
+use super::key::Key;
+
+/// Longest token. One has about 1500 digits.
+const TOKEN_LEN_MAX: usize = 32 << 10;
+
+#[derive(Serialize, Deserialize)]
+struct Token {
+    until: Timestamp,
+    signature: Vec<u8>,
+    chain: Vec<Vec<u8>>,
+}
+
+/// What a key signs. What it signs for TLS begins with spaces, so neither can stand for the other.
+fn message(until: Timestamp) -> Vec<u8> {
+    format!("POHMELFS login until {}", until.0).into_bytes()
+}
+
+/// HTTP shows all names, whatever the permissions are.
+fn sees_all(info: &KeyInfo) -> Result<(), KeyError> {
+    if info.path.is_some() || info.users != KeyUsers::Any {
+        return Err(KeyError::new("a key that is bound to a directory or to users cannot log in"));
+    }
+    Ok(())
+}
+
+impl Key {
+    /// A token that HTTP accepts `until` then.
+    ///
+    /// # Errors
+    /// This key may not see all files.
+    pub fn login(&self, until: Timestamp) -> Result<String, KeyError> {
+        sees_all(&self.info())?;
+        self.sign_token(until)
+    }
+
+    fn sign_token(&self, until: Timestamp) -> Result<String, KeyError> {
+        let own = self.contents().own.clone();
+        let signer =
+            own.key.choose_scheme(&[SignatureScheme::ECDSA_NISTP256_SHA256, SignatureScheme::ED25519]);
+        let signer = signer.ok_or_else(|| KeyError::new("this kind of key cannot sign a token"))?;
+        let signature = signer.sign(&message(until)).map_err(KeyError::new)?;
+        let token = Token { until, signature, chain: own.cert.iter().map(|one| one.to_vec()).collect() };
+        Ok(to_hex(&codec::encode(&token).map_err(KeyError::new)?))
+    }
+
+    /// Checks a token of another key.
+    ///
+    /// # Errors
+    /// Why it is refused.
+    pub fn check_login(&self, token: &[u8]) -> Result<(), KeyError> {
+        let broken = || KeyError::new("this is not a whole token");
+        let bytes = Some(token).filter(|token| token.len() <= TOKEN_LEN_MAX).and_then(from_hex);
+        let Token { until, signature, chain } =
+            codec::decode(&bytes.ok_or_else(broken)?).map_err(|_| broken())?;
+        let public = chain.first().and_then(|holder| public_key(holder)).ok_or_else(broken)?;
+        let signed = message(until);
+        UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, public)
+            .verify(&signed, &signature)
+            .or_else(|_| UnparsedPublicKey::new(&ED25519, public).verify(&signed, &signature))
+            .map_err(|_| broken())?;
+        let chain: Vec<CertificateDer<'_>> = chain.into_iter().map(Into::into).collect();
+        let info = self
+            .judge(&chain)
+            .map_err(|e| KeyError::new(format!("the key of this token {}", explain(&e))))?;
+        if wall_clock() > until {
+            return Err(KeyError::new("this token has expired"));
+        }
+        sees_all(&info)
+    }
+
+    /// The settings for a TLS connection of a browser.
+    ///
+    /// # Errors
+    /// rustls refuses them.
+    pub async fn for_browsers(&self) -> Result<Arc<ServerConfig>, rustls::Error> {
+        serving(&self.fresh().await.own, WebPkiClientVerifier::no_client_auth())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::Authority;
+    use super::*;
+    use crate::types::{KeyRole, KeySerial};
+
+    #[test]
+    fn a_token_holds_only_unchanged_in_time_and_from_a_key_that_sees_all() {
+        let authority = Authority::new().unwrap();
+        let server = authority.key(&KeyInfo::new(KeySerial(1), "host", KeyRole::Server)).unwrap();
+        let client = KeyInfo::new(KeySerial(2), "laptop", KeyRole::Client);
+        let (key, soon) = (authority.key(&client).unwrap(), wall_clock().plus_millis(3_600_000));
+        let said = |token: &str| format!("{:?}", server.check_login(token.as_bytes()));
+        assert_eq!(said(&key.login(soon).unwrap().to_uppercase()), "Ok(())");
+
+        let old = key.login(Timestamp(1)).unwrap();
+        assert!(said(&old).contains("token has expired"));
+        let old: Token = codec::decode(&from_hex(old.as_bytes()).unwrap()).unwrap();
+        assert!(
+            said(&to_hex(&codec::encode(&Token { until: soon, ..old }).unwrap())).contains("not a whole")
+        );
+        let foreign = Authority::new().unwrap().key(&client).unwrap();
+        assert!(said(&foreign.login(soon).unwrap()).contains("another authority"));
+        for (path, users) in [(Some("/a".to_owned()), KeyUsers::Any), (None, KeyUsers::SquashRoot)] {
+            let bound = authority.key(&KeyInfo { path, users, ..client.clone() }).unwrap();
+            assert!(said(&bound.sign_token(soon).unwrap()).contains("cannot log in"));
+        }
+        server.set_revoked([client.serial].into());
+        assert!(said(&key.login(soon).unwrap()).contains("was revoked"));
+    }
+}

@@ -1,0 +1,113 @@
+//! The callers of a server, and what an operator should know about their keys and about its own.
+//!
+//! The status of each server shows these notes. Holds: their number is bounded.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+
+use crate::runtime::wall_clock;
+use crate::types::{ClusterId, KeyInfo, NodeId};
+use crate::wire::{Class, Program, Role};
+
+use super::keys::Key;
+
+/// Most callers that are named.
+const NAMED_MAX: usize = 10;
+
+/// How a peer has shown that it belongs to the cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Proof {
+    /// Not at all: this server has no key, or still lets in peers without one.
+    Keyless,
+    /// It has no key, but came over the Unix socket, which only root of this machine can open.
+    LocalRoot,
+    /// With this key.
+    Key(Arc<KeyInfo>),
+}
+
+/// The peer of a connection, as described by its hello.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PeerInfo {
+    /// Where the connection comes from.
+    pub remote: SocketAddr,
+    /// Its role.
+    pub role: Role,
+    /// What the connection carries.
+    pub class: Class,
+    /// Its cluster, if it knows one. The same as ours, unless we knew none when the connection began.
+    pub cluster: Option<ClusterId>,
+    /// Its node id, if it has one.
+    pub node: Option<NodeId>,
+    /// Its name, for logs.
+    pub name: String,
+    /// Its program and version.
+    pub program: Program,
+    /// The protocol version agreed with the peer. It is sent nothing that later versions added.
+    pub version: u16,
+    /// What it has proved. All that its hello says is only a claim.
+    pub proof: Proof,
+}
+
+/// The callers of a server.
+#[derive(Debug, Default)]
+pub(super) struct Visitors(Mutex<Vec<Weak<PeerInfo>>>);
+
+impl Visitors {
+    /// Lists `peer` for as long as the result lives.
+    pub(super) fn enter(&self, peer: PeerInfo) -> Arc<PeerInfo> {
+        let (peer, mut all) = (Arc::new(peer), self.0.lock());
+        if all.len() == all.capacity() {
+            all.retain(|peer| peer.strong_count() > 0);
+        }
+        all.push(Arc::downgrade(&peer));
+        peer
+    }
+
+    /// The notes of a server that listens at `local`.
+    pub(super) fn notes(&self, key: Option<&Key>, local: SocketAddr) -> Vec<String> {
+        let Some(key) = key else {
+            let open = "no key: everybody who reaches the port may read and change all files; see \
+                        `pohmelfs keys --help`";
+            return Vec::from_iter((!local.ip().to_canonical().is_loopback()).then(|| open.to_owned()));
+        };
+        let mut notes = Vec::from_iter(expiry(&key.info()));
+        if key.allows_keyless() {
+            notes.push(
+                "`allow_keyless` lets everybody in: remove it once all servers and clients have keys".into(),
+            );
+        }
+        if key.has_two_authorities() {
+            notes.push(
+                "the old authority still counts: once every machine has its new key, run `pohmelfs keys \
+                        renew --drop-old-authority`"
+                    .into(),
+            );
+        }
+        let peers: Vec<_> = self.0.lock().iter().filter_map(Weak::upgrade).collect();
+        let of_peers = peers.iter().filter_map(|peer| match &peer.proof {
+            Proof::Key(info) => expiry(info),
+            // Root needs no key here, but will need one for the servers of other machines.
+            _ => key
+                .allows_keyless()
+                .then(|| format!("{:?} at {} is connected without a key", peer.name, peer.remote.ip())),
+        });
+        let of_peers: BTreeSet<String> = of_peers.filter(|note| !notes.contains(note)).collect();
+        notes.extend(of_peers.into_iter().take(NAMED_MAX));
+        notes
+    }
+}
+
+fn expiry(key: &KeyInfo) -> Option<String> {
+    let (name, at) = (&key.name, wall_clock());
+    key.expires_soon(at).then(|| {
+        let when = match (key.expires.secs() - at.secs()).div_euclid(86_400) {
+            ..0 => "has expired".to_owned(),
+            0 => "expires within a day".to_owned(),
+            days => format!("expires within {} days", days + 1),
+        };
+        format!("the key {name} {when}: run `pohmelfs keys renew {name}`, and copy the file")
+    })
+}
