@@ -12,6 +12,7 @@
 
 mod messages;
 mod owners;
+pub(crate) mod policies;
 pub(crate) mod rights;
 mod samples;
 pub(crate) mod upkeep;

@@ -8,6 +8,8 @@
 mod namespace_support;
 #[path = "namespace_support/restored.rs"]
 mod restored;
+#[path = "namespace_support/rewriting.rs"]
+mod rewriting;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -22,9 +22,9 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("runtime", &["types", "wire"]),
     ("net", &["types", "wire", "runtime"]),
     ("config", &["types", "wire"]),
-    ("meta", &["types", "namespace", "placement", "wire", "runtime", "net", "config"]),
-    ("data", &["types", "placement", "wire", "runtime", "net", "config"]),
     ("client", &["types", "namespace", "placement", "wire", "runtime", "net"]),
+    ("meta", &["types", "namespace", "placement", "wire", "runtime", "net", "config", "client"]),
+    ("data", &["types", "placement", "wire", "runtime", "net", "config"]),
     ("mount", &["types", "placement", "wire", "runtime", "net", "config", "client"]),
     ("http", &["types", "wire", "runtime", "net", "config"]),
     (

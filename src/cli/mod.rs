@@ -134,7 +134,7 @@ Examples:
     Top(top::TopArgs),
     /// Add, drain, replace and remove servers while the cluster runs, and choose the leader
     Cluster(cluster::ClusterArgs),
-    /// Show or change the number of replicas and the write rule
+    /// Show or change how files are stored: replicas, erasure coding
     Policy(cluster::PolicyArgs),
     /// Show the background work: repair, drain, rebalance, scrub; pause, resume or limit it
     Workers(cluster::WorkersArgs),

@@ -25,6 +25,7 @@ use crate::wire::{Applied, RpcError};
 
 use super::blocks::budget::FailedLen;
 use super::blocks::data_servers::DataServers;
+use super::blocks::known_policies::KnownPolicies;
 use super::blocks::sector_cache::SectorCache;
 use super::claims::Claims;
 use super::error::ClientError;
@@ -64,6 +65,7 @@ pub(super) struct Core {
     beside: Beside,
     pub(super) tokens: Arc<Tokens>,
     pub(super) data: DataServers,
+    pub(super) policies: KnownPolicies,
     /// Free units of [`super::blocks::budget`] for blocks in flight.
     pub(super) budget: Arc<Semaphore>,
     /// Free units for blocks that are read ahead.
@@ -126,6 +128,7 @@ impl Core {
             data: DataServers::new(options.label.clone(), key, tokens.clone(), Handle::current()),
             tokens,
             budget,
+            policies: KnownPolicies::default(),
             ahead: Arc::new(Semaphore::new(super::blocks::budget::units(options.read_ahead_max))),
             sectors: SectorCache::new(options.cache_max),
             records: Arc::default(),
@@ -164,6 +167,7 @@ impl Core {
 
     pub(super) fn saw_epoch(&self, epoch: Epoch) {
         if epoch > self.epoch() {
+            self.policies.saw(epoch);
             self.map_wanted.notify_one();
         }
     }

@@ -128,6 +128,9 @@ pub struct MetaTimers {
     pub down_ms: u64,
     /// A data server that is `Down` and has been silent for this long is replaced in its groups by others.
     pub repair_ms: u64,
+    /// A file is compacted or converted once it has not changed for this long. A file that keeps changing
+    /// waits ten times as long.
+    pub rewrite_ms: u64,
     /// Time after which a request that finds no leader is answered with an error, unless its client has set a
     /// shorter deadline.
     pub request_ms: u64,
@@ -146,6 +149,7 @@ impl Default for MetaTimers {
             suspect_ms: 1_500,
             down_ms: 10_000,
             repair_ms: 600_000,
+            rewrite_ms: 60_000,
             request_ms: 10_000,
             reclaim_grace_ms: 24 * 3_600_000,
         }
@@ -424,6 +428,7 @@ impl MetaTimers {
             let allowed = format!("above timers.suspect_ms ({}), up to 3600000", self.suspect_ms);
             found.add(ConfigError::value("timers.down_ms", self.down_ms, allowed));
         }
+        found.note(check_range("timers.rewrite_ms", self.rewrite_ms, 100, 24 * 3_600_000));
         found.note(check_range("timers.repair_ms", self.repair_ms, 1_000, 30 * 24 * 3_600_000));
         if self.request_ms <= self.election_ms_max || self.request_ms > 600_000 {
             let allowed = format!(

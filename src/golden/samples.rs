@@ -317,6 +317,7 @@ pub(super) fn ops() -> Vec<Op> {
     ]);
     all.extend(restore_steps().into_iter().map(Op::Restore));
     all.extend(super::rights::steps().map(Op::Rights));
+    all.extend(super::policies::steps().map(Op::Rewrite));
     all.extend(super::upkeep::steps().map(Op::Upkeep));
     all.push(Op::EndClaims(claims()));
     all

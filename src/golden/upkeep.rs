@@ -1,8 +1,8 @@
 //! Samples of the commands and messages of the upkeep: one of each variant.
 
 use crate::types::{
-    BlockId, BlockRef, Capacity, Checksum, Drain, Epoch, Group, GroupId, Job, NodeId, Orders, SessionId,
-    UpkeepStep,
+    BlockId, BlockRef, Capacity, Checksum, Drain, Epoch, FilesOrder, Group, GroupId, Job, NodeId, Orders,
+    SessionId, UpkeepStep,
 };
 use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::upkeep::{Comparison, Duties, Home, Order, Ordered, Progress, Report};
@@ -12,7 +12,11 @@ const BLOCK: BlockId = BlockId { session: SessionId(7), index: 300 };
 const DRAIN: Drain = Drain { successor: Some(NodeId(104)), gives_up: true };
 
 pub(crate) fn orders() -> Orders {
-    Orders { drains: [(NODE, DRAIN)].into(), paused: Job::ALL.into(), rate_max: 1 << 20 }
+    Orders {
+        drains: [(NODE, DRAIN)].into(),
+        paused: [Job::Repair, Job::Drain, Job::Rebalance, Job::Scrub].into(),
+        rate_max: 1 << 20,
+    }
 }
 
 pub(super) fn steps() -> [UpkeepStep; 5] {
@@ -54,8 +58,12 @@ pub(super) fn requests() -> Vec<MetaRequest> {
         Order::Limit(1 << 20),
     ];
     let mut all = vec![MetaRequest::Report(report), MetaRequest::Homes { node: NODE, blocks: vec![BLOCK] }];
-    all.extend(orders.into_iter().chain(Job::ALL.map(Order::Pause)).map(MetaRequest::Order));
+    all.extend(
+        orders.into_iter().chain(self::orders().paused.into_iter().map(Order::Pause)).map(MetaRequest::Order),
+    );
     all.extend(["2", "4+2"].map(|class| MetaRequest::Order(Order::Class(class.parse().unwrap()))));
+    all.extend([Order::Pause(Job::Rewrite), Order::Files(FilesOrder::Dumping)].map(MetaRequest::Order));
+    all.push(super::policies::request());
     all
 }
 
@@ -66,6 +74,7 @@ pub(super) fn replies() -> Vec<MetaReply> {
     let mut all = vec![
         MetaReply::Duties(Duties { compare_at: Epoch(4), rate_max: 1 << 20, scrubs: true }),
         MetaReply::Homes(homes),
+        super::policies::reply(),
     ];
     all.extend(
         [Ordered::Done, Ordered::Already, Ordered::Later, Ordered::Refused("no".into())]

@@ -8,7 +8,7 @@
 //! answers the requests of data servers. `membership` adds and removes metadata servers, `backup` dumps and
 //! restores the state, `leases` and `recalls` keep the answers true that clients may reuse, `status` reports
 //! how the server and the cluster are, `upkeep` moves blocks between data servers.
-//! `claims` makes a writer publish what other clients need.
+//! `claims` makes a writer publish what other clients need. `rewrite` compacts and converts files.
 //!
 //! Each part owns its state and is handed what it needs. Only `updates`, `worker` and `status` see
 //! the whole `service`: they bring its parts together.
@@ -41,6 +41,7 @@ mod quorum;
 pub mod raft;
 mod reader;
 mod recalls;
+mod rewrite;
 mod server;
 mod service;
 pub mod state;

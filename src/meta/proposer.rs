@@ -20,7 +20,7 @@ use super::recalls::Turn;
 use super::state::State;
 use crate::namespace::{self, Command, Op, Reply};
 use crate::runtime::{self, Instant, Tasks};
-use crate::types::{NodeAddress, RestoreStep, Timestamp, Update, codec};
+use crate::types::{NodeAddress, RestoreStep, RewriteStep, Timestamp, Update, codec};
 use crate::wire::RpcError;
 
 /// Most operations that wait for a place in an entry: more than all clients of a busy cluster have in flight.
@@ -203,6 +203,7 @@ fn weight(op: &Op) -> usize {
         Op::Client { update: Update::RemoveXattr(remove), .. } => remove.name.len(),
         Op::Client { update: Update::OpenSession(open), .. } => open.label.len(),
         Op::Client { update: Update::SetLabel(set), .. } => set.label.len(),
+        Op::Rewrite(RewriteStep::Swap { pieces, .. }) => 48 * pieces.len(),
         Op::Restore(RestoreStep::Part { records, .. }) => records.len(),
         _ => 0,
     }

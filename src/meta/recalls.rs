@@ -212,7 +212,15 @@ impl Recalls {
         update: &Update,
         own: Own<'_>,
     ) -> Result<Option<Turn>, RpcError> {
-        let touched = Touched::by(update);
+        self.recall_touched(Touched::by(update), own).await
+    }
+
+    /// As [`Recalls::recall`], for any command.
+    pub(super) async fn recall_touched(
+        self: &Arc<Self>,
+        touched: Touched,
+        own: Own<'_>,
+    ) -> Result<Option<Turn>, RpcError> {
         if touched == Touched::default() {
             return Ok(None);
         }

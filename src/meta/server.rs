@@ -265,6 +265,7 @@ fn leader_config(config: &MetaConfig, configured: Vec<MetaNode>) -> LeaderConfig
             down_after: Duration::from_millis(config.timers.down_ms),
         },
         repair_after: Duration::from_millis(config.timers.repair_ms),
+        rewrite_after: Duration::from_millis(config.timers.rewrite_ms),
         layout: config.layout(),
         founds: !config.join,
         // For a server that was added later, the configuration only says which servers to ask.

@@ -41,14 +41,17 @@ use crate::namespace::{self, View, ViewError};
 use crate::net::{Handler, PeerInfo, Proof, Reply, Request};
 use crate::runtime::{self, Instant};
 use crate::types::{
-    ClusterId, ClusterMap, Cred, Epoch, Level, LogIndex, MetaNode, NodeId, Query, QueryReply, Token, codec,
+    ClusterId, ClusterMap, Cred, Epoch, FilesOrder, InodeId, Level, LogIndex, MetaNode, NodeId, Query,
+    QueryReply, Token, codec,
 };
+use crate::wire::dump::DumpRequest;
 use crate::wire::message::{
     BLOCKS_MAX, ChangeRequest, Introduction, KeepAlive, MetaReply, MetaRequest, PeerRequest, Reading, kind,
 };
 use crate::wire::needs::Need;
 use crate::wire::rights::detach;
 use crate::wire::status::{StatusSource, report_reply};
+use crate::wire::upkeep::{Order, Ordered};
 use crate::wire::{Applied, Program, Role, RpcError};
 
 /// Longest wait of a request until this server has taken over after its election.
@@ -260,14 +263,8 @@ impl Service {
             MetaRequest::Query { cred, query, epoch, reading } => {
                 self.query(caller, &cred, &query, epoch, &reading, deadline).await
             }
-            MetaRequest::Accepted => match self.consensus.accepted() {
-                Some(index) => {
-                    let leader = self.consensus.leader().map(|leader| leader.node);
-                    Ok(MetaReply::Accepted { node: self.node, index, leader })
-                }
-                None => Err(RpcError::NotReady { reason: FORGETFUL.into() }),
-            },
             MetaRequest::Status => self.cluster_status().await,
+            MetaRequest::Accepted => self.accepted(),
             MetaRequest::Show(topic) => Ok(report_reply(self.status()?.report(topic).await)),
             MetaRequest::Check => {
                 self.linearize(deadline).await?;
@@ -300,7 +297,8 @@ impl Service {
                 Ok(MetaReply::FilesFree(self.pulses.disks(&self.consensus).files_free()))
             }
             MetaRequest::Rights(ask) if !ask.changes() => self.trustee.tell(caller, &ask, deadline).await,
-            MetaRequest::Dump(request) => Ok(MetaReply::Dump(self.dumps.answer(request, deadline).await?)),
+            MetaRequest::Dump(request) => Box::pin(self.dump(request, deadline)).await,
+            MetaRequest::Policy(inode) => self.policy(inode, deadline).await,
             MetaRequest::Update(_)
             | MetaRequest::KeepAlive(_)
             | MetaRequest::Register { .. }
@@ -327,6 +325,32 @@ impl Service {
             Ok(status) => Ok(MetaReply::Status(json(&status)?)),
             Err(e) => Err(RpcError::NotReady { reason: e.to_string() }),
         }
+    }
+
+    async fn policy(&self, inode: InodeId, deadline: Instant) -> Result<MetaReply, RpcError> {
+        self.linearize(deadline).await?;
+        self.read(|view, _| namespace::policy_of(view, inode)).map(MetaReply::Policy)
+    }
+
+    fn accepted(&self) -> Result<MetaReply, RpcError> {
+        let index =
+            self.consensus.accepted().ok_or_else(|| RpcError::NotReady { reason: FORGETFUL.into() })?;
+        let leader = self.consensus.leader().map(|leader| leader.node);
+        Ok(MetaReply::Accepted { node: self.node, index, leader })
+    }
+
+    async fn dump(self: &Arc<Self>, request: DumpRequest, deadline: Instant) -> Result<MetaReply, RpcError> {
+        if request == DumpRequest::Begin && self.level()? >= Level::POLICIES {
+            let note = MetaRequest::Order(Order::Files(FilesOrder::Dumping));
+            // A cluster that commits nothing any more needs its dump most.
+            let until = deadline.min(runtime::now() + LEADER_PATIENCE);
+            let noted =
+                runtime::timeout_at(until, self.through_leader(encode(&note)?.into(), note, until)).await;
+            if !matches!(noted, Ok(Ok(MetaReply::Ordered(Ordered::Done)))) {
+                tracing::warn!(?noted, "the leader has not noted this dump: rewrites may free its blocks");
+            }
+        }
+        Ok(MetaReply::Dump(self.dumps.answer(request, deadline).await?))
     }
 
     fn status(&self) -> Result<Arc<dyn StatusSource>, RpcError> {
@@ -516,7 +540,7 @@ impl Service {
             MetaRequest::Report(report) => self.upkeep()?.report(report).map(MetaReply::Duties),
             MetaRequest::Order(order) => {
                 self.allowed(Level::UPKEEP)?;
-                Box::pin(self.upkeep()?.order(order)).await.map(MetaReply::Ordered)
+                Box::pin(self.upkeep()?.take_order(order)).await.map(MetaReply::Ordered)
             }
             other => Err(RpcError::Refused { reason: format!("{other:?} is not for the leader") }),
         }

@@ -12,9 +12,11 @@ use super::backup::dump;
 use super::identity::Identity;
 use super::leader::{Leader, NodeTimes};
 use super::raft::Members;
+use super::rewrite::{Rewriter, Tools};
 use super::service::Service;
 use super::upkeep::{Patience, Upkeep};
 use super::{notes, pulse, recalls};
+use crate::namespace::rewrite::Changed;
 use crate::namespace::{self, Op};
 use crate::net::Server;
 use crate::runtime::{self, Failures, StopSignal, Tasks};
@@ -37,6 +39,8 @@ pub struct LeaderConfig {
     pub times: NodeTimes,
     /// How long a data server may be silent before others take its place.
     pub repair_after: Duration,
+    /// How long a file must be unchanged before it is rewritten.
+    pub rewrite_after: Duration,
     /// How files are kept, for the founder of the cluster.
     pub layout: Layout,
     /// This server makes a cluster if there is none.
@@ -214,6 +218,18 @@ async fn lead(
     if let Some(note) = newest.and_then(|newest| notes::of_times(newest, runtime::wall_clock())) {
         tracing::warn!(term, "{note}");
     }
+    *service.state.changed() = Some(Changed::default());
+    let recalling = service.clone();
+    let tools = Tools {
+        state: service.state.clone(),
+        reader: service.reader.clone(),
+        proposer: service.proposer.clone(),
+        recalls: service.recalls.clone(),
+        peers: service.peers.clone(),
+        recall_grant: Box::new(move |grant| recalling.claims.tell(grant)),
+    };
+    let rewriter = Rewriter::new(tools, service.own.clone(), upkeep.clone(), config.rewrite_after);
+    let mut rewriter = runtime::spawn("rewriter", Box::pin(rewriter.run()));
     // The next leader decides a dropped step of the upkeep again.
     tokio::select! {
         () = tick_through(term, service, config, &leader, failures, stop) => {}
@@ -221,6 +237,8 @@ async fn lead(
     }
     *service.upkeep.write() = None;
     service.leader.send_replace(None);
+    rewriter.cancel().await;
+    *service.state.changed() = None;
     tracing::info!(term, node = %service.node, "leads no more");
 }
 

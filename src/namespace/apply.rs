@@ -82,6 +82,7 @@ fn decide(txn: &mut Txn<'_>, command: &Command) -> Step<UpdateReply> {
         Op::RaiseLevel(level) => ops::level::raise(txn, at, *level),
         Op::Rights(step) => ops::rights::step(txn, at, step),
         Op::Restore(step) => ops::restore::restore(txn, at, step),
+        Op::Rewrite(step) => ops::rewrite::rewrite(txn, at, step),
         Op::Upkeep(step) => ops::upkeep::upkeep(txn, at, step),
         Op::EndClaims(claims) => ops::claim::end(txn, claims),
         Op::FreeOrphans(inodes) => ops::orphans::free(txn, inodes),

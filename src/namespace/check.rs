@@ -28,6 +28,7 @@ use super::view::{corrupt, scan};
 use super::{View, ViewError, extents, keys};
 use crate::types::{
     BlockId, BlockRef, Cookie, ExtentSource, FileKind, GroupId, InodeId, Name, ROOT_INODE, SessionId,
+    Timestamp,
 };
 
 /// Tests every invariant of the namespace. Returns one line for each violation.
@@ -326,6 +327,9 @@ impl Check<'_> {
         }
         let said = self.superblock.used;
         hold!(self, said == total, "the superblock counts {said} used bytes, but extents cover {total}");
+        for (_, block) in super::retained::oldest(self.view, Timestamp(i64::MAX), usize::MAX)? {
+            refs.entry(block.id).or_insert((block, 0)).1 += 1;
+        }
         self.blocks(refs)
     }
 

@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::{
     BlockId, Claim, ClusterId, Cred, Group, InodeId, Layout, Level, MetaNode, NodeId, NodeReport, NodeSpec,
-    NodeState, RequestId, RestoreStep, RightsStep, SessionId, Timestamp, Update, UpdateResult, UpkeepStep,
+    NodeState, RequestId, RestoreStep, RewriteStep, RightsStep, SessionId, Timestamp, Update, UpdateResult,
+    UpkeepStep,
 };
 
 /// One decided change.
@@ -80,6 +81,8 @@ pub enum Op {
     EndClaims(Vec<Claim>),
     /// A key is revoked, or tokens get a new signing key.
     Rights(RightsStep),
+    /// A step of the work that compacts files and carries out their policies.
+    Rewrite(RewriteStep),
 }
 
 impl Op {
@@ -100,6 +103,7 @@ impl Op {
             | Self::FreeOrphans(_)
             | Self::Reclaimed(_)
             | Self::RemoveMeta(_) => Level(1),
+            Self::Rewrite(_) => Level::POLICIES,
             Self::Restore(_) => Level(2),
             Self::Rights(_) => Level::RIGHTS,
             Self::Upkeep(_) => Level::UPKEEP,

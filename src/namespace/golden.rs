@@ -87,6 +87,10 @@ fn samples() -> Vec<Sample> {
         of("parts", &Route::Parts(vec![GroupId(2), GroupId(300)])),
         of("group", &Route::Group(GroupId(1))),
         of("", &golden::upkeep::orders()),
+        of("", &golden::policies::policy()),
+        of("", &golden::policies::BLOCK),
+        of("", &super::ops::rewrite::CloneCount(300)),
+        of("", &super::retained::Dumps { last: Timestamp(9), before: Timestamp(8) }),
     ];
     [of_files_and_servers(), upkeep].concat()
 }
@@ -241,7 +245,7 @@ fn values() -> Vec<Sample> {
 
 /// Each table, and the name of a sample of its values. The format level has a file of its own
 /// (`ops/level.rs`).
-const TABLES: [(u8, &str); 24] = [
+const TABLES: [(u8, &str); 26] = [
     (keys::SUPERBLOCK[0], "superblock"),
     (keys::INODE, "inode (untouched)"),
     (keys::DENTRY, "dentry"),
@@ -264,6 +268,8 @@ const TABLES: [(u8, &str); 24] = [
     (keys::REVOKED, "revoked key"),
     (keys::LABEL[0], "label"),
     (keys::LINEAGE[0], "lineage"),
+    (keys::POLICY, "policy"),
+    (keys::REWRITES, "retained block"),
     (keys::ROUTE, "route (parts)"),
     (keys::ORDERS[0], "orders"),
 ];
@@ -346,11 +352,14 @@ fn golden_keys() {
         ("revoked key", keys::revoked(19).to_vec()),
         ("label", keys::LABEL.to_vec()),
         ("lineage", keys::LINEAGE.to_vec()),
+        ("policy", keys::policy(InodeId(20)).to_vec()),
+        ("retained block", keys::retained(Timestamp(21), id)),
         ("route", keys::route(GroupId(18)).to_vec()),
         ("orders", keys::ORDERS.to_vec()),
     ];
     let tags: BTreeSet<u8> = keys.iter().map(|(_, key)| key[0]).collect();
     assert_eq!(tags.len(), keys.len(), "each table has a tag of its own");
     assert_eq!(tags, tables(), "each table has a frozen key");
-    golden::check("keys", keys.map(|(name, key)| (name.to_owned(), key)).to_vec());
+    let more = [("dumps", keys::DUMPS.to_vec()), ("clone count", keys::clone_count(InodeId(4096 + 22)))];
+    golden::check("keys", keys.into_iter().chain(more).map(|(name, key)| (name.to_owned(), key)).collect());
 }

@@ -26,6 +26,10 @@
 //! 17                                signing keys of tokens, in a cluster with keys
 //! 18 serial:8                       revoked key
 //! 19 session:8                      grant of a session that owns inodes
+//! 1b inode:8                        policy of a directory
+//! 1c 00                             when the last dumps began
+//! 1c 01 inode%4096:2                number of clones
+//! 1c 02 time:8 session:8 index:8    block that was rewritten, and is retained for a dump
 //! ```
 //!
 //! Numbers are big-endian, so that keys sort in the order of their numbers. Tags from 0x80 on are free for
@@ -34,7 +38,7 @@
 //! Extents stand under their end because a view scans only forward: the first key above an offset belongs to
 //! the first extent that reaches beyond this offset, however long the extent is.
 
-use crate::types::{BlockId, Cookie, GroupId, InodeId, NodeId, RequestId, SessionId};
+use crate::types::{BlockId, Cookie, GroupId, InodeId, NodeId, RequestId, SessionId, Timestamp};
 
 pub(super) const SUPERBLOCK: &[u8] = &[1];
 pub(super) const HEALTHY: &[u8] = &[15];
@@ -170,6 +174,32 @@ pub(super) fn lock(inode: InodeId, number: u64) -> [u8; 17] {
 
 pub(super) fn lock_count(session: SessionId, inode: InodeId) -> [u8; 17] {
     two(LOCK_COUNT, session.0, inode.0)
+}
+
+pub(super) const POLICY: u8 = 27;
+pub(super) const REWRITES: u8 = 28;
+pub(super) const DUMPS: &[u8; 2] = &[REWRITES, 0];
+pub(super) const CLONE_COUNTS: &[u8; 2] = &[REWRITES, 1];
+pub(super) const RETAINED: &[u8; 2] = &[REWRITES, 2];
+
+pub(super) fn policy(dir: InodeId) -> [u8; 9] {
+    one(POLICY, dir.0)
+}
+
+pub(super) fn all_policies() -> Range {
+    Range::prefix(&[POLICY])
+}
+
+pub(super) fn clone_count(file: InodeId) -> Vec<u8> {
+    [&CLONE_COUNTS[..], &(file.0 % 4096).to_be_bytes()[6..]].concat()
+}
+
+pub(super) fn retained(at: Timestamp, id: BlockId) -> Vec<u8> {
+    [&retained_before(at).to, &block(id)[1..]].concat()
+}
+
+pub(super) fn retained_before(at: Timestamp) -> Range {
+    Range::prefix(RETAINED).until(&[&RETAINED[..], &at.0.max(0).to_be_bytes()].concat())
 }
 
 /// A half-open range of keys.

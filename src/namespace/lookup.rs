@@ -22,7 +22,7 @@ pub(super) fn hash_rule(view: &dyn View) -> Step<HashRule> {
     Ok(HashRule::of(&superblock(view)?))
 }
 
-fn inode_of(view: &dyn View, id: InodeId) -> Result<Option<Inode>, ViewError> {
+pub(super) fn inode_of(view: &dyn View, id: InodeId) -> Result<Option<Inode>, ViewError> {
     view.get(&keys::inode(id))?.map(|bytes| Inode::decode(&bytes)).transpose()
 }
 

@@ -186,7 +186,8 @@ pub(super) struct Inode {
     pub(super) ctime: Timestamp,
     pub(super) btime: Timestamp,
     pub(super) version: Version,
-    /// For a directory: its parent directory. The root is its own parent.
+    /// For a directory: its parent directory. The root is its own parent. For a file: the directory whose
+    /// policy it follows (`policies`).
     pub(super) parent: InodeId,
     /// For a symlink: the path that it leads to.
     pub(super) target: Bytes,

@@ -7,7 +7,7 @@
 //!
 //! ```text
 //! stored        inodes, dentries, attributes, extents, blocks, orphans, groups, routes, orders, label,
-//!               reclaim queue, revoked keys
+//!               reclaim queue, revoked keys, policies, retained blocks
 //! changed       superblock (identity, counters, time), data servers (down until they register), lineage
 //! not replaced  this cluster's own metadata servers and format level
 //! dropped       sessions, grants, remembered replies, bitmaps of reclaimed blocks, locks, signing keys
@@ -21,13 +21,16 @@ use serde::{Deserialize, Serialize};
 
 use super::inspect::{SuperblockInfo, info};
 use super::ops::level;
+use super::ops::rewrite::CloneCount;
 use super::ops::rights::Revoked;
 use super::records::{Block, Inode, Label, Orphan, Reclaim, Record, Slot, Superblock, read};
+use super::retained::Dumps;
 use super::routes::Route;
 use super::view::corrupt;
 use super::{View, ViewError, extents, keys};
 use crate::types::{
-    ClusterId, DataNode, Group, InodeId, Level, LogIndex, Orders, ROOT_INODE, StateHash, Timestamp,
+    BlockRef, ClusterId, DataNode, Group, InodeId, Level, LogIndex, Orders, Policy, ROOT_INODE, StateHash,
+    Timestamp,
 };
 
 /// Most restores that a cluster remembers. A data server that was away during more of them is not taken back.
@@ -216,6 +219,10 @@ impl Fate {
                 ))),
                 level => Ok(Self::Level(level)),
             },
+            Some(keys::POLICY) => one().and_then(|_| Policy::decode(value)).map(|_| Self::Kept),
+            _ if key == keys::DUMPS => Dumps::decode(value).map(|_| Self::Kept),
+            _ if key.starts_with(keys::CLONE_COUNTS) => CloneCount::decode(value).map(|_| Self::Kept),
+            _ if key.starts_with(keys::RETAINED) => BlockRef::decode(value).map(|_| Self::Kept),
             Some(keys::ROUTE) if key.len() == 5 => Route::decode(value).map(|_| Self::Kept),
             _ if key == keys::ORDERS => Orders::decode(value).map(|_| Self::Kept),
             _ if key == keys::LABEL => Label::decode(value).map(|_| Self::Kept),

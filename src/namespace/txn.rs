@@ -342,6 +342,9 @@ impl<'v> Txn<'v> {
 
     /// Deletes an inode.
     pub(super) fn remove_inode(&mut self, id: InodeId) -> Result<(), ViewError> {
+        if self.any_inode(id)?.is_some_and(Inode::is_dir) {
+            self.records.delete(&keys::policy(id))?;
+        }
         let cached = self.cached(id)?;
         cached.now = None;
         cached.dirty = true;

@@ -38,6 +38,8 @@ impl Level {
     /// From this level on, the client's kernel may have checked a caller's rights, and a rename may leave a
     /// whiteout.
     pub const CALLERS: Self = Self(3);
+    /// From this level on, directories have policies, and files are rewritten.
+    pub const POLICIES: Self = Self(3);
     /// From this level on, blocks move between data servers.
     pub const UPKEEP: Self = Self(3);
     /// The newest level that this program knows.

@@ -22,6 +22,7 @@ mod level;
 mod lock;
 mod name;
 mod params;
+mod policy;
 mod records;
 mod room;
 mod shard;
@@ -60,6 +61,7 @@ pub use params::{
     CloneRange, FallocateMode, Link, MakeNode, MakeUnnamed, NodeReport, NodeSpec, OpenSession, Publish,
     RangeChange, RemoveXattr, Rename, RenameMode, SetAttrs, SetLabel, SetXattr, Unlink, XattrMode,
 };
+pub use policy::{Copied, Erasure, FilesOrder, Policy, PolicyOf, RewriteStep, SwapPiece};
 pub use records::{RecordRange, Records};
 pub use room::{Place, fitting};
 #[cfg(feature = "server")]

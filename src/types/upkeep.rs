@@ -18,11 +18,13 @@ pub enum Job {
     Rebalance,
     /// Reads stored blocks again.
     Scrub,
+    /// Compacts files, and converts them to their policies.
+    Rewrite,
 }
 
 impl Job {
     /// All jobs.
-    pub const ALL: [Self; 4] = [Self::Repair, Self::Drain, Self::Rebalance, Self::Scrub];
+    pub const ALL: [Self; 5] = [Self::Repair, Self::Drain, Self::Rebalance, Self::Scrub, Self::Rewrite];
 
     /// The job's name in commands and in the status.
     #[must_use]
@@ -32,6 +34,7 @@ impl Job {
             Self::Drain => "drain",
             Self::Rebalance => "rebalance",
             Self::Scrub => "scrub",
+            Self::Rewrite => "rewrite",
         }
     }
 }

@@ -10,8 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::{
     BlockId, BlockRef, Capacity, Checksum, Claim, ClusterId, ClusterMap, Cred, Epoch, FsError, FsResult,
-    InodeId, Level, LogIndex, MetaNode, NodeAddress, NodeId, NodeReport, NodeSpec, NodeState, Query,
-    QueryReply, Records, RequestId, RestoreStep, SessionId, Timestamp, Unreferenced, Update, UpdateResult,
+    InodeId, Level, LogIndex, MetaNode, NodeAddress, NodeId, NodeReport, NodeSpec, NodeState, PolicyOf,
+    Query, QueryReply, Records, RequestId, RestoreStep, SessionId, Timestamp, Unreferenced, Update,
+    UpdateResult,
 };
 
 use super::claims::ClaimsRequest;
@@ -187,6 +188,8 @@ pub enum MetaRequest {
     Rights(RightsRequest),
     /// A question of an owner. Answered by [`MetaReply::Owner`], from the leader.
     Owner(super::owners::OwnerRequest),
+    /// The policy of a file or directory. Answered by [`MetaReply::Policy`].
+    Policy(InodeId),
 }
 
 /// Most troubles in one report of a data server.
@@ -480,6 +483,8 @@ pub enum MetaReply {
     Trust(Box<Trust>),
     /// To `Owner`, and to a `Query` that meets owned inodes.
     Owner(super::owners::OwnerReply),
+    /// To `Policy`.
+    Policy(PolicyOf),
 }
 
 /// The time after a restore during which older blocks are kept although nothing refers to them, in case a

@@ -82,6 +82,7 @@ impl Need {
             | MetaRequest::Status
             | MetaRequest::Accepted
             | MetaRequest::FilesFree
+            | MetaRequest::Policy(_)
             | MetaRequest::Claims(ClaimsRequest::Watch(_) | ClaimsRequest::Recall(_))
             | MetaRequest::Rights(RightsRequest::Tokens(_) | RightsRequest::Revoked) => Self::Read,
             MetaRequest::Claims(ClaimsRequest::End(_)) => Self::Write,
@@ -206,6 +207,7 @@ pub fn sessions_of(request: &MetaRequest) -> Vec<SessionId> {
         | MetaRequest::Status
         | MetaRequest::Accepted
         | MetaRequest::FilesFree
+        | MetaRequest::Policy(_)
         | MetaRequest::Show(_)
         | MetaRequest::Check
         | MetaRequest::Blocks { .. }
@@ -233,6 +235,7 @@ pub fn uses_of(request: &MetaRequest) -> Option<Vec<(InodeId, Use<'_>)>> {
     match request {
         MetaRequest::Update(request) => Some(request.update.uses()),
         MetaRequest::Query { query, .. } => Some(Vec::from_iter(query.uses())),
+        MetaRequest::Policy(inode) => Some(vec![(*inode, Use::Checked)]),
         MetaRequest::Claims(ClaimsRequest::Recall(claims)) => {
             Some(claims.iter().map(|claim| (claim.inode, Use::Checked)).collect())
         }

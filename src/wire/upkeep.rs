@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::{BlockRef, Capacity, Drain, Epoch, GroupId, Job, NodeId, StorageClass};
+use crate::types::{BlockRef, Capacity, Drain, Epoch, FilesOrder, GroupId, Job, NodeId, StorageClass};
 
 /// What a data server tells the leader about its background work.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -104,6 +104,8 @@ pub enum Order {
     Limit(u64),
     /// The cluster has groups of this class from now on.
     Class(StorageClass),
+    /// Change how files are stored.
+    Files(FilesOrder),
 }
 
 /// The leader's answer to an order.

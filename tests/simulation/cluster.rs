@@ -41,6 +41,8 @@ pub struct Shared {
     stops: Arc<Mutex<BTreeMap<HostId, Arc<Notify>>>>,
     /// Data servers are replaced after so short a silence that many of them return too late.
     repairs_soon: bool,
+    /// Files are rewritten while clients write to them.
+    rewrites_soon: bool,
 }
 
 impl Shared {
@@ -81,9 +83,9 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    pub fn new(repairs_soon: bool) -> Self {
+    pub fn new(repairs_soon: bool, rewrites_soon: bool) -> Self {
         let network = Network::install();
-        let shared = Shared { repairs_soon, ..Shared::default() };
+        let shared = Shared { repairs_soon, rewrites_soon, ..Shared::default() };
         let mut hosts = Vec::new();
         for i in 0..META {
             let program = meta_program(i, node_of(i), shared.clone());
@@ -312,6 +314,9 @@ fn meta_program(host: HostId, node: NodeId, shared: Shared) -> Program {
         limits: MetaLimits { snapshot_entries: 150, keep_entries: 40, ..MetaLimits::default() },
         ..MetaConfig::example()
     };
+    if shared.rewrites_soon {
+        config.timers.rewrite_ms = 100;
+    }
     if shared.repairs_soon {
         (config.timers.down_ms, config.timers.repair_ms) = (2_000, 2_000);
     }

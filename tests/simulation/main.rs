@@ -20,6 +20,7 @@ mod model_rules;
 mod moves;
 mod owners;
 mod random_histories;
+mod rewrites;
 mod roll;
 mod run;
 mod seeded;

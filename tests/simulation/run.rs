@@ -26,7 +26,7 @@ use super::judges::{Clock, judge};
 use super::owners::{self, Owners};
 use super::roll::Standing;
 use super::workload::{self, Work};
-use super::{members, moves};
+use super::{members, moves, rewrites};
 
 /// Time between two looks at the servers.
 const LOOK_EVERY: Duration = Duration::from_millis(25);
@@ -115,8 +115,9 @@ pub fn run(plan: &Plan) -> Verdict {
     super::seeded::hold(plan.seed);
     pohmelfs::runtime::simulated::simulate(plan.seed);
     let has_moves = plan.disturbances.iter().flatten().any(|timed| matches!(timed.fault, Fault::Moves(_)));
+    let has_rewrites = plan.seed >= FULL_FROM && plan.seed % 2 == 1;
     let mut running = Running {
-        cluster: Cluster::new(has_moves),
+        cluster: Cluster::new(has_moves, has_rewrites),
         watch: Watch::default(),
         verdict: Verdict::default(),
         trace: DefaultHasher::new(),
@@ -139,6 +140,10 @@ pub fn run(plan: &Plan) -> Verdict {
         for _ in 0..members::NEWCOMERS {
             running.cluster.newcomer();
         }
+    }
+    if has_rewrites {
+        let program = move || rewrites::change_policies(FAULTS_UNTIL, !has_moves);
+        running.cluster.add("operator", Box::new(move |_disk| Box::pin(program())));
     }
     let mut faults: Vec<Timed> = plan.disturbances.iter().flatten().cloned().collect();
     faults.sort_by_key(|timed| timed.at);

@@ -8,6 +8,7 @@
 mod data_servers;
 mod operator;
 mod orders;
+mod policy;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -29,7 +30,8 @@ use crate::wire::upkeep::Order;
 use data_servers::{Waiting, node_of, take_out};
 use operator::PAUSE;
 pub use operator::{Operator, Outcome};
-pub(super) use orders::{PolicyArgs, WorkersArgs, policy, workers};
+pub(super) use orders::{WorkersArgs, workers};
+pub(super) use policy::{PolicyArgs, policy};
 
 /// How often the list of members is read until it shows the change.
 const LOOKS_MAX: usize = 30;

@@ -1,8 +1,7 @@
-//! `pohmelfs policy` and `pohmelfs workers`: show and direct the background work on blocks.
+//! `pohmelfs workers`: shows and directs the background work on blocks.
 //!
 //! The leader judges each order (`meta/upkeep/orders.rs`). Holds: every command can be repeated.
 
-use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -17,56 +16,12 @@ use super::super::{Failure, Global};
 use super::operator::{Operator, PAUSE};
 use crate::config::units;
 use crate::runtime;
-use crate::types::{Job, Layout};
+use crate::types::Job;
 use crate::wire::status::{UpkeepStatus, WorkStatus};
 use crate::wire::upkeep::{Order, Ordered};
 
 /// Longest wait for a leader that tells the background work: several elections.
 const LEADERLESS_MAX: Duration = Duration::from_secs(3);
-
-#[derive(Clone, Debug, Args)]
-#[command(after_help = "\
-Examples:
-  pohmelfs policy get
-  pohmelfs policy set --replicas 2 --write-rule 1")]
-pub(in crate::cli) struct PolicyArgs {
-    #[command(subcommand)]
-    command: PolicyCommand,
-    /// Print JSON
-    #[arg(long, global = true)]
-    json: bool,
-}
-
-#[derive(Clone, Debug, Subcommand)]
-enum PolicyCommand {
-    /// Show the number of replicas and the write rule
-    #[command(after_help = "\
-Examples:
-  pohmelfs policy get
-  pohmelfs policy get --json | jq .replicas")]
-    Get {
-        /// Only `/`: one policy holds for all files
-        #[arg(default_value = "/")]
-        path: PathBuf,
-    },
-    /// Change them; existing blocks follow in the background
-    #[command(group = clap::ArgGroup::new("change").required(true).multiple(true), after_help = "\
-Examples:
-  pohmelfs policy set --replicas 3 --write-rule 2
-  pohmelfs policy set --write-rule 1")]
-    Set {
-        /// Only `/`: one policy holds for all files
-        #[arg(default_value = "/")]
-        path: PathBuf,
-        /// Replicas of each block, 1 to 5
-        #[arg(long, group = "change", value_name = "COUNT", value_parser = replicas())]
-        replicas: Option<u8>,
-        /// Replicas that must be durable before a write is acknowledged [default: as before, but at most the
-        /// replicas]
-        #[arg(long, group = "change", value_name = "COUNT", value_parser = replicas())]
-        write_rule: Option<u8>,
-    },
-}
 
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
@@ -88,28 +43,24 @@ enum WorkersCommand {
     /// Let a job begin nothing new; moves that have begun are completed
     #[command(after_help = "Examples:\n  pohmelfs workers pause rebalance")]
     Pause {
-        /// repair, drain, rebalance or scrub
+        /// repair, drain, rebalance, rewrite or scrub
         #[arg(value_parser = job)]
         job: Job,
     },
     /// Let a paused job go on
     #[command(after_help = "Examples:\n  pohmelfs workers resume rebalance")]
     Resume {
-        /// repair, drain, rebalance or scrub
+        /// repair, drain, rebalance, rewrite or scrub
         #[arg(value_parser = job)]
         job: Job,
     },
-    /// Set how fast each data server may fetch blocks from others
+    /// Set how fast each data server may fetch blocks, and how fast files are rewritten
     #[command(after_help = "Examples:\n  pohmelfs workers limit 128MiB       the limit of a new cluster")]
     Limit {
         /// Bytes per second, such as 50MiB
         #[arg(value_parser = rate)]
         rate: u64,
     },
-}
-
-fn replicas() -> clap::builder::RangedI64ValueParser<u8> {
-    clap::value_parser!(u8).range(1..=i64::from(Layout::REPLICAS_MAX))
 }
 
 fn job(word: &str) -> Result<Job, String> {
@@ -120,33 +71,6 @@ fn job(word: &str) -> Result<Job, String> {
 fn rate(word: &str) -> Result<u64, &'static str> {
     units::bytes(word.to_ascii_lowercase().trim_end_matches("/s"))
         .ok_or("give bytes per second, such as 50MiB")
-}
-
-pub(in crate::cli) async fn policy(global: &Global, args: &PolicyArgs) -> Result<ExitCode, Failure> {
-    let (PolicyCommand::Get { path } | PolicyCommand::Set { path, .. }) = &args.command;
-    if path != Path::new("/") {
-        return Err(Failure::usage(format!(
-            "{} has no policy of its own: one policy holds for all files, so give / or no path",
-            path.display()
-        )));
-    }
-    let mut operator = Operator::of(global)?;
-    if let PolicyCommand::Set { replicas, write_rule, .. } = args.command {
-        let ordered =
-            operator.order(Order::Policy { replica_count: replicas, durable_min: write_rule }).await?;
-        let told =
-            tell(&ordered, "existing blocks follow in the background: see `pohmelfs workers`", args.json);
-        if args.json || told.is_err() {
-            return told;
-        }
-    }
-    let UpkeepStatus { replicas, write_rule, .. } = look(&mut operator).await?;
-    print(&if args.json {
-        json!({ "replicas": replicas, "write_rule": write_rule }).to_string() + "\n"
-    } else {
-        format!("replicas    {replicas}\nwrite rule  {write_rule}\n")
-    })?;
-    Ok(ExitCode::SUCCESS)
 }
 
 pub(in crate::cli) async fn workers(global: &Global, args: &WorkersArgs) -> Result<ExitCode, Failure> {

@@ -8,6 +8,7 @@ use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::Args;
 use futures::{StreamExt, stream};
@@ -20,7 +21,12 @@ use super::shown::{Format, Owners};
 use super::tree::{self, Entry};
 use super::{FILES_IN_FLIGHT, Failures};
 use crate::client::{Client, ClientError, Located, Place};
-use crate::types::{Attr, FileKind, FsError};
+use crate::types::{Attr, FileKind, FsError, StorageClass};
+use crate::wire::message::{MetaReply, MetaRequest};
+
+/// Blocks that are listed by one request, and the time that it may take.
+const PAGE: u32 = 4096;
+const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
@@ -32,7 +38,7 @@ Examples:
 
 size    the lengths of the files
 used    the same without holes
-stored  their blocks on the data servers, with all replicas")]
+stored  their blocks on the data servers, with all replicas and shards")]
 pub(super) struct DuArgs {
     /// Show directories down to this depth too
     #[arg(short = 'd', long, default_value_t = 0, value_name = "DEPTH")]
@@ -65,7 +71,10 @@ Use% is the part of Size that is not free, so other data on the disks counts.
 pub(super) struct DfArgs {
     #[command(flatten)]
     format: Format,
-    /// Any path of the cluster; all have the same figures
+    /// Show the bytes of all replicas and shards too. Lists all blocks of the cluster
+    #[arg(long)]
+    stored: bool,
+    /// Size and Free are for files with the replicas of this path
     #[arg(default_value = "/")]
     path: PathBuf,
 }
@@ -77,14 +86,21 @@ struct Sum {
     used: u64,
     files: u64,
     dirs: u64,
-    /// Bytes on data servers, by the number of replicas that the blocks have.
+    /// Bytes on data servers, by the way the blocks are stored.
     #[serde(skip)]
-    stored: BTreeMap<u64, u64>,
+    stored: BTreeMap<Copies, u64>,
+}
+
+/// The number of replicas of a block, or its erasure code.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Copies {
+    Replicas(usize),
+    Coded(StorageClass),
 }
 
 impl Sum {
-    /// `blocks` has the length and the number of replicas of each block.
-    fn add(&mut self, attr: &Attr, blocks: &[(u64, u64)]) {
+    /// `blocks` has the stored bytes of each block.
+    fn add(&mut self, attr: &Attr, blocks: &[(u64, Copies)]) {
         if attr.kind == FileKind::Dir {
             self.dirs += 1;
             return;
@@ -92,8 +108,8 @@ impl Sum {
         self.files += 1;
         self.size = self.size.saturating_add(attr.size);
         self.used = self.used.saturating_add(attr.used);
-        for (len, replicas) in blocks {
-            *self.stored.entry(*replicas).or_default() += len * replicas;
+        for (len, copies) in blocks {
+            *self.stored.entry(*copies).or_default() += len;
         }
     }
 }
@@ -131,7 +147,9 @@ async fn sum_up(
             if let Place::Block { block, replicas, .. } = range.place
                 && seen.insert(block.id)
             {
-                blocks.push((u64::from(block.len), replicas.len() as u64));
+                let class = block.group.class();
+                let copies = class.code().map_or(Copies::Replicas(replicas.len()), |_| Copies::Coded(class));
+                blocks.push((u64::from(block.stored_len()) * replicas.len() as u64, copies));
             }
         }
         let owner = args.by_owner.then_some(entry.attr.uid);
@@ -168,12 +186,20 @@ fn show(sums: &Sums, args: &DuArgs) -> Result<(), Failure> {
     for ((path, owner), sum) in sums {
         let path = path.as_os_str().as_bytes();
         let stored: u64 = sum.stored.values().sum();
+        let (mut counts, mut codes) = (Vec::new(), Vec::new());
+        for copies in sum.stored.keys() {
+            match copies {
+                Copies::Replicas(count) => counts.push(*count),
+                Copies::Coded(class) => codes.push(class.to_string()),
+            }
+        }
         if args.format.json {
             let mut object = json!(sum);
             text::put_path(&mut object, path);
             if args.stored {
                 object["stored"] = stored.into();
-                object["replicas"] = sum.stored.keys().copied().collect();
+                object["replicas"] = counts.into();
+                object["erasure"] = codes.into();
             }
             if let Some(uid) = *owner {
                 object["uid"] = uid.into();
@@ -183,7 +209,7 @@ fn show(sums: &Sums, args: &DuArgs) -> Result<(), Failure> {
         }
         let [used, size, stored] = [sum.used, sum.size, stored].map(|bytes| args.format.size(bytes));
         if args.stored {
-            let counts: Vec<String> = sum.stored.keys().map(u64::to_string).collect();
+            let counts: Vec<String> = counts.iter().map(usize::to_string).chain(codes).collect();
             let replicas = if counts.is_empty() { "-".to_owned() } else { counts.join(",") };
             write!(out, "{used:>12} used  {stored:>12} stored  {replicas:>3} replicas  ")?;
         } else {
@@ -200,24 +226,50 @@ fn show(sums: &Sums, args: &DuArgs) -> Result<(), Failure> {
     out.end()
 }
 
+/// Bytes of all replicas and shards, also of blocks that are retained for a dump.
+async fn stored(client: &Client) -> Result<u64, Failure> {
+    let (map, mut sum, mut after) = (client.map(), 0, None);
+    loop {
+        let request = MetaRequest::Blocks { node: None, after, limit: PAGE };
+        let MetaReply::Blocks { blocks, next } = client.request(&request, PAGE_TIMEOUT).await? else {
+            return Err(Failure::new("a metadata server does not list blocks"));
+        };
+        sum +=
+            blocks.iter().map(|b| u64::from(b.stored_len()) * map.width(b.group.class()) as u64).sum::<u64>();
+        after = next;
+        if after.is_none() {
+            return Ok(sum);
+        }
+    }
+}
+
 pub(super) async fn df(client: &Client, args: &DfArgs) -> Result<ExitCode, Failure> {
-    let (_, totals, files_free) =
+    let (attr, mut totals, files_free) =
         tokio::try_join!(client.stat(&args.path), client.statfs(), client.files_free())?;
-    let replicas = client.map().layout.replica_count;
+    let cluster = client.map().layout;
+    let replicas = client.layout(attr.inode).await?.replica_count;
+    for len in [&mut totals.total, &mut totals.free] {
+        *len = len.saturating_mul(cluster.replica_count.into()) / u64::from(replicas.max(1));
+    }
+    let stored = if args.stored { Some(stored(client).await?) } else { None };
     let mut out = Out::new();
     if args.format.json {
-        out.json(&json!({
+        let mut object = json!({
             "size": totals.total,
             "used": totals.used,
             "free": totals.free,
             "replicas": replicas,
             "inodes": totals.inode_count,
             "inodes_free": files_free,
-        }))?;
+        });
+        if let Some(stored) = stored {
+            object["stored"] = stored.into();
+        }
+        out.json(&object)?;
     } else {
         let taken = u128::from(totals.total.saturating_sub(totals.free)) * 100;
         let unknown = || "-".to_owned();
-        let columns = [
+        let mut columns = vec![
             ("Size", args.format.size(totals.total)),
             ("Used", args.format.size(totals.used)),
             ("Free", args.format.size(totals.free)),
@@ -226,8 +278,9 @@ pub(super) async fn df(client: &Client, args: &DfArgs) -> Result<ExitCode, Failu
             ("Inodes", totals.inode_count.to_string()),
             ("IFree", files_free.map_or_else(unknown, |count| count.to_string())),
         ];
-        let titles = columns.each_ref().map(|(title, value)| format!("{title:>0$}", value.len()));
-        let values = columns.each_ref().map(|(title, value)| format!("{value:>0$}", title.len()));
+        columns.extend(stored.map(|stored| ("Stored", args.format.size(stored))));
+        let titles = Vec::from_iter(columns.iter().map(|(title, value)| format!("{title:>0$}", value.len())));
+        let values = Vec::from_iter(columns.iter().map(|(title, value)| format!("{value:>0$}", title.len())));
         writeln!(out, "{}\n{}", titles.join("  "), values.join("  "))?;
     }
     out.end()?;

@@ -4,9 +4,13 @@
 //! Not here: when a stored block becomes part of a file (`file`).
 
 pub(super) mod budget;
+#[cfg(feature = "server")]
+mod copy;
 pub(super) mod data_servers;
 mod download;
 pub(super) mod extents;
+pub(super) mod known_policies;
+mod policies;
 pub(super) mod sector_cache;
 pub(super) mod stream;
 pub(super) mod upload;

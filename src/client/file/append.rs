@@ -60,12 +60,13 @@ impl File {
         if data.len() <= INLINE_LEN_MAX {
             extents.push(Extent { offset: 0, len, source: ExtentSource::Inline(data) });
         } else {
+            self.follow_policy(0, data.len()).await;
             let mut rest = data;
             let mut offset = 0;
             let mut running: VecDeque<Task<_>> = VecDeque::new();
             while !rest.is_empty() || !running.is_empty() {
                 if !rest.is_empty() && running.len() < self.core().options.blocks_in_flight.max(1) {
-                    let part = rest.split_to(rest.len().min(self.0.block_len));
+                    let part = rest.split_to(rest.len().min(self.full_len()));
                     let permit = budget::take(&self.core().budget, part.len()).await;
                     running.push_back(self.upload_task(part, BlockIds::default(), permit));
                 } else if let Some(task) = running.pop_front() {

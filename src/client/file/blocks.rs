@@ -4,10 +4,12 @@
 //! are not durable yet, including failed ones.
 //! Not here: publishing durable blocks.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use bytes::Bytes;
 
 use crate::runtime::{self, Task};
-use crate::types::BlockRef;
+use crate::types::{BlockRef, Policy};
 
 use super::super::blocks::budget::{self, Permit};
 use super::super::blocks::upload::BlockIds;
@@ -16,6 +18,18 @@ use super::File;
 use super::unpublished::{Pending, PendingState, State};
 
 impl File {
+    /// The length of a full block in bytes.
+    pub(super) fn full_len(&self) -> usize {
+        self.0.block_len.load(Relaxed)
+    }
+
+    /// Looks up the length of blocks, if `more` bytes after `held` dirty ones may fill a short block.
+    pub(super) async fn follow_policy(&self, held: usize, more: usize) {
+        if (held..held + more).contains(&(Policy::BLOCK_LEN_MIN as usize)) {
+            self.0.block_len.store(Box::pin(self.core().block_len_of(self.inode())).await, Relaxed);
+        }
+    }
+
     /// Updates the client's total with the dirty bytes of this file.
     pub(super) fn count(&self, state: &mut State) {
         self.core().count_dirty(state.counted, state.dirty.len());
@@ -25,8 +39,8 @@ impl File {
     /// Starts the upload of up to one block of dirty bytes, which are pending from now on.
     pub(super) async fn start_upload(&self, state: &mut State) {
         // Take the permit first: the caller may be dropped at the await, and must not take the bytes with it.
-        let permit = budget::take(&self.core().budget, self.0.block_len).await;
-        if let Some(block) = state.dirty.take_block(self.0.block_len) {
+        let permit = budget::take(&self.core().budget, self.full_len()).await;
+        if let Some(block) = state.dirty.take_block(self.full_len()) {
             let ids = BlockIds::default();
             let task = self.upload_task(block.bytes.clone(), ids.clone(), permit);
             let uploading = PendingState::Uploading(block.bytes, task);
@@ -42,13 +56,13 @@ impl File {
         permit: Permit,
     ) -> Task<Result<BlockRef, ClientError>> {
         let core = self.core().clone();
-        let session = self.session();
+        let (session, inode) = (self.session(), self.inode());
         // The upload may outlive the caller's thread, and is too much work for a thread that answers other
         // calls.
         let _home = self.core().home.enter();
         runtime::spawn("client-upload", async move {
             let _permit = permit;
-            core.upload(&session, bytes, &ids, core.deadline()).await
+            core.upload_under(core.policy_of(inode).await?, &session, bytes, &ids).await
         })
     }
 

@@ -37,7 +37,7 @@ mod write_buffer;
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex as Lock;
@@ -45,7 +45,7 @@ use tokio::sync::Mutex;
 
 use crate::runtime::{self, Failures};
 use crate::types::{
-    Attr, Cred, Extent, FsError, INLINE_LEN_MAX, InodeId, Publish, Update, UpdateReply, Version,
+    Attr, Cred, Extent, FsError, INLINE_LEN_MAX, InodeId, Policy, Publish, Update, UpdateReply, Version,
 };
 use crate::wire::Applied;
 
@@ -91,7 +91,8 @@ struct Inner {
     /// The file has several openers and outlives the session in which it was opened. Losses are reported to
     /// them later.
     shared: bool,
-    block_len: usize,
+    /// As the policy said when a write last looked.
+    block_len: AtomicUsize,
     state: Mutex<State>,
     overlay: Lock<Overlay>,
     losses: Lock<Losses>,
@@ -171,7 +172,7 @@ impl Client {
     }
 
     fn new_file(&self, handle: Handle, options: OpenOptions, shared: bool, version: Option<Version>) -> File {
-        let block_len = usize::try_from(self.map().layout.block_len).unwrap_or(1 << 20).max(INLINE_LEN_MAX);
+        let block_len = AtomicUsize::new(self.core.block_len(Policy::default()));
         let inner = Inner {
             client: self.clone(),
             inode: handle.inode(),
@@ -214,7 +215,7 @@ impl File {
 
     /// The length of a full block in bytes.
     pub(super) fn block_len(&self) -> u64 {
-        self.0.block_len as u64
+        self.full_len() as u64
     }
 
     pub(super) fn core(&self) -> &Arc<Core> {
@@ -396,11 +397,12 @@ impl File {
             return Err(FsError::TooBig.into());
         }
         self.writable(state).await?;
+        self.follow_policy(state.dirty.len(), data.len()).await;
         // In parts, so that at most one block is dirty, however long `data` is.
         let (mut at, mut rest) = (offset, data);
         while !rest.is_empty() {
             self.make_room(state).await?;
-            let room = self.0.block_len.saturating_sub(state.dirty.len()).max(1);
+            let room = self.full_len().saturating_sub(state.dirty.len()).max(1);
             let part = rest.split_to(room.min(rest.len()));
             state.wrote_as(cred);
             let held = state.dirty.len();
@@ -409,7 +411,7 @@ impl File {
             let new = state.dirty.len().saturating_sub(held) as u64;
             self.0.overlay.lock().wrote(at, new, !cred.is_root());
             self.count(state);
-            while state.dirty.is_full(self.0.block_len)
+            while state.dirty.is_full(self.full_len())
                 || (state.dirty.len() >= EARLY_LEN_MIN && self.core().is_dirty_full())
             {
                 self.start_upload(state).await;

@@ -85,7 +85,11 @@ impl Client {
     ) -> Result<Attr, ClientError> {
         let path = path.as_ref();
         let target = self.put_target(path, options).await?;
-        let contents = self.upload_all(reader).await.at(path)?;
+        let place = match &target {
+            Target::Existing(attr) => attr.inode,
+            Target::New(spot) => spot.parent,
+        };
+        let contents = self.upload_all(reader, place).await.at(path)?;
         self.replace(target, contents, options).await.at(path)
     }
 
@@ -101,7 +105,7 @@ impl Client {
         name: Name,
         options: PutOptions,
     ) -> Result<Attr, ClientError> {
-        let contents = self.upload_all(reader).await?;
+        let contents = self.upload_all(reader, parent).await?;
         let spot = Spot { parent, name, must_be_dir: false };
         self.replace(Target::New(spot), contents, options).await
     }
@@ -129,15 +133,21 @@ impl Client {
         }
     }
 
-    /// Makes all bytes of `reader` durable as blocks, or keeps them in memory if they are few.
-    async fn upload_all(&self, mut reader: impl BlockReader) -> Result<Contents, ClientError> {
+    /// Makes all bytes of `reader` durable as blocks, or keeps them in memory if they are few. The blocks
+    /// follow the policy of `place`.
+    async fn upload_all(
+        &self,
+        mut reader: impl BlockReader,
+        place: InodeId,
+    ) -> Result<Contents, ClientError> {
         let (small, small_len) = reader.fill(Buffer::new(INLINE_LEN_MAX + 1, 0, 0), 0).await?;
         if small_len <= INLINE_LEN_MAX {
             return Ok(Contents::Small(small.freeze(small_len)));
         }
         let core = &self.core;
         let session = core.session(core.deadline()).await?;
-        let block_len = usize::try_from(self.map().layout.block_len).unwrap_or(1 << 20).max(small_len);
+        let policy = core.policy_of(place).await?;
+        let block_len = core.block_len(policy).max(small_len);
         // The uploads, each with the number of its block. They are awaited in any order: waiting for a slow
         // oldest one would leave the servers idle.
         let mut running = FuturesUnordered::new();
@@ -166,7 +176,7 @@ impl Client {
                 let (core, session, bytes) = (core.clone(), session.clone(), block.freeze(filled));
                 let task = runtime::spawn("client-upload", async move {
                     let _permit = permit;
-                    core.upload(&session, bytes, &BlockIds::default(), core.deadline()).await
+                    core.upload_under(policy, &session, bytes, &BlockIds::default()).await
                 });
                 running.push(task.map(move |block| (number, block.unwrap_or(Err(ClientError::Closed)))));
             }

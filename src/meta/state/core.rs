@@ -30,6 +30,7 @@ use super::recover::{self, Opened};
 use super::snapshot::{SnapshotWriter, verify};
 use super::snapshots::Snapshots;
 use super::writer::{self, Ended, Queue};
+use crate::namespace::rewrite::Changed;
 use crate::namespace::{ChangeSet, Memo, ViewError};
 
 /// Shared by all clones of the state and its writer.
@@ -44,6 +45,8 @@ pub(super) struct Core {
     pub memory: RwLock<Memory>,
     /// The requests that wait for locks.
     pub locks: LockWatch,
+    /// What has changed since the rewriter last looked; none unless this server leads.
+    pub changed: Mutex<Option<Changed>>,
     pub queue: Queue,
     pub manifest: Mutex<Manifest>,
     /// Why nothing more can be applied.
@@ -72,6 +75,7 @@ impl Core {
             cut_progress: Condvar::new(),
             memory: RwLock::new(memory),
             locks: LockWatch::default(),
+            changed: Mutex::default(),
             queue,
             manifest: Mutex::new(manifest),
             failure: Mutex::default(),
@@ -168,6 +172,9 @@ impl Core {
         stamp.position = position;
         self.memory.write().merge(self.queue.next_number(), stamp.clone(), &changes);
         self.locks.changed(&changes);
+        if let Some(changed) = &mut *self.changed.lock() {
+            changed.note(&changes);
+        }
         self.queue.push(stamp, changes);
         *memo = learnt;
         Ok(result)

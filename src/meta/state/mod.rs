@@ -246,6 +246,11 @@ impl State {
         &self.core().locks
     }
 
+    /// Gathers what the applied changes mean for the rewriter, unless it is none. Apply waits for this lock.
+    pub(super) fn changed(&self) -> parking_lot::MutexGuard<'_, Option<namespace::rewrite::Changed>> {
+        self.core().changed.lock()
+    }
+
     /// Hash of the state in memory, and its log index.
     pub fn hash(&self) -> (LogIndex, StateHash) {
         let memory = self.core().memory.read();

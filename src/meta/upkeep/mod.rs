@@ -6,6 +6,7 @@
 //! replica (decision 0027). Not here: the choice of moves (`placement`), and copying (`data`).
 
 mod orders;
+mod policies;
 mod progress;
 mod table;
 
@@ -60,6 +61,8 @@ pub(super) struct Upkeep {
     deciding: tokio::sync::Mutex<()>,
     /// The status of the moves, as of the last round.
     moves: Mutex<Vec<WorkStatus>>,
+    /// The status of the rewriter.
+    rewrite: Mutex<Option<WorkStatus>>,
 }
 
 impl Upkeep {
@@ -72,6 +75,7 @@ impl Upkeep {
             wants_census: AtomicBool::new(false),
             deciding: tokio::sync::Mutex::default(),
             moves: Mutex::default(),
+            rewrite: Mutex::default(),
         }
     }
 
@@ -128,10 +132,16 @@ impl Upkeep {
         Ok(Ordered::Done)
     }
 
+    /// Sets the line of the rewriter in the status.
+    pub(super) fn show_rewrite(&self, line: WorkStatus) {
+        *self.rewrite.lock() = Some(line);
+    }
+
     /// The policy, and all background work; none while the state cannot be read.
     pub(super) fn status(&self) -> Option<UpkeepStatus> {
         let (map, orders) = self.state().ok()?;
         let mut work = self.moves.lock().clone();
+        work.extend(self.rewrite.lock().clone());
         work.extend(progress::of_workers(&map, &self.table.lock()));
         for line in work.iter_mut().filter(|line| orders.paused.iter().any(|job| job.name() == line.name)) {
             (line.state, line.seconds_left) = ("paused".into(), None);

@@ -45,6 +45,7 @@ pub(super) fn judge(order: Order, map: &ClusterMap, mut facts: Facts) -> Verdict
                 groups = placement::call_back(map, node);
             }
         }
+        Order::Files(_) => return Err("this order is about files, not about groups".into()),
         Order::Pause(job) => orders.paused.extend([job]),
         Order::Resume(job) => orders.paused.retain(|paused| *paused != job),
         Order::Limit(rate) if rate < Orders::RATE_MIN => {

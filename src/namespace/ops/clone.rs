@@ -59,6 +59,7 @@ pub(crate) fn clone(txn: &mut Txn<'_>, caller: &Caller<'_>, clone: &CloneRange) 
         _ => None,
     });
     let first_group = first_group.transpose()?;
+    super::rewrite::note_clone(txn, [from, to])?;
     let mut edit = Edit::new(&txn.records, to);
     edit.cut(to_offset, to_offset + done)?;
     for piece in pieces {

@@ -3,9 +3,10 @@
 use super::super::access;
 use super::super::command::Caller;
 use super::super::dentry;
-use super::super::records::{Entry, Orphan, read};
+use super::super::records::{Entry, Inode, Orphan, read};
 use super::super::txn::Step;
 use super::super::{Txn, keys};
+use super::rewrite::parent_after_move;
 use crate::types::{Access, FsError, Link, UpdateReply};
 
 pub(crate) fn link(txn: &mut Txn<'_>, caller: &Caller<'_>, link: &Link) -> Step<UpdateReply> {
@@ -41,7 +42,9 @@ pub(crate) fn link(txn: &mut Txn<'_>, caller: &Caller<'_>, link: &Link) -> Step<
     if inode.nlink == 0 {
         txn.records.delete(&keys::orphan(link.inode))?;
     }
+    let followed = parent_after_move(txn, &Inode { nlink: inode.nlink + 1, ..inode }, link.parent)?;
     let attr = txn.with_inode(link.inode, |inode| {
+        inode.parent = followed;
         inode.nlink += 1;
         inode.changed(caller.at);
         inode.attr(link.inode)

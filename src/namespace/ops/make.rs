@@ -108,7 +108,7 @@ pub(super) fn born(
         ctime: caller.at,
         btime: caller.at,
         version: Version(1),
-        parent: if is_dir { parent_id } else { InodeId(0) },
+        parent: super::rewrite::parent_in(txn, kind, parent_id)?,
         target: Bytes::new(),
         home: None,
         xattr_count: 0,

@@ -17,6 +17,7 @@ pub(super) mod publish;
 pub(super) mod range;
 pub(super) mod rename;
 pub(super) mod restore;
+pub(super) mod rewrite;
 pub(super) mod rights;
 pub(super) mod session;
 pub(super) mod set_attrs;

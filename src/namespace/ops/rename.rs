@@ -10,6 +10,7 @@ use super::super::txn::Step;
 use super::super::view::corrupt;
 use super::super::{Txn, ViewError, dentry};
 use super::make::born;
+use super::rewrite::parent_after_move;
 use super::unlink::drop_dentry;
 use crate::types::{Access, Cookie, FileKind, FsError, InodeId, ROOT_INODE, Rename, RenameMode, UpdateReply};
 
@@ -159,10 +160,9 @@ fn replace(
         parent.modified(caller.at);
         parent.count_dentries(i64::from(to.is_none()), dir - replaced_dir)
     })??;
+    let parent = parent_after_move(txn, &from.inode, rename.to_parent)?;
     txn.with_inode(id, |inode| {
-        if inode.is_dir() {
-            inode.parent = rename.to_parent;
-        }
+        inode.parent = parent;
         inode.changed(caller.at);
     })?;
     Ok(UpdateReply::Removed(match to {
@@ -197,10 +197,9 @@ fn swap(
         })??;
     }
     for (end, parent) in [(&from, rename.to_parent), (&to, rename.from_parent)] {
+        let parent = parent_after_move(txn, &end.inode, parent)?;
         txn.with_inode(end.entry.inode, |inode| {
-            if inode.is_dir() {
-                inode.parent = parent;
-            }
+            inode.parent = parent;
             inode.changed(caller.at);
         })?;
     }

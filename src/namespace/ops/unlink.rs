@@ -2,6 +2,7 @@
 
 use super::super::access;
 use super::super::command::Caller;
+use super::super::policies::NO_DIR;
 use super::super::records::{Inode, Orphan};
 use super::super::txn::Step;
 use super::super::{Txn, ViewError, dentry, keys};
@@ -45,6 +46,10 @@ pub(super) fn drop_dentry(
         inode.nlink = nlink;
         // The leader frees orphans without asking an owner.
         inode.grant.take_if(|_| nlink == 0);
+        if nlink > 0 {
+            // The file may have lost its name in the directory that it follows.
+            inode.parent = NO_DIR;
+        }
         inode.changed(at);
         inode.attr(id)
     })

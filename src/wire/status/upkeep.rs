@@ -35,7 +35,7 @@ pub struct UpkeepStatus {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct WorkStatus {
-    /// `repair`, `drain`, `rebalance`, `catch_up`, `hand_over`, `reclaim` or `scrub`.
+    /// `repair`, `drain`, `rebalance`, `rewrite`, `catch_up`, `hand_over`, `reclaim` or `scrub`.
     pub name: String,
     /// `idle`, `running`, `waiting` or `paused`.
     pub state: String,

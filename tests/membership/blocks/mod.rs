@@ -1,7 +1,9 @@
 //! Data servers are lost, added and taken out, and the blocks follow: no call fails, and no byte is lost.
 
 mod balance;
+mod compaction;
 mod drain;
+mod policies;
 mod repair;
 
 use std::path::{Path, PathBuf};

@@ -76,9 +76,8 @@ async fn the_number_of_replicas_changes_under_load() {
     let files = Files(8, 50_000).write(&cluster).await;
     refused(&cluster, "policy set --replicas 4", "4 replicas need 4 data servers");
     refused(&cluster, "policy set --replicas 2 --write-rule 3", "choose 1 to 2");
-    refused(&cluster, "policy set /dir --replicas 2", "one policy holds for all files");
     run(&cluster, "policy set --replicas 1").unwrap();
-    assert_eq!(run(&cluster, "policy get").unwrap(), "replicas    1\nwrite rule  1\n");
+    assert!(run(&cluster, "policy get").unwrap().contains("\nwrite rule  1 "));
     stored(&cluster, whole(&cluster, 1).await).await;
     let load = steady_load(&cluster).await;
     for count in [3, 2, 3] {

@@ -1,0 +1,277 @@
+//! `pohmelfs policy`: how the files of the cluster, or those below a directory, are stored.
+//!
+//! The leader judges each change (`meta/upkeep`). Holds: every command can be repeated.
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use serde_json::json;
+
+use super::super::connect::connect;
+use super::super::text::{self, print};
+use super::super::{Failure, Global};
+use super::operator::Operator;
+use super::orders::tell;
+use crate::client::{Client, ClientOptions};
+use crate::config::units;
+use crate::types::{
+    Erasure, FileKind, FilesOrder, InodeId, Layout, Policy, PolicyOf, ROOT_INODE, StorageClass,
+};
+use crate::wire::upkeep::{Order, Ordered};
+
+const DAY_MS: u64 = 24 * 3_600_000;
+/// When a file is cold, unless an operator says otherwise.
+const COLD_MS: u64 = 7 * DAY_MS;
+
+#[derive(Clone, Debug, Args)]
+#[command(after_help = "\
+Examples:
+  pohmelfs policy get /scratch
+  pohmelfs policy set /scratch --replicas 2 --write-rule 1
+  pohmelfs policy unset /scratch")]
+pub(in crate::cli) struct PolicyArgs {
+    #[command(subcommand)]
+    command: PolicyCommand,
+    /// Print JSON
+    #[arg(long, global = true)]
+    json: bool,
+}
+
+#[derive(Clone, Debug, Subcommand)]
+enum PolicyCommand {
+    /// Show the policy that holds for a path
+    #[command(after_help = "\
+Examples:
+  pohmelfs policy get /archive
+  pohmelfs policy get --json | jq .replicas")]
+    Get {
+        /// A file or directory; / is the cluster
+        #[arg(default_value = "/")]
+        path: PathBuf,
+    },
+    /// Change a policy; existing files follow in the background
+    #[command(after_help = "\
+Examples:
+  pohmelfs policy set --replicas 3 --write-rule 2
+  pohmelfs policy set /images --block-size 1MiB
+  pohmelfs policy set /archive --erasure 4+2 --cold-after 30d")]
+    Set {
+        /// A directory; / is the cluster
+        #[arg(default_value = "/")]
+        path: PathBuf,
+        #[command(flatten)]
+        values: Values,
+    },
+    /// Let a directory inherit the named values again, or all
+    #[command(after_help = "\
+Examples:
+  pohmelfs policy unset /scratch
+  pohmelfs policy unset /archive --erasure")]
+    Unset {
+        /// A directory
+        path: PathBuf,
+        #[command(flatten)]
+        names: Names,
+    },
+}
+
+#[derive(Clone, Copy, Debug, Args)]
+#[group(required = true, multiple = true)]
+struct Values {
+    /// Replicas of each block, 1 to 5
+    #[arg(long, value_name = "COUNT", value_parser = replicas())]
+    replicas: Option<u8>,
+    /// Replicas that must be durable before a write is acknowledged [default: as before, but at most the
+    /// replicas]
+    #[arg(long, value_name = "COUNT", value_parser = replicas())]
+    write_rule: Option<u8>,
+    /// Size of a full block: a power of two from 64KiB to 4MiB
+    #[arg(long, value_name = "SIZE", value_parser = block_size)]
+    block_size: Option<u32>,
+    /// Store cold files as K data shards and M parity shards, such as 4+2; or `off`
+    #[arg(long, value_name = "K+M", value_parser = erasure)]
+    erasure: Option<Erasure>,
+    /// A file is cold this long after its last modification, such as 12h [default: as before, or 7d]
+    #[arg(long, value_name = "TIME", value_parser = cold_after)]
+    cold_after: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Args)]
+struct Names {
+    /// The number of replicas
+    #[arg(long)]
+    replicas: bool,
+    /// The write rule
+    #[arg(long)]
+    write_rule: bool,
+    /// The size of blocks
+    #[arg(long)]
+    block_size: bool,
+    /// The erasure code, and when files are cold
+    #[arg(long)]
+    erasure: bool,
+}
+
+fn replicas() -> clap::builder::RangedI64ValueParser<u8> {
+    clap::value_parser!(u8).range(1..=i64::from(Layout::REPLICAS_MAX))
+}
+
+fn block_size(word: &str) -> Result<u32, &'static str> {
+    let len = units::bytes(word).and_then(|len| u32::try_from(len).ok());
+    len.filter(|_| Policy { block_len: len, ..Policy::default() }.check().is_ok())
+        .ok_or("give a power of two from 64KiB to 4MiB")
+}
+
+fn erasure(word: &str) -> Result<Erasure, &'static str> {
+    match word.parse::<StorageClass>() {
+        Ok(class) if class.code().is_some() => Ok(Erasure::On { class, cold_ms: COLD_MS }),
+        _ if ["off", "none"].iter().any(|off| word.trim().eq_ignore_ascii_case(off)) => Ok(Erasure::Off),
+        _ => Err("give K+M with 2 to 8 data shards and 1 to 4 parity shards, such as 4+2; or `off`"),
+    }
+}
+
+fn cold_after(word: &str) -> Result<u64, &'static str> {
+    // A bare 30 could mean seconds or days.
+    let is_clear = word.trim() == "0" || word.trim().ends_with(char::is_alphabetic);
+    let time = units::time(word, Duration::from_secs(1)).filter(|_| is_clear);
+    time.and_then(|time| u64::try_from(time.as_millis()).ok())
+        .ok_or("give a time with its unit, such as 12h or 30d")
+}
+
+pub(in crate::cli) async fn policy(global: &Global, args: &PolicyArgs) -> Result<ExitCode, Failure> {
+    let client = connect(global, ClientOptions::default()).await?;
+    let done = Box::pin(run(global, &client, args)).await;
+    client.close().await;
+    done
+}
+
+async fn run(global: &Global, client: &Client, args: &PolicyArgs) -> Result<ExitCode, Failure> {
+    let (PolicyCommand::Get { path } | PolicyCommand::Set { path, .. } | PolicyCommand::Unset { path, .. }) =
+        &args.command;
+    let attr = client.stat(path).await?;
+    let old = client.policy(attr.inode).await?;
+    let new = match args.command {
+        PolicyCommand::Get { .. } => None,
+        _ if attr.kind != FileKind::Dir => return Err(no_directory(path)),
+        PolicyCommand::Set { values, .. } => Some(with(old, values)?),
+        PolicyCommand::Unset { names, .. }
+            if attr.inode == ROOT_INODE && (names.replicas || names.write_rule) =>
+        {
+            return Err(Failure::usage(
+                "/ cannot inherit replicas or a write rule: use `pohmelfs policy set`",
+            ));
+        }
+        PolicyCommand::Unset { names, .. } => Some(without(old.own, names)),
+    };
+    if let Some(new) = new {
+        let ordered = change(&mut Operator::of(global)?, attr.inode, old.own, new).await?;
+        let told =
+            tell(&ordered, "existing files follow in the background: see `pohmelfs workers`", args.json);
+        if args.json || told.is_err() {
+            return told;
+        }
+    }
+    let cluster = client.refresh_map().await?.layout;
+    print(&render(client.policy(attr.inode).await?, cluster, args.json))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn no_directory(path: &Path) -> Failure {
+    Failure::usage(format!("{} is no directory: a file has the policy of its directory", path.display()))
+}
+
+fn with(old: PolicyOf, values: Values) -> Result<Policy, Failure> {
+    let before = old.effective().erasure;
+    let cold_ms = values.cold_after.unwrap_or(match before {
+        Some(Erasure::On { cold_ms, .. }) => cold_ms,
+        _ => COLD_MS,
+    });
+    let erasure = match values.erasure.or(values.cold_after.and(before)) {
+        Some(Erasure::On { class, .. }) => Some(Erasure::On { class, cold_ms }),
+        _ if values.cold_after.is_some() => {
+            return Err(Failure::usage("--cold-after needs an erasure code: add one, such as --erasure 4+2"));
+        }
+        other => other,
+    };
+    let Values { replicas: replica_count, write_rule: durable_min, block_size: block_len, .. } = values;
+    Ok(Policy { replica_count, durable_min, block_len, erasure }.or(old.own))
+}
+
+fn without(own: Policy, names: Names) -> Policy {
+    let keeps = |is_named: bool| !is_named && names != Names::default();
+    Policy {
+        replica_count: own.replica_count.filter(|_| keeps(names.replicas)),
+        durable_min: own.durable_min.filter(|_| keeps(names.write_rule)),
+        block_len: own.block_len.filter(|_| keeps(names.block_size)),
+        erasure: own.erasure.filter(|_| keeps(names.erasure)),
+    }
+}
+
+async fn change(operator: &mut Operator, dir: InodeId, old: Policy, new: Policy) -> Result<Ordered, Failure> {
+    let order = |old, new| Order::Files(FilesOrder::Policy { dir, old, new });
+    let Policy { replica_count, durable_min, .. } = new;
+    if dir != ROOT_INODE || replica_count.or(durable_min).is_none() {
+        return operator.order(order(old, new)).await;
+    }
+    // The replicas of the cluster change with its groups, without a rewrite of files. That order comes last,
+    // because the other one is cheap to take back.
+    let new = Policy { replica_count: None, durable_min: None, ..new };
+    let first = operator.order(order(old, new)).await?;
+    if !matches!(first, Ordered::Done | Ordered::Already) {
+        return Ok(first);
+    }
+    match operator.order(Order::Policy { replica_count, durable_min }).await? {
+        Ordered::Already => Ok(first),
+        Ordered::Refused(reason) => Ok(Ordered::Refused(match operator.order(order(new, old)).await? {
+            Ordered::Done | Ordered::Already => reason,
+            _ => format!("{reason}. The other values were changed"),
+        })),
+        second => Ok(second),
+    }
+}
+
+fn render(policy: PolicyOf, cluster: Layout, json: bool) -> String {
+    let Layout { replica_count, durable_min, block_len } = policy.effective().layout(cluster);
+    let coded = match policy.effective().erasure {
+        Some(Erasure::On { class, cold_ms }) => Some((class.to_string(), cold_ms)),
+        _ => None,
+    };
+    let given = |p: Policy| {
+        [p.replica_count.is_some(), p.durable_min.is_some(), p.block_len.is_some(), p.erasure.is_some()]
+    };
+    let from = [0, 1, 2, 3].map(|index| match (given(policy.own)[index], given(policy.inherited)[index]) {
+        (true, _) => "own",
+        (_, true) => "inherited",
+        _ => "cluster",
+    });
+    if json {
+        let (erasure, cold_ms) = coded.unzip();
+        let from =
+            json!({ "replicas": from[0], "write_rule": from[1], "block_size": from[2], "erasure": from[3] });
+        let all = json!({
+            "replicas": replica_count,
+            "write_rule": durable_min,
+            "block_size": block_len,
+            "erasure": erasure,
+            "cold_after_ms": cold_ms,
+            "from": from,
+        });
+        return all.to_string() + "\n";
+    }
+    let lines = [
+        ("replicas", replica_count.to_string()),
+        ("write rule", durable_min.to_string()),
+        ("block size", text::size(block_len.into(), false)),
+        ("erasure", coded.map_or_else(|| "off".into(), |(code, ms)| format!("{code} after {}", time(ms)))),
+    ];
+    lines.iter().zip(from).map(|((name, value), from)| format!("{name:<11} {value:<15} {from}\n")).collect()
+}
+
+/// A time in the largest unit that tells it exactly.
+fn time(ms: u64) -> String {
+    let units = [(DAY_MS, "d"), (3_600_000, "h"), (60_000, "min"), (1000, "s")];
+    let (len, unit) = units.into_iter().find(|(len, _)| ms.is_multiple_of(*len)).unwrap_or((1, "ms"));
+    format!("{}{unit}", ms / len)
+}

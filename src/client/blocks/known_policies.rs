@@ -1,0 +1,59 @@
+//! The policies that a client has asked for lately.
+//!
+//! Holds: a policy is forgotten as soon as any answer shows a newer epoch of the map.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use crate::runtime::{self, Instant};
+use crate::types::{Epoch, InodeId, Policy, PolicyOf};
+
+/// A file may be moved while it is written, so its policy is kept only this long.
+const TTL: Duration = Duration::from_secs(5);
+/// Most policies of single inodes.
+const KEPT_MAX: usize = 4096;
+
+#[derive(Default)]
+pub(in crate::client) struct KnownPolicies {
+    newest: AtomicU64,
+    known: Mutex<Known>,
+}
+
+#[derive(Default)]
+struct Known {
+    /// The policy of all files, if there is only one.
+    uniform: Option<(Epoch, Policy)>,
+    single: BTreeMap<InodeId, (Epoch, Instant, Policy)>,
+}
+
+impl KnownPolicies {
+    pub(in crate::client) fn saw(&self, epoch: Epoch) {
+        self.newest.fetch_max(epoch.0, Relaxed);
+    }
+
+    /// The newest epoch that an answer has shown before the client had its map.
+    pub(super) fn newest(&self) -> Epoch {
+        Epoch(self.newest.load(Relaxed))
+    }
+
+    /// The last known policy of `inode`, and whether it still holds under `epoch`.
+    pub(super) fn get(&self, inode: InodeId, epoch: Epoch) -> Option<(Policy, bool)> {
+        let known = self.known.lock();
+        let single =
+            || known.single.get(&inode).map(|(of, at, policy)| (*policy, *of == epoch && at.elapsed() < TTL));
+        known.uniform.map(|(of, policy)| (policy, of == epoch)).or_else(single)
+    }
+
+    /// `epoch` is the newest one that was known before the question.
+    pub(super) fn learn(&self, inode: InodeId, epoch: Epoch, policy: PolicyOf) {
+        let mut known = self.known.lock();
+        known.uniform = policy.is_uniform.then_some((epoch, policy.effective()));
+        if known.single.len() >= KEPT_MAX {
+            known.single.clear();
+        }
+        known.single.insert(inode, (epoch, runtime::now(), policy.effective()));
+    }
+}

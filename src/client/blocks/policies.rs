@@ -1,0 +1,111 @@
+//! Stores new blocks as the policy of their file says.
+//!
+//! Holds: while no directory has a policy, a client asks once for each epoch of the map. A block in another
+//! class than its policy names is no error: the rewriter converts it.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::super::connection::{Core, unexpected};
+use super::super::metadata::retry::Patience;
+use super::super::metadata::session::Session;
+use super::super::{Client, ClientError};
+use super::upload::BlockIds;
+use crate::runtime::{self, Instant};
+use crate::types::{BlockRef, INLINE_LEN_MAX, InodeId, Layout, Policy, PolicyOf, StorageClass};
+use crate::wire::RpcError;
+use crate::wire::message::{MetaReply, MetaRequest};
+
+/// Longest wait for a policy if an older one is known: uploads go on while the metadata servers are away.
+const REFRESH_MAX: Duration = Duration::from_secs(1);
+/// Pause while too few servers are up for a write rule.
+const AGAIN_PAUSE: Duration = Duration::from_millis(100);
+
+impl Client {
+    /// How this client stores new blocks of a file, or of new files in a directory.
+    ///
+    /// # Errors
+    /// When no server answers.
+    pub async fn layout(&self, inode: InodeId) -> Result<Layout, ClientError> {
+        Ok(self.core.policy_of(inode).await?.layout(self.map().layout))
+    }
+
+    /// The policy of a file or directory.
+    ///
+    /// # Errors
+    /// When no server answers, or the servers are older than policies.
+    pub async fn policy(&self, inode: InodeId) -> Result<PolicyOf, ClientError> {
+        self.core.ask_policy(inode, self.core.deadline()).await
+    }
+}
+
+impl Core {
+    async fn ask_policy(&self, inode: InodeId, deadline: Instant) -> Result<PolicyOf, ClientError> {
+        match self.request(&MetaRequest::Policy(inode), Patience::Short, deadline).await? {
+            MetaReply::Policy(policy) => Ok(policy),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// The policy for new blocks of a file, or of a new file in a directory.
+    pub(in crate::client) async fn policy_of(&self, inode: InodeId) -> Result<Policy, ClientError> {
+        let epoch = self.policies.newest().max(self.epoch());
+        let known = self.policies.get(inode, epoch);
+        let deadline = match known {
+            Some((policy, true)) => return Ok(policy),
+            Some(_) => self.deadline().min(runtime::now() + REFRESH_MAX),
+            None => self.deadline(),
+        };
+        let policy = match Box::pin(self.ask_policy(inode, deadline)).await {
+            Ok(policy) => policy,
+            // The server is older than policies, so the cluster has none.
+            Err(ClientError::Rpc { last, .. }) if matches!(*last, RpcError::Refused { .. }) => {
+                PolicyOf { is_uniform: true, ..PolicyOf::default() }
+            }
+            Err(error) => return known.map(|(policy, _)| policy).ok_or(error),
+        };
+        self.policies.learn(inode, epoch, policy);
+        Ok(policy.effective())
+    }
+
+    /// The length of a full block under `policy`.
+    pub(in crate::client) fn block_len(&self, policy: Policy) -> usize {
+        (policy.layout(self.map().layout).block_len as usize).max(INLINE_LEN_MAX)
+    }
+
+    /// The length of a full block of `inode`.
+    pub(in crate::client) async fn block_len_of(&self, inode: InodeId) -> usize {
+        // Without an answer any length will do, and the upload reports the error.
+        let policy = runtime::timeout(2 * REFRESH_MAX, self.policy_of(inode)).await;
+        self.block_len(policy.ok().and_then(Result::ok).unwrap_or_default())
+    }
+
+    /// [`Core::upload`] under `policy`. If no group of its class takes the block, a default group may, under
+    /// the same write rule.
+    pub(in crate::client) async fn upload_under(
+        &self,
+        policy: Policy,
+        session: &Session,
+        bytes: Bytes,
+        ids: &BlockIds,
+    ) -> Result<BlockRef, ClientError> {
+        let deadline = self.deadline();
+        if (policy.replica_count, policy.durable_min) == (None, None) {
+            return self.upload(session, bytes, ids, deadline).await;
+        }
+        let (cluster, mut class) = (self.map().layout, policy.class());
+        let rule = policy.layout(cluster).durable_min;
+        loop {
+            match self.upload_in(session, bytes.clone(), ids, class, Some(rule), deadline).await {
+                Err(_) if class != StorageClass::DEFAULT && rule <= cluster.replica_count => {
+                    class = StorageClass::DEFAULT;
+                }
+                Err(ClientError::NotDurable { .. }) if runtime::now() + AGAIN_PAUSE < deadline => {
+                    runtime::sleep(AGAIN_PAUSE).await;
+                }
+                done => return done,
+            }
+        }
+    }
+}

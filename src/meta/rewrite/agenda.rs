@@ -1,0 +1,102 @@
+//! When the rewriter looks at a changed file, and when it surveys all files.
+//!
+//! Holds: nothing here must outlive this leader, because each term begins with a survey. What does not fit
+//! into memory is left to a survey, too. Not here: clocks; methods take `now`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::runtime::Instant;
+use crate::types::InodeId;
+
+/// Most changed files that are remembered: about 10 MiB.
+const CHANGED_MAX: usize = 200_000;
+/// A file that never comes to rest is due after this many delays.
+const RESTLESS: u32 = 10;
+/// The pause after a survey is this many times as long as its reading took.
+const SURVEY_REST: u32 = 100;
+
+pub(super) struct Agenda {
+    /// How long a file must be unchanged before it is looked at.
+    delay: Duration,
+    /// The first and the last change of each file since it was looked at.
+    changed: BTreeMap<InodeId, (Instant, Instant)>,
+    survey_at: Option<Instant>,
+    rests_until: Instant,
+}
+
+impl Agenda {
+    pub(super) fn begin(delay: Duration, now: Instant) -> Self {
+        Self { delay, changed: BTreeMap::new(), survey_at: Some(now + delay), rests_until: now }
+    }
+
+    pub(super) fn note_change(&mut self, file: InodeId, now: Instant) {
+        if self.changed.len() < CHANGED_MAX {
+            self.changed.entry(file).or_insert((now, now)).1 = now;
+        } else {
+            self.want_survey(now);
+        }
+    }
+
+    pub(super) fn is_changing(&self, file: InodeId) -> bool {
+        self.changed.contains_key(&file)
+    }
+
+    /// Takes out at most `limit` files that are due.
+    pub(super) fn due_files(&mut self, limit: usize, now: Instant) -> Vec<InodeId> {
+        let delay = self.delay;
+        let due = self
+            .changed
+            .extract_if(.., |_, (first, last)| now >= (*last + delay).min(*first + delay * RESTLESS));
+        due.take(limit).map(|(file, _)| file).collect()
+    }
+
+    /// Asks for a survey because of something that happens at `at`. Reasons within one delay share a survey.
+    pub(super) fn want_survey(&mut self, at: Instant) {
+        let at = at + self.delay;
+        self.survey_at = Some(self.survey_at.map_or(at, |known| known.min(at)));
+    }
+
+    /// True if a survey is to begin now.
+    pub(super) fn begins_survey(&mut self, now: Instant) -> bool {
+        self.survey_at.take_if(|at| now >= (*at).max(self.rests_until)).is_some()
+    }
+
+    /// A survey has ended, after reading the state for the time `busy`.
+    pub(super) fn surveyed(&mut self, busy: Duration, now: Instant) {
+        self.rests_until = now + busy * SURVEY_REST;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn a_file_is_due_when_it_rests_or_has_waited_long() {
+        let start = crate::runtime::now();
+        let mut agenda = Agenda::begin(2 * SECOND, start);
+        agenda.note_change(InodeId(1), start);
+        let mut due = Vec::new();
+        for second in 0..30 {
+            agenda.note_change(InodeId(2), start + second * SECOND);
+            due.extend(agenda.due_files(9, start + second * SECOND).iter().map(|file| (second, file.0)));
+        }
+        assert_eq!(due, [(2, 1), (20, 2)]);
+    }
+
+    #[test]
+    fn an_idle_cluster_is_surveyed_once_and_a_busy_one_after_a_rest() {
+        let start = crate::runtime::now();
+        let mut agenda = Agenda::begin(SECOND, start);
+        let begins = |agenda: &mut Agenda| {
+            Vec::from_iter((0..999).filter(|s| agenda.begins_survey(start + *s * SECOND)))
+        };
+        assert_eq!(begins(&mut agenda), [1_u32]);
+        agenda.surveyed(3 * SECOND, start);
+        agenda.want_survey(start);
+        assert_eq!(begins(&mut agenda), [300]);
+    }
+}

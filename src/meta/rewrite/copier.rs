@@ -1,0 +1,188 @@
+//! Carries out one rewrite: copies the bytes into a new block, recalls the leases on the files, and swaps.
+//!
+//! Holds: a block is swapped in only when all servers of its group have it, so a rewrite never lowers the
+//! number of copies below the policy. Not here: the transfers (`client/blocks/copy`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use super::super::peers::Peers;
+use super::super::proposer::Proposer;
+use super::super::reader::StateReader;
+use super::super::recalls::Recalls;
+use super::super::state::State;
+use crate::client::{Client, ClientError};
+use crate::namespace::rewrite::{self, Rewrite};
+use crate::namespace::{self, Op, Touched};
+use crate::runtime::{self, Instant};
+use crate::types::{BlockRef, Claim, ClusterMap, ExtentSource, FsError, Job, RewriteStep, StorageClass};
+use crate::wire::RpcError;
+
+/// Rewrites that take more space leave a twentieth of each data server to writers, but at most this much.
+const RESERVE_MAX: u64 = 10 << 30;
+/// A block counts as this long at least, because a small one costs a few fsyncs too.
+const CHARGED_MIN: u64 = 64 << 10;
+/// Looks at the files that an owner is asked to release, and the pause between them.
+const LOOKS_MAX: u32 = 20;
+const LOOK_PAUSE: Duration = Duration::from_millis(50);
+/// Attempts to store a block before its class is left to a later survey, and the pause between them.
+const ATTEMPTS_MAX: u32 = 3;
+const ATTEMPT_PAUSE: Duration = Duration::from_secs(1);
+
+/// The parts of the server that the rewriter uses.
+pub(in crate::meta) struct Tools {
+    pub(in crate::meta) state: State,
+    pub(in crate::meta) reader: Arc<StateReader>,
+    pub(in crate::meta) proposer: Proposer,
+    pub(in crate::meta) recalls: Arc<Recalls>,
+    pub(in crate::meta) peers: Arc<Peers>,
+    /// Asks the owner of a file to release it.
+    pub(in crate::meta) recall_grant: Box<dyn Fn(Claim) + Send + Sync>,
+}
+
+/// How a rewrite has ended.
+pub(super) enum Outcome {
+    Done,
+    /// The files, a policy or the orders have changed since it was planned.
+    Outdated,
+    /// It needs what the text names.
+    Waits(String),
+    Failed(String),
+}
+
+/// Carries out the rewrites of one batch.
+pub(super) struct Copier<'a> {
+    pub(super) tools: &'a Tools,
+    pub(super) client: &'a Client,
+    /// The map, with the free space at the start of the batch.
+    pub(super) map: ClusterMap,
+    /// When the limit of the rate allows the next block.
+    pub(super) next_at: &'a Mutex<Instant>,
+    /// What the classes wait for that have failed to take a block.
+    pub(super) refusing: &'a Mutex<BTreeMap<StorageClass, String>>,
+}
+
+impl Copier<'_> {
+    pub(super) async fn carry_out(&self, rewrite: Rewrite) -> Result<Outcome, RpcError> {
+        let Tools { state, reader, proposer, recalls, .. } = self.tools;
+        let (orders, retains) =
+            reader.read(|view, _| Ok((namespace::orders(view)?, rewrite::retains_blocks(view)?)))?;
+        if orders.paused.contains(&Job::Rewrite) || state.changed().as_ref().is_none_or(|c| c.has_new_policy)
+        {
+            return Ok(Outcome::Outdated);
+        }
+        if let Some(needed) = self.obstacle(&rewrite, retains) {
+            return Ok(Outcome::Waits(needed));
+        }
+        runtime::sleep_until(self.charge(&rewrite, orders.rate_max)).await;
+        if !self.is_released(&rewrite).await? {
+            return Ok(Outcome::Outdated);
+        }
+        let Some(rewrite) = reader.read(|view, _| rewrite.confirm(view))? else {
+            return Ok(Outcome::Outdated);
+        };
+        let block = match self.copy(&rewrite).await {
+            Ok(block) => block,
+            Err(ClientError::BlockLost { .. }) if !reader.read(|view, _| rewrite.is_current(view))? => {
+                return Ok(Outcome::Outdated);
+            }
+            Err(error) => {
+                if !matches!(error, ClientError::BlockLost { .. }) {
+                    self.refusing.lock().insert(rewrite.class, self.servers(rewrite.class));
+                }
+                return Ok(Outcome::Failed(error.to_string()));
+            }
+        };
+        for step in rewrite.swaps(block) {
+            let mut touched = Touched::default();
+            if let RewriteStep::Swap { pieces, .. } = &step {
+                touched.inodes.extend(pieces.iter().map(|piece| piece.inode));
+                touched.inodes.dedup();
+            }
+            let turn = recalls.recall_touched(touched, None).await?;
+            match proposer.submit_in_turn(Op::Rewrite(step), turn).await? {
+                Ok(_) => {}
+                // All ranges of the steps before were overwritten, so the block is being deleted.
+                Err(FsError::BadExtent) => return Ok(Outcome::Outdated),
+                Err(error) => return Ok(Outcome::Failed(format!("block {} was refused: {error}", block.id))),
+            }
+        }
+        tracing::debug!(block = %block.id, reason = ?rewrite.reason, ranges = rewrite.parts.len(), "rewritten");
+        Ok(Outcome::Done)
+    }
+
+    /// Recalls the files from mounts in the write-back mode. False if some stay owned.
+    async fn is_released(&self, rewrite: &Rewrite) -> Result<bool, RpcError> {
+        let files = BTreeSet::from_iter(rewrite.parts.iter().map(|part| part.inode));
+        for _ in 0..LOOKS_MAX {
+            let grants: Vec<Claim> = self.tools.reader.read(|view, _| {
+                files.iter().filter_map(|file| namespace::grant_on(view, *file).transpose()).collect()
+            })?;
+            if grants.is_empty() {
+                return Ok(true);
+            }
+            grants.into_iter().for_each(&self.tools.recall_grant);
+            runtime::sleep(LOOK_PAUSE).await;
+        }
+        Ok(false)
+    }
+
+    async fn copy(&self, rewrite: &Rewrite) -> Result<BlockRef, ClientError> {
+        let mut attempts = 1;
+        loop {
+            match Box::pin(self.client.copy_block(rewrite)).await {
+                // A busy server may be late once. If a server is away, the map says so soon.
+                Err(ClientError::NotDurable { .. })
+                    if attempts < ATTEMPTS_MAX && self.client.map().epoch <= self.map.epoch =>
+                {
+                    attempts += 1
+                }
+                done => return done,
+            }
+            runtime::sleep(ATTEMPT_PAUSE).await;
+        }
+    }
+
+    /// Bytes on all data servers for `len` bytes in `class`.
+    fn stored(&self, class: StorageClass, len: u64) -> u64 {
+        len * self.map.width(class) as u64 / class.needed() as u64
+    }
+
+    fn servers(&self, class: StorageClass) -> String {
+        format!("a group of {} data servers that are all up and have room", self.map.width(class))
+    }
+
+    /// What the rewrite has to wait for. `retains`: replaced blocks may stay for a dump.
+    fn obstacle(&self, rewrite: &Rewrite, retains: bool) -> Option<String> {
+        let (map, class) = (&self.map, rewrite.class);
+        let is_dearer = |source: &ExtentSource| match source {
+            ExtentSource::Block { block, .. } => {
+                self.stored(class, 1000) > self.stored(block.group.class(), 1000)
+            }
+            ExtentSource::Inline(_) | ExtentSource::Zero => false,
+        };
+        let grows = retains || rewrite.parts.iter().any(|part| is_dearer(&part.extent.source));
+        let has_group = map.groups.range(class.group_ids()).any(|(group, _)| {
+            let takers = map.members(*group).filter(|server| {
+                let reserve = if grows { (server.capacity.total / 20).min(RESERVE_MAX) } else { 0 };
+                server.state.takes_blocks() && server.capacity.free >= reserve + u64::from(rewrite.len)
+            });
+            takers.count() >= map.width(class)
+        });
+        if has_group { self.refusing.lock().get(&class).cloned() } else { Some(self.servers(class)) }
+    }
+
+    /// Counts the bytes that the rewrite reads and writes against the limit. Returns when it may begin.
+    fn charge(&self, rewrite: &Rewrite, rate_max: u64) -> Instant {
+        let len = u64::from(rewrite.len).max(CHARGED_MIN);
+        let takes =
+            Duration::from_micros((len + self.stored(rewrite.class, len)) * 1_000_000 / rate_max.max(1));
+        let mut next_at = self.next_at.lock();
+        let begins = runtime::now().max(*next_at);
+        *next_at = begins + takes;
+        begins
+    }
+}

@@ -1,0 +1,289 @@
+//! Finds the rewrites: scans the files that have changed, and now and then all files.
+//!
+//! Holds: the state is locked for one page at a time, and for at most a fifth of the time; the queues are
+//! bounded. Not here: the rules (`namespace/rewrite`), and copying (`copier`).
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::super::proposer::Proposer;
+use super::super::reader::StateReader;
+use super::agenda::Agenda;
+use crate::namespace::rewrite::{self, Changed, FileScan, Looked, Rewrite, SharedBlocks};
+use crate::namespace::{Op, View, ViewError};
+use crate::runtime;
+use crate::types::{BlockId, Cookie, InodeId, RewriteStep};
+use crate::wire::RpcError;
+
+/// After reading for this long, the finder pauses [`PAUSE_FACTOR`] times as long.
+const SLICE: Duration = Duration::from_millis(2);
+const PAUSE_FACTOR: u32 = 4;
+/// Most files, and most ranges of shared blocks, that wait for a rewrite: about 10 MiB each.
+const QUEUED_MAX: usize = 100_000;
+/// Most references to shared blocks that a survey keeps: about 100 MiB.
+const SHARED_MAX: usize = 250_000;
+/// A batch ends at this many blocks, so that a large file does not hold up the others;
+const BATCH_BLOCKS: usize = 256;
+/// or at this many ranges, which may hold 64 MiB of inline bytes.
+const BATCH_PARTS: usize = 16_384;
+/// Pages of a survey between two batches.
+const SURVEY_PAGES: usize = 64;
+
+/// An amount of work.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Amount {
+    pub(super) block_count: u64,
+    pub(super) len: u64,
+}
+
+impl Amount {
+    pub(super) fn add(&mut self, len: u32) {
+        self.block_count += 1;
+        self.len += u64::from(len);
+    }
+}
+
+/// A pass over all files.
+struct Survey {
+    /// The pass over all dentries that comes first, if files may need a directory.
+    after_dentry: Option<(InodeId, Cookie)>,
+    after_inode: InodeId,
+    shared: SharedBlocks,
+    /// An operator waits for it, so it includes files that are still changing.
+    is_urgent: bool,
+    busy: Duration,
+}
+
+pub(super) struct Finder {
+    reader: Arc<StateReader>,
+    proposer: Proposer,
+    pub(super) agenda: Agenda,
+    survey: Option<Survey>,
+    /// Surveys that have begun.
+    pub(super) survey_count: u64,
+    /// Where the next survey begins with shared blocks.
+    shared_from: Option<BlockId>,
+    /// Some file waits for a directory to adopt it.
+    has_unadopted: bool,
+    /// Files with several names that may follow the wrong one; none: all may.
+    doubtful: Option<BTreeSet<InodeId>>,
+    /// Files with work: where it goes on, and how much is left.
+    files: BTreeMap<InodeId, (u64, Amount)>,
+    /// Files take turns: the next batch begins with this one.
+    turn: InodeId,
+    shared: VecDeque<Rewrite>,
+    /// Time spent reading since the last pause, and in all.
+    slice: Duration,
+    busy: Duration,
+}
+
+impl Finder {
+    pub(super) fn new(reader: Arc<StateReader>, proposer: Proposer, delay: Duration) -> Self {
+        Self {
+            reader,
+            proposer,
+            agenda: Agenda::begin(delay, runtime::now()),
+            survey: None,
+            survey_count: 0,
+            shared_from: None,
+            has_unadopted: false,
+            doubtful: None,
+            files: BTreeMap::new(),
+            turn: InodeId(0),
+            shared: VecDeque::new(),
+            slice: Duration::ZERO,
+            busy: Duration::ZERO,
+        }
+    }
+
+    /// True while a survey can go on.
+    pub(super) fn is_surveying(&self) -> bool {
+        let parts = || self.shared.iter().map(|rewrite| rewrite.parts.len()).sum::<usize>();
+        self.survey.is_some() && self.files.len().max(parts()) < QUEUED_MAX
+    }
+
+    /// The work in the queues.
+    pub(super) fn left(&self) -> Amount {
+        let block_count = self.files.values().map(|(_, amount)| amount.block_count).sum();
+        let mut left = Amount { block_count, len: self.files.values().map(|(_, amount)| amount.len).sum() };
+        self.shared.iter().for_each(|rewrite| left.add(rewrite.len));
+        left
+    }
+
+    /// Asks for a survey that assumes nothing about the directories of files.
+    pub(super) fn doubt_all(&mut self) {
+        self.doubtful = None;
+        self.agenda.want_survey(runtime::now());
+    }
+
+    /// Takes in what has changed, and scans what is due.
+    pub(super) async fn search(&mut self, changed: Changed) -> Result<(), RpcError> {
+        let now = runtime::now();
+        changed.files.iter().for_each(|file| self.agenda.note_change(*file, now));
+        let mut is_in_doubt = changed.has_new_policy || changed.is_incomplete;
+        for (from, to) in changed.moves {
+            is_in_doubt = is_in_doubt || !self.read(|view| rewrite::have_same_policy(view, from, to)).await?;
+        }
+        if let Some(doubtful) = &mut self.doubtful {
+            doubtful.extend(changed.relinked);
+            is_in_doubt |= doubtful.len() > QUEUED_MAX;
+        }
+        if is_in_doubt {
+            self.doubt_all();
+        } else if changed.is_thinned {
+            self.agenda.want_survey(now);
+        }
+        if changed.has_new_policy {
+            self.shared.clear();
+            self.shared_from = None;
+        }
+        let is_done = self.survey.is_none() && self.shared.is_empty();
+        if changed.has_new_policy || (is_done && self.agenda.begins_survey(now)) {
+            self.begin_survey(changed.has_new_policy);
+        }
+        for file in self.agenda.due_files(QUEUED_MAX.saturating_sub(self.files.len()), now) {
+            self.examine(file, None).await?;
+        }
+        for _ in 0..SURVEY_PAGES {
+            if self.is_surveying() {
+                self.survey_page().await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn begin_survey(&mut self, is_urgent: bool) {
+        let adopts = std::mem::take(&mut self.has_unadopted) || self.doubtful.is_none();
+        if adopts {
+            self.doubtful = Some(BTreeSet::new());
+        }
+        self.survey_count += 1;
+        self.survey = Some(Survey {
+            after_dentry: adopts.then_some((InodeId(0), Cookie(0))),
+            after_inode: InodeId(0),
+            shared: SharedBlocks::new(self.shared_from.take(), SHARED_MAX),
+            is_urgent,
+            busy: Duration::ZERO,
+        });
+    }
+
+    async fn survey_page(&mut self) -> Result<(), RpcError> {
+        let Some(mut survey) = self.survey.take() else { return Ok(()) };
+        let busy = self.busy;
+        if let Some(after) = survey.after_dentry {
+            let (step, next) = self.read(|view| rewrite::adoptions(view, after)).await?;
+            self.commit(step).await?;
+            survey.after_dentry = next;
+        } else {
+            let after = survey.after_inode;
+            let (files, next) = self.read(|view| rewrite::files_after(view, after)).await?;
+            for file in files {
+                self.examine(file, Some(&mut survey)).await?;
+            }
+            let Some(next) = next else {
+                self.agenda.surveyed(survey.busy + (self.busy - busy), runtime::now());
+                self.shared_from = survey.shared.rest;
+                // A survey that has left out some shared blocks is followed by one for the others.
+                if survey.shared.rest.is_some() {
+                    self.agenda.want_survey(runtime::now());
+                }
+                return Ok(());
+            };
+            survey.after_inode = next;
+        }
+        survey.busy += self.busy - busy;
+        self.survey = Some(survey);
+        Ok(())
+    }
+
+    /// Commits a step that changes no record from which clients answer.
+    pub(super) async fn commit(&self, step: Option<RewriteStep>) -> Result<(), RpcError> {
+        let Some(step) = step else { return Ok(()) };
+        let refused =
+            |error| RpcError::Internal { reason: format!("the namespace refuses the step: {error}") };
+        self.proposer.submit(Op::Rewrite(step)).await?.map(drop).map_err(refused)
+    }
+
+    /// Scans a file, and queues it if it has work.
+    async fn examine(&mut self, file: InodeId, mut survey: Option<&mut Survey>) -> Result<(), RpcError> {
+        let Some(mut scan) = self.begin_scan(file).await? else { return Ok(()) };
+        let mut amount = Amount::default();
+        while let Some(window) = self.read(|view| scan.step(view)).await? {
+            window.rewrite.iter().for_each(|rewrite| amount.add(rewrite.len));
+            for found in window.shared {
+                match &mut survey {
+                    Some(survey) => self.shared.extend(survey.shared.add(found)),
+                    None if found.is_suspect => self.agenda.want_survey(runtime::now()),
+                    None => {}
+                }
+            }
+        }
+        let can_wait = survey.is_some_and(|survey| !survey.is_urgent) && self.agenda.is_changing(file);
+        if amount.block_count > 0 && !can_wait {
+            self.files.entry(file).or_default().1 = amount;
+        }
+        Ok(())
+    }
+
+    /// None if the file needs nothing, or if its policy is not certain yet.
+    async fn begin_scan(&mut self, file: InodeId) -> Result<Option<FileScan>, RpcError> {
+        let clock = runtime::wall_clock();
+        let looked = self.read(|view| FileScan::begin(view, file, clock)).await?;
+        let is_adopting = self.survey.as_ref().is_some_and(|survey| survey.after_dentry.is_some());
+        let is_doubtful = is_adopting || self.doubtful.as_ref().is_none_or(|files| files.contains(&file));
+        match looked {
+            Looked::File(scan) if !(scan.is_linked && is_doubtful) => {
+                if let Some(cold_at) = scan.cold_at() {
+                    let wait = Duration::from_nanos(cold_at.0.abs_diff(clock.0));
+                    self.agenda.want_survey(runtime::now() + wait);
+                }
+                return Ok(Some(scan));
+            }
+            // A survey that is adopting comes to the file later.
+            Looked::File(_) | Looked::Unadopted if !is_adopting => {
+                self.has_unadopted = true;
+                self.agenda.want_survey(runtime::now());
+            }
+            _ => {}
+        }
+        Ok(None)
+    }
+
+    /// The next blocks to write. Those of single files are planned anew, from the state as it is now.
+    pub(super) async fn batch(&mut self) -> Result<Vec<Rewrite>, RpcError> {
+        let mut batch: Vec<Rewrite> = self.shared.drain(..self.shared.len().min(BATCH_BLOCKS / 2)).collect();
+        let mut part_count = 0;
+        while let Some((&file, &(offset, mut left))) =
+            self.files.range(self.turn..).next().or(self.files.first_key_value())
+        {
+            self.files.remove(&file);
+            self.turn = file.next();
+            let Some(mut scan) = self.begin_scan(file).await? else { continue };
+            scan.offset = offset;
+            while let Some(window) = self.read(|view| scan.step(view)).await? {
+                let Some(rewrite) = window.rewrite else { continue };
+                left.block_count = left.block_count.saturating_sub(1);
+                left.len = left.len.saturating_sub(rewrite.len.into());
+                part_count += rewrite.parts.len();
+                batch.push(rewrite);
+                if batch.len() >= BATCH_BLOCKS || part_count >= BATCH_PARTS {
+                    self.files.insert(file, (scan.offset, left));
+                    return Ok(batch);
+                }
+            }
+        }
+        Ok(batch)
+    }
+
+    async fn read<R>(&mut self, page: impl FnOnce(&dyn View) -> Result<R, ViewError>) -> Result<R, RpcError> {
+        if self.slice >= SLICE {
+            runtime::sleep(std::mem::take(&mut self.slice) * PAUSE_FACTOR).await;
+        }
+        let began = runtime::now();
+        let read = self.reader.read(|view, _| page(view));
+        let took = began.elapsed();
+        (self.slice, self.busy) = (self.slice + took, self.busy + took);
+        read
+    }
+}

@@ -1,0 +1,188 @@
+//! Steps of the rewriter: set a policy, swap a new block into files, give files a directory.
+//!
+//! Holds: no step changes the contents or an attribute of a file, not even its version. So a swap need not
+//! wait for a claim, and a writer does not notice it. Not here: which step is right (`rewrite`).
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::super::extents::{self, Edit};
+use super::super::policies::{self, NO_DIR};
+use super::super::records::{Inode, Reclaim, Record, Slot, read};
+use super::super::routes::Routes;
+use super::super::txn::Step;
+use super::super::{Txn, View, ViewError, keys, retained};
+use super::{grant, level, nodes};
+use crate::types::{
+    BlockRef, Cookie, Copied, Extent, ExtentSource, FileKind, FilesOrder, FsError, InodeId, Level, Policy,
+    RewriteStep, SwapPiece, Timestamp, UpdateReply,
+};
+
+/// Counts the clones from or into some files. Files share counters, so that the table stays small.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CloneCount(pub(crate) u64);
+
+impl Record for CloneCount {
+    const NAME: &'static str = "clone count";
+}
+
+pub(crate) fn rewrite(txn: &mut Txn<'_>, at: Timestamp, step: &RewriteStep) -> Step<UpdateReply> {
+    match step {
+        RewriteStep::Order(FilesOrder::Policy { dir, old, new }) => set_policy(txn, *dir, *old, *new)?,
+        // An unused cluster stays empty, so that a dump can be restored into it.
+        RewriteStep::Order(FilesOrder::Dumping) if txn.founded()?.inode_count <= 1 => {}
+        RewriteStep::Order(FilesOrder::Dumping) => retained::note_dump(&txn.records, at)?,
+        RewriteStep::Swap { block, pieces } => swap(txn, at, *block, pieces)?,
+        RewriteStep::Adopt(dentries) => {
+            dentries.iter().try_for_each(|(dir, cookie)| adopt(txn, *dir, *cookie))?;
+        }
+        RewriteStep::Release(until) => retained::release(&txn.records, *until)?,
+    }
+    Ok(UpdateReply::Done)
+}
+
+fn set_policy(txn: &mut Txn<'_>, dir: InodeId, old: Policy, new: Policy) -> Step<()> {
+    txn.dir(dir)?;
+    new.check().map_err(|_| FsError::Invalid)?;
+    if policies::own(&txn.records, dir)? != old {
+        return Err(FsError::Busy.into());
+    }
+    if new == Policy::default() {
+        txn.records.delete(&keys::policy(dir))?;
+    } else {
+        txn.records.put(&keys::policy(dir), &new)?;
+    }
+    // Clients forget the policies that they know when they hear of a new epoch.
+    nodes::map_changed(txn)?;
+    Ok(())
+}
+
+fn swap(txn: &mut Txn<'_>, at: Timestamp, named: BlockRef, pieces: &[SwapPiece]) -> Step<()> {
+    let block = BlockRef { group: Routes::new(&txn.records).tag_to_store(&named)?, ..named };
+    // Data servers delete the unpublished blocks of a session that has ended.
+    txn.records.get(&keys::session(block.id.session))?.ok_or(FsError::SessionExpired)?;
+    extents::admit(&txn.records, block.id.session, &block, named.group)?;
+    let (mut runs, mut replaced) = (Vec::<(InodeId, Extent)>::new(), BTreeMap::new());
+    let (mut before, mut is_void, mut is_dumped) = ((NO_DIR, 0), false, false);
+    for &SwapPiece { inode, clone_count: counted, offset, len, was, block_offset } in pieces {
+        let new = extents::checked(
+            &Extent { offset, len, source: ExtentSource::Block { block, block_offset } },
+            0,
+        )?;
+        if (inode, offset) < std::mem::replace(&mut before, (inode, new.end())) {
+            return Err(FsError::Invalid.into());
+        }
+        is_void |= clone_count(&txn.records, inode)? != counted || grant::standing(txn, inode)?.is_some();
+        let Some(file) = txn.any_inode(inode)?.filter(|file| !file.freeing).cloned() else { continue };
+        let Some(old) = range_now(&txn.records, inode, &new)?.filter(|old| copied(old) == Some(was)) else {
+            continue;
+        };
+        if let ExtentSource::Block { block, .. } = old.source {
+            is_dumped |= retained::is_dumped(&txn.records, &file, at)?;
+            replaced.insert(block.id, block);
+        }
+        match runs.last_mut() {
+            Some((last, run)) if *last == inode && continues(run, &new) => run.len += len,
+            _ => runs.push((inode, new)),
+        }
+    }
+
+    // A new clone would keep the old blocks, and the same bytes would be stored twice. The owner of a file
+    // has a copy of its extents, and would go on reading the old blocks.
+    if is_void || runs.is_empty() {
+        if txn.records.get(&keys::block(block.id))?.is_none() {
+            txn.records.put(&keys::reclaim(block.id), &Reclaim { group: block.group })?;
+        }
+        return Ok(());
+    }
+    for (inode, mut run) in runs {
+        // An earlier step may have swapped in the bytes before these.
+        let (near, _) = extents::touching(&txn.records, inode, run.offset.saturating_sub(1), run.offset, 1)?;
+        if let Some(near) = near.into_iter().find(|near| continues(near, &run)) {
+            run = Extent { len: near.len + run.len, ..near };
+        }
+        let is_first = run.offset == 0;
+        let mut edit = Edit::new(&txn.records, inode);
+        edit.insert(run)?;
+        edit.settle()?;
+        txn.with_inode(inode, |file| file.home = file.home.filter(|_| !is_first).or(Some(named.group)))?;
+    }
+    if is_dumped {
+        replaced.values().try_for_each(|block| retained::retain(&txn.records, block, at))?;
+    }
+    Ok(())
+}
+
+/// What a file has in the range of `extent`, if that lies within one extent.
+pub(crate) fn range_now(
+    view: &dyn View,
+    inode: InodeId,
+    extent: &Extent,
+) -> Result<Option<Extent>, ViewError> {
+    let (there, _) = extents::touching(view, inode, extent.offset, extent.end(), 1)?;
+    let whole = there.first().filter(|there| there.offset <= extent.offset && there.end() >= extent.end());
+    Ok(whole.map(|there| extents::part(there, extent.offset, extent.end())))
+}
+
+/// The identity of an extent's bytes; none for reserved zeros, which are never copied.
+pub(crate) fn copied(extent: &Extent) -> Option<Copied> {
+    match &extent.source {
+        ExtentSource::Block { block, block_offset } => Some(Copied::Block(block.id, *block_offset)),
+        ExtentSource::Inline(bytes) => Some(Copied::Inline(xxh3_128(bytes))),
+        ExtentSource::Zero => None,
+    }
+}
+
+/// True if `b` follows `a` both in the file and in the same block.
+fn continues(a: &Extent, b: &Extent) -> bool {
+    let (Some(Copied::Block(x, from)), Some(Copied::Block(y, to))) = (copied(a), copied(b)) else {
+        return false;
+    };
+    x == y && a.end() == b.offset && u64::from(from) + a.len == u64::from(to)
+}
+
+pub(crate) fn clone_count(view: &dyn View, file: InodeId) -> Result<u64, ViewError> {
+    Ok(read::<CloneCount>(view, &keys::clone_count(file))?.unwrap_or_default().0)
+}
+
+/// Voids the swaps that were planned for these files, which share blocks from now on.
+pub(super) fn note_clone(txn: &Txn<'_>, files: [InodeId; 2]) -> Result<(), ViewError> {
+    if level::is_reached(txn, Level::POLICIES)? {
+        for file in files {
+            let count = clone_count(&txn.records, file)?.wrapping_add(1);
+            txn.records.put(&keys::clone_count(file), &CloneCount(count))?;
+        }
+    }
+    Ok(())
+}
+
+/// The `parent` of an inode of this kind whose only name is in `dir`.
+pub(super) fn parent_in(txn: &Txn<'_>, kind: FileKind, dir: InodeId) -> Result<InodeId, ViewError> {
+    let knows = kind == FileKind::Dir || (kind == FileKind::File && level::is_reached(txn, Level::POLICIES)?);
+    Ok(if knows { dir } else { NO_DIR })
+}
+
+/// The `parent` of `inode` after one of its names has moved into `dir`.
+pub(super) fn parent_after_move(txn: &Txn<'_>, inode: &Inode, dir: InodeId) -> Result<InodeId, ViewError> {
+    let has_one_name = inode.is_dir() || inode.nlink == 1;
+    if has_one_name || inode.parent == dir { parent_in(txn, inode.kind, dir) } else { Ok(NO_DIR) }
+}
+
+fn adopt(txn: &mut Txn<'_>, dir: InodeId, cookie: Cookie) -> Result<(), ViewError> {
+    let entry = read::<Slot>(&txn.records, &keys::dentry(dir, cookie))?.and_then(|slot| slot.entry);
+    let Some(entry) = entry.filter(|entry| entry.kind == FileKind::File) else { return Ok(()) };
+    let (cluster, followed) = (txn.founded()?.layout, txn.named(entry.inode)?.parent);
+    let mut safety = |dir| {
+        let policy = policies::walk_up(dir, |dir| {
+            let own = policies::own(&txn.records, dir)?;
+            Ok(txn.any_inode(dir)?.map(|inode| (inode.parent, own)))
+        });
+        policy.map(|policy| policy.map(|policy| policies::safety(policy, cluster)))
+    };
+    if safety(dir)? > safety(followed)? {
+        txn.with_inode(entry.inode, |file| file.parent = dir)?;
+    }
+    Ok(())
+}

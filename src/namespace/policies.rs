@@ -1,0 +1,111 @@
+//! Which policy holds for a file or directory.
+//!
+//! A directory inherits each value from the nearest directory above that sets it. A file follows the
+//! directory in its field `parent`. That field is [`NO_DIR`] in files from before level 3, and after a change
+//! of the names of a file with several names; the rewriter then finds a directory that adopts the file.
+//! Holds: a file with names follows no directory in which it has none.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+use super::lookup::inode_of;
+use super::records::{Inode, Record, Superblock, read};
+use super::view::{corrupt, scan};
+use super::{View, ViewError, keys};
+use crate::types::{Erasure, InodeId, Layout, Policy, PolicyOf, ROOT_INODE, StorageClass};
+
+/// The `parent` of a file whose directory is not known.
+pub(super) const NO_DIR: InodeId = InodeId(0);
+/// A longer way to the root is a circle in a damaged state.
+const DEPTH_MAX: usize = 1 << 24;
+
+impl Record for Policy {
+    const NAME: &'static str = "policy";
+}
+
+/// The policy of an inode. An inode that is missing, or whose directory is unknown, inherits from the root.
+///
+/// # Errors
+/// When the view cannot be read.
+pub fn policy_of(view: &dyn View, id: InodeId) -> Result<PolicyOf, ViewError> {
+    let mut policies = Policies::new(view)?;
+    let inherited = match inode_of(view, id)? {
+        _ if id == ROOT_INODE => Policy::default(),
+        Some(inode) => policies.of_dir(inode.parent)?.unwrap_or(policies.root),
+        None => policies.root,
+    };
+    Ok(PolicyOf { own: own(view, id)?, inherited, is_uniform: policies.is_uniform })
+}
+
+pub(super) fn own(view: &dyn View, dir: InodeId) -> Result<Policy, ViewError> {
+    Ok(read(view, &keys::policy(dir))?.unwrap_or_default())
+}
+
+/// The policy that holds in `dir`; none unless `parent_of` leads from there to the root.
+pub(super) fn walk_up(
+    mut dir: InodeId,
+    mut parent_of: impl FnMut(InodeId) -> Result<Option<(InodeId, Policy)>, ViewError>,
+) -> Result<Option<Policy>, ViewError> {
+    let mut policy = Policy::default();
+    for _ in 0..DEPTH_MAX {
+        let Some((parent, own)) = parent_of(dir)? else { return Ok(None) };
+        policy = policy.or(own);
+        if parent == dir {
+            return Ok((dir == ROOT_INODE).then_some(policy));
+        }
+        dir = parent;
+    }
+    Err(corrupt(format!("directory {dir} is not below the root")))
+}
+
+/// How many servers a block of `class` may lose.
+pub(super) fn losses_max(class: StorageClass, cluster: Layout) -> usize {
+    usize::from(class.width().unwrap_or(cluster.replica_count)).saturating_sub(class.needed())
+}
+
+/// Orders policies by the servers that their files may lose: at worst, and while they are not cold.
+pub(super) fn safety(policy: Policy, cluster: Layout) -> (usize, usize) {
+    let warm = losses_max(policy.class(), cluster);
+    match policy.erasure {
+        Some(Erasure::On { class, .. }) => (warm.min(losses_max(class, cluster)), warm),
+        _ => (warm, warm),
+    }
+}
+
+/// Looks up policies in one view, once for each directory.
+pub(super) struct Policies<'v> {
+    view: &'v dyn View,
+    pub(super) cluster: Layout,
+    /// No directory but the root has a policy.
+    pub(super) is_uniform: bool,
+    root: Policy,
+    known: BTreeMap<InodeId, Option<Policy>>,
+}
+
+impl<'v> Policies<'v> {
+    pub(super) fn new(view: &'v dyn View) -> Result<Self, ViewError> {
+        let mut is_uniform = true;
+        scan(view, &keys::all_policies().behind(&keys::policy(ROOT_INODE)), |_, _| {
+            is_uniform = false;
+            Ok(ControlFlow::Break(()))
+        })?;
+        let cluster = read::<Superblock>(view, keys::SUPERBLOCK)?.map(|s| s.layout).unwrap_or_default();
+        Ok(Self { view, cluster, is_uniform, root: own(view, ROOT_INODE)?, known: BTreeMap::new() })
+    }
+
+    /// The policy that holds in `dir`; none if that depends on a directory that is missing.
+    pub(super) fn of_dir(&mut self, dir: InodeId) -> Result<Option<Policy>, ViewError> {
+        if self.is_uniform {
+            return Ok(Some(self.root));
+        }
+        if let Some(known) = self.known.get(&dir) {
+            return Ok(*known);
+        }
+        let policy = walk_up(dir, |dir| {
+            let parent = inode_of(self.view, dir)?.map(|inode: Inode| inode.parent);
+            Ok(parent.zip(Some(own(self.view, dir)?)))
+        })?;
+        self.known.insert(dir, policy);
+        Ok(policy)
+    }
+}

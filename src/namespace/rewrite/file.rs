@@ -1,0 +1,172 @@
+//! Plans the rewrites of one file, in two passes: count what it uses of each block, then judge each window.
+//!
+//! Holds: each call reads a bounded number of extents. Memory grows only with the extents whose blocks have
+//! several references.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use super::super::lookup::inode_of;
+use super::super::ops::rewrite::clone_count;
+use super::super::policies::Policies;
+use super::super::records::{Block, read};
+use super::super::{View, ViewError, extents, keys};
+use super::plan::{Part, Rewrite, short_len};
+use super::rules::{Target, block_of, choose};
+use super::search::has_data;
+use super::shared::SharedUse;
+use crate::types::{BlockId, ExtentSource, InodeId, Timestamp};
+
+/// Extents that are counted in one call.
+const PAGE: usize = 256;
+/// Most extents of a window: twice what writes of 4 KiB can make. A window with more is judged in parts.
+const WINDOW_EXTENTS_MAX: usize = 2048;
+
+/// What the file uses of a block with several references.
+#[derive(Debug)]
+struct Uses {
+    refs: u64,
+    live: u64,
+    /// Start and end of each extent in the block, until all references are found.
+    ranges: Vec<(u32, u32)>,
+    /// All references come from this file, and no two of them name the same bytes.
+    is_private: bool,
+}
+
+/// The first look at an inode.
+#[derive(Debug)]
+pub enum Looked {
+    /// It has nothing that could be rewritten.
+    Nothing,
+    /// Its policy is unknown until a directory adopts it.
+    Unadopted,
+    /// Its extents are worth a scan.
+    File(FileScan),
+}
+
+/// What one window of a file needs.
+#[derive(Debug, Default)]
+pub struct Window {
+    /// The block to write, if any.
+    pub rewrite: Option<Rewrite>,
+    /// The extents whose blocks are shared.
+    pub shared: Vec<SharedUse>,
+}
+
+/// A scan of one file.
+#[derive(Debug)]
+pub struct FileScan {
+    inode: InodeId,
+    target: Target,
+    clone_count: u64,
+    blocks: BTreeMap<BlockId, Uses>,
+    /// Where counting goes on; none after the first pass.
+    counted: Option<u64>,
+    /// Where the next window begins.
+    pub offset: u64,
+    /// The file has several names, which may have different policies.
+    pub is_linked: bool,
+}
+
+impl FileScan {
+    /// Begins a scan with the policy that holds at `now`.
+    ///
+    /// # Errors
+    /// When the view cannot be read.
+    pub fn begin(view: &dyn View, inode: InodeId, now: Timestamp) -> Result<Looked, ViewError> {
+        let Some(file) = inode_of(view, inode)?.filter(has_data) else { return Ok(Looked::Nothing) };
+        let mut policies = Policies::new(view)?;
+        let Some(policy) = policies.of_dir(file.parent)? else { return Ok(Looked::Unadopted) };
+        Ok(Looked::File(Self {
+            inode,
+            target: Target::of(&file, policy, policies.cluster, now),
+            clone_count: clone_count(view, inode)?,
+            blocks: BTreeMap::new(),
+            counted: Some(0),
+            offset: 0,
+            is_linked: file.nlink > 1 && !policies.is_uniform,
+        }))
+    }
+
+    /// When the file needs another scan, although it has not changed.
+    #[must_use]
+    pub fn cold_at(&self) -> Option<Timestamp> {
+        self.target.cold_at
+    }
+
+    /// Does the next part of the scan; none at the end of the file.
+    ///
+    /// # Errors
+    /// When the view cannot be read.
+    pub fn step(&mut self, view: &dyn View) -> Result<Option<Window>, ViewError> {
+        match self.counted {
+            Some(from) => self.count(view, from).map(|()| Some(Window::default())),
+            None => self.window(view),
+        }
+    }
+
+    fn count(&mut self, view: &dyn View, from: u64) -> Result<(), ViewError> {
+        let (page, more) = extents::touching(view, self.inode, from, u64::MAX, PAGE)?;
+        self.counted = page.last().filter(|_| more).map(|last| last.end());
+        for extent in &page {
+            let ExtentSource::Block { block, block_offset } = extent.source else { continue };
+            let uses = match self.blocks.entry(block.id) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(free) => match read::<Block>(view, &keys::block(block.id))? {
+                    Some(Block { refs: refs @ 2.., .. }) => {
+                        free.insert(Uses { refs, live: 0, ranges: Vec::new(), is_private: false })
+                    }
+                    _ => continue,
+                },
+            };
+            uses.live += extent.len;
+            uses.ranges.push((block_offset, block_offset + short_len(extent)));
+            if uses.ranges.len() as u64 == uses.refs {
+                let mut ranges = std::mem::take(&mut uses.ranges);
+                ranges.sort_unstable();
+                uses.is_private = ranges.is_sorted_by(|a, b| a.1 <= b.0);
+            }
+        }
+        Ok(())
+    }
+
+    fn window(&mut self, view: &dyn View) -> Result<Option<Window>, ViewError> {
+        let Self { inode, target, clone_count, .. } = *self;
+        let Some(first) = extents::touching(view, inode, self.offset, u64::MAX, 1)?.0.pop() else {
+            return Ok(None);
+        };
+        if first.source == ExtentSource::Zero {
+            self.offset = first.end();
+            return Ok(Some(Window::default()));
+        }
+        let start = first.offset.max(self.offset);
+        let end = (start - start % u64::from(target.block_len)).saturating_add(target.block_len.into());
+        let (there, more) = extents::touching(view, inode, start, end, WINDOW_EXTENTS_MAX)?;
+        self.offset = there.last().filter(|_| more).map_or(end, |last| last.end());
+        let (mut private, mut shared) = (Vec::new(), Vec::new());
+        for extent in there.into_iter().filter(|extent| extent.source != ExtentSource::Zero) {
+            match block_of(&extent).and_then(|block| Some((*block, self.blocks.get(&block.id)?))) {
+                // The window before has reported it.
+                Some((_, uses)) if !uses.is_private && extent.offset < start => {}
+                Some((block, uses)) if !uses.is_private => {
+                    let is_suspect = target.flaw(&block, uses.live).is_some();
+                    shared.push(SharedUse { inode, extent, refs: uses.refs, target, is_suspect });
+                }
+                uses => {
+                    let live = uses.map_or(extent.len, |(_, uses)| uses.live);
+                    private.push((extents::part(&extent, start, end), live));
+                }
+            }
+        }
+        let rewrite = choose(private, &target).map(|(reason, chosen)| {
+            let (mut len, mut parts) = (0, Vec::new());
+            for extent in chosen {
+                let block_offset = len;
+                len += short_len(&extent);
+                parts.push(Part { inode, extent, block_offset, clone_count });
+            }
+            Rewrite { reason, class: target.class, len, parts, shared: None }
+        });
+        Ok(Some(Window { rewrite, shared }))
+    }
+}

@@ -1,0 +1,94 @@
+//! The plan for one new block: which ranges of files it holds, and the steps that swap it in.
+
+use super::super::ops::rewrite::{clone_count, copied, range_now};
+use super::super::records::{Block, read};
+use super::super::routes::Routes;
+use super::super::{View, ViewError, keys};
+use super::rules::Reason;
+use crate::types::{BlockId, BlockRef, Extent, InodeId, RewriteStep, StorageClass, SwapPiece};
+
+/// A range of a file in a new block. Ranges of clones overlap there.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Part {
+    /// The file.
+    pub inode: InodeId,
+    /// The range, and where its bytes are now.
+    pub extent: Extent,
+    /// Where its bytes begin in the new block.
+    pub block_offset: u32,
+    pub(super) clone_count: u64,
+}
+
+/// A block to write.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Rewrite {
+    /// Why it is written.
+    pub reason: Reason,
+    /// How to store it.
+    pub class: StorageClass,
+    /// Its length in bytes.
+    pub len: u32,
+    /// Its contents, in the order of files and offsets.
+    pub parts: Vec<Part>,
+    /// The shared block that it comes from, and the number of references to that block.
+    pub(super) shared: Option<(BlockId, u64)>,
+}
+
+impl Rewrite {
+    /// Call this once, right before the copy: it looks up the groups of the old blocks. None if a clone has
+    /// made the plan useless.
+    ///
+    /// # Errors
+    /// When the view cannot be read.
+    pub fn confirm(mut self, view: &dyn View) -> Result<Option<Self>, ViewError> {
+        if let Some((id, refs)) = self.shared
+            && read::<Block>(view, &keys::block(id))?.is_none_or(|block| block.refs > refs)
+        {
+            return Ok(None);
+        }
+        if self.shared.is_some() && !self.is_current(view)? {
+            return Ok(None);
+        }
+        let mut routes = Routes::new(view);
+        for part in &mut self.parts {
+            // A survey may be old, and other files move the same counter. So for a shared block its
+            // references tell of clones until now.
+            let count = clone_count(view, part.inode)?;
+            if std::mem::replace(&mut part.clone_count, count) != count && self.shared.is_none() {
+                return Ok(None);
+            }
+            routes.resolve(std::slice::from_mut(&mut part.extent))?;
+        }
+        Ok(Some(self))
+    }
+
+    /// True if the files still have the planned bytes in all ranges.
+    ///
+    /// # Errors
+    /// When the view cannot be read.
+    pub fn is_current(&self, view: &dyn View) -> Result<bool, ViewError> {
+        for Part { inode, extent, .. } in &self.parts {
+            if range_now(view, *inode, extent)?.is_none_or(|now| copied(&now) != copied(extent)) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// The steps that swap in `block`, which has the planned contents.
+    #[must_use]
+    pub fn swaps(&self, block: BlockRef) -> Vec<RewriteStep> {
+        let piece = |&Part { inode, ref extent, block_offset, clone_count }: &Part| {
+            let (offset, len) = (extent.offset, extent.len);
+            Some(SwapPiece { inode, clone_count, offset, len, was: copied(extent)?, block_offset })
+        };
+        let swap =
+            |parts: &[Part]| RewriteStep::Swap { block, pieces: parts.iter().filter_map(piece).collect() };
+        self.parts.chunks(RewriteStep::ITEMS_MAX).map(swap).collect()
+    }
+}
+
+/// The length of an extent in a block, or of an inline extent.
+pub(super) fn short_len(extent: &Extent) -> u32 {
+    u32::try_from(extent.len).expect("an extent with bytes is no longer than a block")
+}

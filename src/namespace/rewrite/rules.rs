@@ -1,0 +1,112 @@
+//! What is worth a rewrite.
+//!
+//! A file is judged in *windows*: aligned ranges of one block length. Holds: the result of a rewrite breaks
+//! no rule, and crosses no border of a window, so rewrites come to an end.
+
+use super::super::policies::losses_max;
+use super::super::records::Inode;
+use crate::types::{BlockRef, Erasure, Extent, ExtentSource, Layout, Policy, StorageClass, Timestamp};
+
+/// Folding must save at least this many extents,
+const SAVED_MIN: u64 = 8;
+/// and one extent for each so many bytes that it copies. Longer extents are read nearly as fast as blocks.
+const COPIED_PER_SAVED_MAX: u64 = 128 << 10;
+/// So many inline bytes in a window leave the metadata, even if holes keep their extents apart.
+const INLINE_MIN: u64 = 64 << 10;
+/// Smaller files are not coded: each shard is a file, and takes whole pages of a disk.
+const CODED_LEN_MIN: u64 = 64 << 10;
+
+/// Why bytes are rewritten; the most urgent reason first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Reason {
+    /// Their block has another class than the policy asks for.
+    Class,
+    /// More than a quarter of their block is dead. So blocks take at most 4/3 of the bytes in use.
+    Dead,
+    /// Their block has another length than the policy asks for.
+    Length,
+    /// They lie in many small extents.
+    Fragments,
+}
+
+/// How one file should be stored at one moment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Target {
+    /// The class of rewritten blocks.
+    pub(super) class: StorageClass,
+    /// Blocks of this class stay too: a write to a cold file does not decode the rest of it.
+    also: StorageClass,
+    pub(super) block_len: u32,
+    /// An operator has chosen the length of blocks.
+    is_len_chosen: bool,
+    /// When the file becomes cold, if that is still to come and changes its class.
+    pub(super) cold_at: Option<Timestamp>,
+    pub(super) cluster: Layout,
+}
+
+impl Target {
+    pub(super) fn of(file: &Inode, policy: Policy, cluster: Layout, now: Timestamp) -> Self {
+        let (class, also, cold_at) = match policy.erasure {
+            Some(Erasure::On { class: coded, cold_ms }) if file.used >= CODED_LEN_MIN => {
+                // A program may have set the mtime to the far future.
+                let cold_at = file.mtime.min(file.ctime).plus_millis(cold_ms);
+                if now < cold_at { (policy.class(), coded, Some(cold_at)) } else { (coded, coded, None) }
+            }
+            _ => (policy.class(), policy.class(), None),
+        };
+        let block_len = policy.layout(cluster).block_len;
+        Self { class, also, block_len, is_len_chosen: policy.block_len.is_some(), cold_at, cluster }
+    }
+
+    /// A block of several files follows the highest rank: the safest class, and replicas before a code.
+    pub(super) fn rank(&self) -> impl Ord + use<> {
+        let losses = |class| losses_max(class, self.cluster);
+        (
+            losses(self.class),
+            losses(self.also),
+            self.also.code().is_none(),
+            self.class.code().is_none(),
+            self.class,
+        )
+    }
+
+    /// What is wrong with a block of which `live` bytes are in use, apart from its length.
+    pub(super) fn flaw(&self, block: &BlockRef, live: u64) -> Option<Reason> {
+        if ![self.class, self.also].contains(&block.group.class()) {
+            return Some(Reason::Class);
+        }
+        (live * 4 < u64::from(block.len) * 3).then_some(Reason::Dead)
+    }
+}
+
+/// Chooses the extents of one window that go into a new block. Each comes with the live bytes of its block.
+/// Extents of zeros and of shared blocks are not among them.
+pub(super) fn choose(extents: Vec<(Extent, u64)>, target: &Target) -> Option<(Reason, Vec<Extent>)> {
+    let flaw = |(extent, live): &(Extent, u64)| {
+        let block = block_of(extent)?;
+        target.flaw(block, *live).or((block.len > target.block_len).then_some(Reason::Length))
+    };
+    let all = || extents.iter().map(|(extent, _)| extent);
+    let len: u64 = all().map(|extent| extent.len).sum();
+    let inline_len: u64 = all().filter(|extent| block_of(extent).is_none()).map(|extent| extent.len).sum();
+    let saved = all().zip(all().skip(1)).filter(|(a, b)| a.end() == b.offset).count() as u64;
+    let is_whole_block = |extent: &Extent| block_of(extent).is_some_and(|b| u64::from(b.len) == extent.len);
+    let of_all = if saved >= SAVED_MIN && len <= saved * COPIED_PER_SAVED_MAX {
+        Some(Reason::Fragments)
+    } else {
+        let is_full = len == u64::from(target.block_len);
+        (target.is_len_chosen && is_full && saved > 0 && all().all(is_whole_block)).then_some(Reason::Length)
+    };
+    let of_inline = (inline_len >= INLINE_MIN).then_some(Reason::Fragments);
+    let reason = extents.iter().filter_map(flaw).chain(of_all).chain(of_inline).min()?;
+    let is_chosen =
+        |item: &(Extent, u64)| of_all.is_some() || block_of(&item.0).is_none() || flaw(item).is_some();
+    Some((reason, extents.into_iter().filter(is_chosen).map(|(extent, _)| extent).collect()))
+}
+
+pub(super) fn block_of(extent: &Extent) -> Option<&BlockRef> {
+    match &extent.source {
+        ExtentSource::Block { block, .. } => Some(block),
+        ExtentSource::Inline(_) | ExtentSource::Zero => None,
+    }
+}

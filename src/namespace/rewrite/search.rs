@@ -1,0 +1,142 @@
+//! Which files to look at: those that have changed, or all of them, page by page.
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+
+use super::super::lookup::named;
+use super::super::policies::{NO_DIR, Policies, safety};
+use super::super::records::{Block, Inode, Record, Slot};
+use super::super::view::scan;
+use super::super::{Change, View, ViewError, keys};
+use crate::types::{Cookie, FileKind, INLINE_LEN_MAX, InodeId, RewriteStep};
+
+/// Records that are read in one call.
+const PAGE: usize = RewriteStep::ITEMS_MAX;
+/// Most ids in [`Changed`]: a few MiB.
+const CHANGED_MAX: usize = 100_000;
+
+/// A directory, and a position in it.
+type Dentry = (InodeId, Cookie);
+
+/// What the changes of the state mean for the rewriter.
+#[derive(Debug, Default)]
+pub struct Changed {
+    /// Set by the caller. Without policies, moves and times do not matter, and no inode is decoded.
+    pub has_policies: bool,
+    /// Files with other extents, another directory or another mtime.
+    pub files: BTreeSet<InodeId>,
+    /// Files that have lost their directory, or whose names have changed while they had none.
+    pub relinked: BTreeSet<InodeId>,
+    /// The old and the new parent of directories that have moved.
+    pub moves: BTreeSet<(InodeId, InodeId)>,
+    /// A block has lost some of its references.
+    pub is_thinned: bool,
+    /// A policy has changed.
+    pub has_new_policy: bool,
+    /// The sets lack some changes.
+    pub is_incomplete: bool,
+}
+
+impl Changed {
+    /// Adds the changes of one run of commands.
+    pub fn note(&mut self, changes: &[Change]) {
+        self.is_incomplete |= self.files.len() + self.moves.len() >= CHANGED_MAX;
+        for Change { key, old, new } in changes {
+            let id = InodeId(keys::first(key).unwrap_or_default());
+            match (key.first(), old, new) {
+                (Some(&keys::POLICY), ..) => self.has_new_policy = true,
+                _ if self.is_incomplete => {}
+                // Most files are so small that they lie in the metadata.
+                (Some(&keys::EXTENT), ..) if keys::second(key) > Some(INLINE_LEN_MAX as u64) => {
+                    self.files.insert(id);
+                }
+                (Some(&keys::BLOCK), Some(old), Some(new)) => {
+                    match (Block::decode(old), Block::decode(new)) {
+                        (Ok(old), Ok(new)) => self.is_thinned |= new.refs < old.refs,
+                        _ => self.is_incomplete = true,
+                    }
+                }
+                (Some(&keys::INODE), Some(old), Some(new)) if self.has_policies => {
+                    match (Inode::decode(old), Inode::decode(new)) {
+                        (Ok(old), Ok(new)) => self.note_inode(id, &old, &new),
+                        _ => self.is_incomplete = true,
+                    }
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn note_inode(&mut self, id: InodeId, old: &Inode, new: &Inode) {
+        if new.is_dir() && old.parent != new.parent {
+            self.moves.insert((old.parent, new.parent));
+        }
+        let is_relinked = (old.parent, old.nlink) != (new.parent, new.nlink);
+        if has_data(new) && (is_relinked || old.mtime != new.mtime) {
+            self.files.insert(id);
+            if is_relinked && new.parent == NO_DIR {
+                self.relinked.insert(id);
+            }
+        }
+    }
+}
+
+/// True if a move between two directories changes no policy. Of a directory that is gone, nobody can tell.
+///
+/// # Errors
+/// When the view cannot be read.
+pub fn have_same_policy(view: &dyn View, from: InodeId, to: InodeId) -> Result<bool, ViewError> {
+    let mut policies = Policies::new(view)?;
+    Ok(policies.of_dir(from)?.zip(policies.of_dir(to)?).is_some_and(|(from, to)| from == to))
+}
+
+/// True for a file with a name that may have blocks, or many inline bytes.
+pub(super) fn has_data(inode: &Inode) -> bool {
+    let inline_max = if inode.home.is_some() { 0 } else { INLINE_LEN_MAX as u64 };
+    inode.kind == FileKind::File && inode.nlink > 0 && inode.used > inline_max
+}
+
+/// The files that are worth a scan in one page of inodes, and the inode after which the next page begins.
+///
+/// # Errors
+/// When the view cannot be read.
+pub fn files_after(view: &dyn View, after: InodeId) -> Result<(Vec<InodeId>, Option<InodeId>), ViewError> {
+    let (mut files, mut count, mut last) = (Vec::new(), 0, after);
+    scan(view, &keys::all_inodes().behind(&keys::inode(after)), |key, value| {
+        last = InodeId(keys::first(key).unwrap_or(u64::MAX));
+        files.extend(has_data(&Inode::decode(value)?).then_some(last));
+        count += 1;
+        Ok(if count < PAGE { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+    })?;
+    Ok((files, (count == PAGE).then_some(last)))
+}
+
+/// The step that gives directories to the files in one page of dentries, if any needs one or a safer one;
+/// and the dentry after which the next page begins.
+///
+/// # Errors
+/// When the view cannot be read.
+pub fn adoptions(view: &dyn View, after: Dentry) -> Result<(Option<RewriteStep>, Option<Dentry>), ViewError> {
+    let mut policies = Policies::new(view)?;
+    if policies.is_uniform {
+        return Ok((None, None));
+    }
+    let mut page = Vec::new();
+    scan(view, &keys::all_dentries().behind(&keys::dentry(after.0, after.1)), |key, value| {
+        let [dir, cookie] = [keys::first(key), keys::second(key)].map(|number| number.unwrap_or(u64::MAX));
+        page.push(((InodeId(dir), Cookie(cookie)), Slot::decode(value)?.entry));
+        Ok(if page.len() < PAGE { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+    })?;
+    let cluster = policies.cluster;
+    let mut safety = |dir| policies.of_dir(dir).map(|policy| policy.map(|policy| safety(policy, cluster)));
+    let mut adopting = Vec::new();
+    for (dentry, entry) in &page {
+        let Some(entry) = entry.as_ref().filter(|entry| entry.kind == FileKind::File) else { continue };
+        let file = named(view, entry.inode)?;
+        if has_data(&file) && file.parent != dentry.0 && safety(dentry.0)? > safety(file.parent)? {
+            adopting.push(*dentry);
+        }
+    }
+    let next = page.get(PAGE - 1).map(|(dentry, _)| *dentry);
+    Ok(((!adopting.is_empty()).then_some(RewriteStep::Adopt(adopting)), next))
+}

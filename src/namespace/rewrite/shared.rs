@@ -1,0 +1,122 @@
+//! Blocks that clones share, or into which several small files were packed.
+//!
+//! No record leads from a block to its files, so a survey of all files gathers the references. Holds: bytes
+//! that files share are copied once, and stay shared. Files that share no bytes get no common coded block,
+//! because whoever may read a part of such a block may read all of it.
+
+use std::collections::BTreeMap;
+
+use super::plan::{Part, Rewrite, short_len};
+use super::rules::{Target, block_of};
+use crate::types::{BlockId, Extent, ExtentSource, InodeId};
+
+/// A reference to a shared block.
+#[derive(Debug)]
+pub struct SharedUse {
+    pub(super) inode: InodeId,
+    pub(super) extent: Extent,
+    pub(super) refs: u64,
+    pub(super) target: Target,
+    /// The block would be rewritten if it belonged to this file alone.
+    pub is_suspect: bool,
+}
+
+/// The references that a survey has found so far.
+#[derive(Debug)]
+pub struct SharedBlocks {
+    open: BTreeMap<BlockId, Vec<SharedUse>>,
+    /// How many more references may be kept.
+    room: usize,
+    from: Option<BlockId>,
+    /// There was no room for the blocks from this one on: another survey must begin there.
+    pub rest: Option<BlockId>,
+}
+
+impl SharedBlocks {
+    /// Gathers the blocks from `from` on, and keeps at most `room` references at a time.
+    #[must_use]
+    pub fn new(from: Option<BlockId>, room: usize) -> Self {
+        Self { open: BTreeMap::new(), room, from, rest: None }
+    }
+
+    /// Notes a reference. With the last reference to a block, returns the blocks that should replace it.
+    pub fn add(&mut self, found: SharedUse) -> Vec<Rewrite> {
+        self.gather(found).and_then(replacements).unwrap_or_default()
+    }
+
+    fn gather(&mut self, found: SharedUse) -> Option<Vec<SharedUse>> {
+        let (id, refs) = (block_of(&found.extent)?.id, found.refs);
+        if Some(id) < self.from || self.rest.is_some_and(|rest| id >= rest) {
+            return None;
+        }
+        if self.room == 0 {
+            let (last, uses) = self.open.pop_last()?;
+            self.room += uses.len();
+            // A block that fills all the room by itself is left as it is.
+            let next = BlockId { index: last.index.saturating_add(1), ..last };
+            if self.open.is_empty() && last == id {
+                self.from = Some(next);
+            } else {
+                self.rest = Some(if Some(last) == self.from { next } else { last });
+            }
+            return self.gather(found);
+        }
+        self.room -= 1;
+        let uses = self.open.entry(id).or_default();
+        uses.push(found);
+        if (uses.len() as u64) < refs {
+            return None;
+        }
+        let uses = self.open.remove(&id)?;
+        self.room += uses.len();
+        Some(uses)
+    }
+}
+
+/// Where the bytes of a reference begin and end in their block.
+fn range(found: &SharedUse) -> (u32, u32) {
+    match found.extent.source {
+        ExtentSource::Block { block_offset, .. } => (block_offset, block_offset + short_len(&found.extent)),
+        ExtentSource::Inline(_) | ExtentSource::Zero => (0, 0),
+    }
+}
+
+/// The rewrites that a block needs. `uses` are all references to it.
+fn replacements(mut uses: Vec<SharedUse>) -> Option<Vec<Rewrite>> {
+    let (block, refs) = (*block_of(&uses.first()?.extent)?, uses.len() as u64);
+    uses.sort_by_key(range);
+    // References that overlap form a run, which moves as a whole.
+    let (mut runs, mut end, mut live) = (Vec::<Vec<SharedUse>>::new(), 0, 0);
+    for found in uses {
+        let (from, to) = range(&found);
+        live += to.saturating_sub(from.max(end));
+        match runs.last_mut() {
+            Some(run) if from < end => run.push(found),
+            _ => runs.push(vec![found]),
+        }
+        end = end.max(to);
+    }
+    let mut rewrites = BTreeMap::new();
+    for run in runs {
+        let target = run.iter().map(|found| found.target).max_by_key(Target::rank)?;
+        let Some(reason) = target.flaw(&block, live.into()) else { continue };
+        let (class, shared) = (target.class, Some((block.id, refs)));
+        let owner = class.code().and(run.iter().map(|found| found.inode).min());
+        let new = rewrites.entry((class, owner)).or_insert(Rewrite {
+            reason,
+            class,
+            len: 0,
+            parts: Vec::new(),
+            shared,
+        });
+        let (base, start) = (new.len, range(run.first()?).0);
+        for found in run {
+            let (from, to) = range(&found);
+            new.len = new.len.max(base + to - start);
+            let block_offset = base + from - start;
+            new.parts.push(Part { inode: found.inode, extent: found.extent, block_offset, clone_count: 0 });
+        }
+    }
+    rewrites.values_mut().for_each(|new| new.parts.sort_by_key(|part| (part.inode, part.extent.offset)));
+    Some(rewrites.into_values().collect())
+}

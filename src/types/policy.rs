@@ -1,0 +1,175 @@
+//! Policies of directories, and the steps that rewrite files (decision 0032).
+
+use serde::{Deserialize, Serialize};
+
+use super::{BLOCK_LEN_MAX, BlockId, BlockRef, Cookie, InodeId, Layout, StorageClass, Timestamp};
+
+/// How the files below a directory are stored. A missing value is inherited, in the end from the cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Policy {
+    /// Replicas of each block.
+    pub replica_count: Option<u8>,
+    /// The write rule. An inherited rule counts only up to the number of replicas.
+    pub durable_min: Option<u8>,
+    /// Length of a full block, in bytes.
+    pub block_len: Option<u32>,
+    /// What becomes of cold files.
+    pub erasure: Option<Erasure>,
+}
+
+/// Whether cold files are erasure-coded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Erasure {
+    /// They keep their replicas.
+    Off,
+    /// They are coded.
+    On {
+        /// The code.
+        class: StorageClass,
+        /// A file is cold this long after its last modification.
+        cold_ms: u64,
+    },
+}
+
+impl Policy {
+    /// Shortest full block. Each block costs records in the namespace, and a file on several data servers.
+    pub const BLOCK_LEN_MIN: u32 = 64 << 10;
+
+    /// This policy, with its missing values taken from `above`.
+    #[must_use]
+    pub fn or(self, above: Self) -> Self {
+        Self {
+            replica_count: self.replica_count.or(above.replica_count),
+            durable_min: self.durable_min.or(above.durable_min),
+            block_len: self.block_len.or(above.block_len),
+            erasure: self.erasure.or(above.erasure),
+        }
+    }
+
+    /// The class of new blocks.
+    #[must_use]
+    pub fn class(self) -> StorageClass {
+        self.replica_count.and_then(StorageClass::replicas).unwrap_or_default()
+    }
+
+    /// The layout of new blocks in a cluster with the layout `cluster`.
+    #[must_use]
+    pub fn layout(self, cluster: Layout) -> Layout {
+        let replica_count = self.replica_count.unwrap_or(cluster.replica_count);
+        Layout {
+            replica_count,
+            durable_min: self.durable_min.unwrap_or(cluster.durable_min).min(replica_count),
+            block_len: self.block_len.unwrap_or(cluster.block_len).clamp(1, BLOCK_LEN_MAX),
+        }
+    }
+
+    /// Tests each value by itself.
+    ///
+    /// # Errors
+    /// Says which value no cluster can have, and what to choose.
+    pub fn check(self) -> Result<(), String> {
+        let max = Layout::REPLICAS_MAX;
+        let mut counts = self.replica_count.into_iter().chain(self.durable_min);
+        if let Some(count) = counts.find(|count| !(1..=max).contains(count)) {
+            return Err(format!("{count} replicas are not possible: choose 1 to {max}"));
+        }
+        if let Some(len) = self.block_len
+            && !(len.is_power_of_two() && (Self::BLOCK_LEN_MIN..=BLOCK_LEN_MAX).contains(&len))
+        {
+            return Err(format!(
+                "blocks of {len} bytes are not possible: choose a power of two from 64KiB to 4MiB"
+            ));
+        }
+        match self.erasure {
+            Some(Erasure::On { class, .. }) if class.code().is_none() => {
+                Err(format!("`{class}` is no erasure code: write K+M, such as 4+2"))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The policy of a file or directory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PolicyOf {
+    /// What was set for this directory itself.
+    pub own: Policy,
+    /// What the directories above say.
+    pub inherited: Policy,
+    /// True if no directory but the root has a policy. That stays so while the map keeps its epoch.
+    pub is_uniform: bool,
+}
+
+impl PolicyOf {
+    /// The policy that holds.
+    #[must_use]
+    pub fn effective(self) -> Policy {
+        self.own.or(self.inherited)
+    }
+}
+
+/// An order about the way files are stored. New variants go to the end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FilesOrder {
+    /// Changes the own policy of a directory, if that is still `old`.
+    Policy {
+        /// The directory.
+        dir: InodeId,
+        /// Its own policy, as the operator has seen it.
+        old: Policy,
+        /// Its own policy from now on.
+        new: Policy,
+    },
+    /// A dump begins. It needs the blocks that files have now, even after the files are rewritten.
+    Dumping,
+}
+
+/// A change that the leader has decided. New variants go to the end.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RewriteStep {
+    /// Carries out an order.
+    Order(FilesOrder),
+    /// Ranges of files get their bytes from a new block, as far as they are unchanged.
+    Swap {
+        /// The block, which is durable, and whose session lives.
+        block: BlockRef,
+        /// At most [`RewriteStep::ITEMS_MAX`], in the order of files and offsets.
+        pieces: Vec<SwapPiece>,
+    },
+    /// The files under these dentries follow the policies of these directories, unless they follow safer
+    /// ones.
+    Adopt(Vec<(InodeId, Cookie)>),
+    /// Frees some of the blocks that were retained for dumps before this time.
+    Release(Timestamp),
+}
+
+impl RewriteStep {
+    /// Most pieces, dentries or blocks of one step, so that `apply` takes about a millisecond.
+    pub const ITEMS_MAX: usize = 256;
+}
+
+/// A range of a file that was copied into a new block.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SwapPiece {
+    /// The file.
+    pub inode: InodeId,
+    /// The file's count of clones when the copy was planned.
+    pub clone_count: u64,
+    /// First byte of the range.
+    pub offset: u64,
+    /// Bytes in the range, which lay within one extent.
+    pub len: u64,
+    /// What was copied.
+    pub was: Copied,
+    /// Where the copy begins in the new block.
+    pub block_offset: u32,
+}
+
+/// Identifies the bytes of a range.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Copied {
+    /// Bytes of this block, from this offset on.
+    Block(BlockId, u32),
+    /// Inline bytes with this XXH3 hash.
+    Inline(u128),
+}

@@ -1,0 +1,183 @@
+//! Files follow the policies of their directories: new ones at once, all others in the background.
+
+use std::collections::BTreeSet;
+
+use pohmelfs::client::{Client, OpenOptions, Place, PutOptions};
+use pohmelfs::types::{BlockRef, Level};
+use serde_json::{Value, json};
+
+use super::{refused, run, steady_load, work};
+use crate::common::load::{read_all, write_file};
+use crate::common::{Cluster, Shape, content_of, until};
+
+const LEN: usize = 256 << 10;
+
+pub(super) fn shape(meta: usize, data: usize) -> Shape {
+    Shape { meta, data, meta_timers: "rewrite_ms = 300\n".into(), ..Shape::default() }
+}
+
+async fn start(meta: usize, data: usize) -> (Cluster, Client) {
+    let cluster = Cluster::of(shape(meta, data)).await;
+    cluster.at_level(Level::NEWEST.0).await;
+    let client = cluster.client().await;
+    (cluster, client)
+}
+
+async fn write(client: &Client, path: &str) {
+    write_file(client, path, content_of("", LEN).into()).await.unwrap();
+}
+
+async fn blocks(client: &Client, path: &str) -> Vec<BlockRef> {
+    let (_, ranges) = client.locate(client.stat(path).await.unwrap().inode).await.unwrap();
+    let block = |place| if let Place::Block { block, .. } = place { Some(block) } else { None };
+    ranges.into_iter().filter_map(|range| block(range.place)).collect()
+}
+
+/// Waits until the file has `count` blocks, all of `class`. It must read right all the time.
+async fn becomes(client: &Client, path: &str, class: &str, count: usize) {
+    until(&format!("{path} to be {count} blocks of {class}"), async || {
+        let found: Vec<_> = blocks(client, path).await.iter().map(|block| block.group.class()).collect();
+        assert!(read_all(client, path).await.unwrap() == content_of("", LEN), "{path} differs");
+        if found == vec![class.parse().unwrap(); count] { Ok(()) } else { Err(format!("{found:?}")) }
+    })
+    .await;
+}
+
+pub(super) fn told(cluster: &Cluster, line: &str) -> Value {
+    serde_json::from_str(&run(cluster, &format!("{line} --json")).unwrap()).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_replicas_of_a_directory_change_under_load_and_across_a_change_of_leader() {
+    let (mut cluster, client) = start(3, 3).await;
+    let load = steady_load(&cluster).await;
+    client.mkdir_all("/a/b", 0o755).await.unwrap();
+    for path in ["/a/b/old", "/outside"] {
+        write(&client, path).await;
+    }
+    let (attr, outside) = (client.stat("/a/b/old").await.unwrap(), blocks(&client, "/outside").await);
+    for (order, class, count) in [("set @ --replicas 2", "2", 2), ("unset @", "default", 3)] {
+        run(&cluster, "workers pause rewrite").unwrap();
+        for dir in ["/load", "/a"] {
+            run(&cluster, &format!("policy {}", order.replace('@', dir))).unwrap();
+        }
+        work(&cluster, "rewrite", |work| work.state == "paused" && work.bytes_left >= LEN as u64).await;
+        if count == 2 {
+            let leader = cluster.leader().await;
+            cluster.nodes[leader].kill();
+            cluster.nodes[leader].start();
+            cluster.ready().await;
+        }
+        run(&cluster, "workers resume rewrite").unwrap();
+        becomes(&client, "/a/b/old", class, 1).await;
+        load.progress(3).await;
+        until("the load to follow", async || match told(&cluster, "fs du --stored /load") {
+            sum if sum["replicas"] == json!([count]) => Ok(()),
+            sum => Err(sum.to_string()),
+        })
+        .await;
+        assert_eq!(told(&cluster, "fs du --stored /a")["stored"], count * LEN);
+        assert_eq!(told(&cluster, "fs df /a/b")["replicas"], count);
+    }
+    assert_eq!((client.stat("/a/b/old").await.unwrap(), blocks(&client, "/outside").await), (attr, outside));
+    load.finish(&cluster).await.assert_clean("load while its policy changed");
+    cluster.same_state().await;
+    assert_eq!(cluster.check().await, Vec::<String>::new());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_files_follow_at_once_and_moved_ones_later() {
+    let (mut cluster, client) = start(1, 3).await;
+    run(&cluster, "fs mkdir -p /a/b /tree").unwrap();
+    for path in ["/file", "/tree/f"] {
+        write(&client, path).await;
+    }
+    for (line, words) in [
+        ("set /a --replicas 4", "4 replicas need 4 data servers"),
+        ("set /a --erasure 4+2", "need 6 data servers"),
+        ("set /a --replicas 2 --write-rule 3", "choose 1 to 2"),
+        ("set /a --block-size 100k", "power of two"),
+        ("set /a --erasure 3", "such as 4+2"),
+        ("set /a --cold-after 1d", "needs an erasure code"),
+        ("set /a --erasure 2+1 --cold-after 30", "with its unit"),
+        ("set /file --replicas 2", "no directory"),
+        ("set / --replicas 4 --block-size 1M", "4 replicas need 4 data servers"),
+        ("unset / --replicas", "cannot inherit"),
+    ] {
+        refused(&cluster, &format!("policy {line}"), words);
+    }
+    assert_eq!(told(&cluster, "policy get /a")["block_size"], 4 << 20);
+    run(&cluster, "workers pause rewrite").unwrap();
+    run(&cluster, "policy set /a --replicas 2").unwrap();
+    run(&cluster, "policy set /a/b --block-size 64kib").unwrap();
+    let from = json!({ "replicas": "inherited", "write_rule": "cluster", "block_size": "own", "erasure": "cluster" });
+    assert_eq!(told(&cluster, "policy get /a/b")["from"], from);
+    write(&client, "/a/b/written").await;
+    client.put(&content_of("", LEN)[..], "/a/b/put", PutOptions::default()).await.unwrap();
+    becomes(&client, "/a/b/written", "2", 4).await;
+    becomes(&client, "/a/b/put", "2", 4).await;
+    run(&cluster, "workers resume rewrite").unwrap();
+    run(&cluster, "fs mv /file /a/b/file").unwrap();
+    becomes(&client, "/a/b/file", "2", 4).await;
+    run(&cluster, "fs mv /tree /a/tree").unwrap();
+    becomes(&client, "/a/tree/f", "2", 1).await;
+
+    // A rewrite waits for all replicas; a writer does not.
+    let away = cluster.data_indexes().start;
+    cluster.nodes[away].kill();
+    write(&client, "/a/b/meanwhile").await;
+    run(&cluster, "policy unset /a --replicas").unwrap();
+    work(&cluster, "rewrite", |work| work.waits_for.contains("a group of 3 data servers")).await;
+    cluster.nodes[away].start();
+    becomes(&client, "/a/tree/f", "default", 1).await;
+    work(&cluster, "rewrite", |work| work.state == "idle" && work.blocks_left == 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cold_files_are_coded_and_decoded_and_their_clones_stay_clones() {
+    let (mut cluster, client) = start(1, 6).await;
+    client.mkdir_all("/cold", 0o755).await.unwrap();
+    run(&cluster, "policy set /cold --erasure 4+2 --cold-after 2s").unwrap();
+    let paths = ["/cold/single", "/cold/source", "/cold/clone"];
+    write(&client, paths[0]).await;
+    write(&client, paths[1]).await;
+    let source = client.open(paths[1], OpenOptions::reading()).await.unwrap();
+    client.open(paths[2], OpenOptions::writing()).await.unwrap().clone_range(0, &source, 0, 0).await.unwrap();
+    for path in paths {
+        becomes(&client, path, "4+2", 1).await;
+    }
+    // Two blocks of six shards, each with a checksum.
+    let stored = 2 * 6 * (LEN / 4 + 4);
+    let sum = told(&cluster, "fs du --stored /cold");
+    assert_eq!((&sum["stored"], &sum["erasure"]), (&json!(stored), &json!(["4+2"])));
+    assert_eq!(told(&cluster, "fs df --stored")["stored"], stored);
+    cluster.data_indexes().take(2).for_each(|index| cluster.nodes[index].kill());
+    becomes(&client, paths[0], "4+2", 1).await;
+    cluster.data_indexes().take(2).for_each(|index| cluster.nodes[index].start());
+    run(&cluster, "policy set /cold --erasure OFF").unwrap();
+    let mut ids = BTreeSet::new();
+    for path in paths {
+        becomes(&client, path, "default", 1).await;
+        ids.insert(blocks(&client, path).await[0].id);
+    }
+    assert_eq!((ids.len(), cluster.check().await), (2, Vec::new()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dump_restores_files_that_were_rewritten_after_it() {
+    let (mut cluster, client) = start(1, 1).await;
+    let dump = cluster.root().join("dump").display().to_string();
+    write(&client, "/dumped").await;
+    run(&cluster, &format!("dump {dump}")).unwrap();
+    write(&client, "/later").await;
+    run(&cluster, "policy set --block-size 128K").unwrap();
+    becomes(&client, "/dumped", "default", 2).await;
+    becomes(&client, "/later", "default", 2).await;
+    super::stored(&cluster, 5).await;
+    client.close().await;
+    super::destroy(&mut cluster, 0);
+    cluster.nodes[0].start();
+    until("the restore", async || run(&cluster, &format!("restore {dump}"))).await;
+    cluster.ready().await;
+    becomes(&cluster.client().await, "/dumped", "default", 1).await;
+}

@@ -1,0 +1,35 @@
+//! Files are rewritten while the other faults strike: the leader compacts them at once, and an operator keeps
+//! changing their policy. The judges of the contents must see no difference.
+
+use std::time::Duration;
+
+use pohmelfs::cli::Operator;
+use pohmelfs::runtime;
+use pohmelfs::types::{Erasure, FilesOrder, Policy, ROOT_INODE, StorageClass};
+use pohmelfs::wire::upkeep::Order;
+
+use super::cluster::meta_addresses;
+use super::workload;
+
+/// Changes the policy of all files about once a second, for the time `span`.
+pub async fn change_policies(span: Duration, may_code: bool) {
+    let began = runtime::now();
+    let client = workload::connect("operator", &meta_addresses()).await;
+    let mut operator = Operator::new(&meta_addresses());
+    while began.elapsed() < span {
+        if let Ok(old) = client.policy(ROOT_INODE).await {
+            let code = StorageClass::coded(2, 1).filter(|_| may_code && runtime::random_below(2) == 0);
+            let new = Policy {
+                block_len: Some(Policy::BLOCK_LEN_MIN << runtime::random_below(4)),
+                erasure: code.map(|class| Erasure::On { class, cold_ms: 0 }),
+                ..Policy::default()
+            };
+            // The files must be whole, whether or not the order is accepted.
+            drop(
+                operator.order(Order::Files(FilesOrder::Policy { dir: ROOT_INODE, old: old.own, new })).await,
+            );
+        }
+        runtime::sleep(Duration::from_millis(500 + runtime::random_below(2000))).await;
+    }
+    client.close().await;
+}
