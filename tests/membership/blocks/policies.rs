@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 
 use pohmelfs::client::{Client, OpenOptions, Place, PutOptions};
-use pohmelfs::types::{BlockRef, Level};
+use pohmelfs::types::{BlockRef, KeyRole, Level};
 use serde_json::{Value, json};
 
 use super::{refused, run, steady_load, work};
+use crate::common::keyed::{Keyed, key, key_for};
 use crate::common::load::{read_all, write_file};
+use crate::common::node::program_at;
 use crate::common::{Cluster, Shape, content_of, until};
 
 const LEN: usize = 256 << 10;
@@ -180,4 +182,54 @@ async fn a_dump_restores_files_that_were_rewritten_after_it() {
     until("the restore", async || run(&cluster, &format!("restore {dump}"))).await;
     cluster.ready().await;
     becomes(&cluster.client().await, "/dumped", "default", 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_keys_only_an_admin_sets_a_policy_and_every_client_follows_it() {
+    let (keyed, admin) = Keyed::start(1, 2).await;
+    admin.mkdir_all("/a", 0o777).await.unwrap();
+    let bound = keyed.client(&key_for("/a")).await;
+    write(&bound, "/a/old").await;
+    for role in [KeyRole::Client, KeyRole::Admin] {
+        let mut program = program_at(&keyed.place(&key(role)));
+        let output = program.args(["policy", "set", "/a", "--replicas", "1"]).output().unwrap();
+        let is_denied = String::from_utf8_lossy(&output.stderr).contains("admin's key");
+        assert_eq!(
+            (output.status.success(), is_denied),
+            (role == KeyRole::Admin, role != KeyRole::Admin),
+            "{output:?}"
+        );
+    }
+    becomes(&bound, "/a/old", "1", 1).await;
+    write(&bound, "/a/new").await;
+    assert_eq!(blocks(&bound, "/a/new").await[0].group.class().width(), Some(1));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_block_of_packed_files_shrinks_while_their_owner_goes_on() {
+    const SMALL: usize = 10_000;
+    let (cluster, owner) = start(1, 1).await;
+    assert!(owner.start_write_back());
+    owner.mkdir_all("/a/b", 0o755).await.unwrap();
+    let (dir, paths) =
+        (owner.stat("/a/b").await.unwrap().inode, (0..30).map(|number| format!("/a/b/{number}")));
+    for path in paths.clone() {
+        let file = owner.open(&path, OpenOptions::writing()).await.unwrap();
+        file.write_at(0, content_of(&path, SMALL).into()).await.unwrap();
+        file.close().await.unwrap();
+    }
+    owner.sync_changes(dir, &owner.sync_mark()).await.unwrap();
+    assert!(super::block_files(&cluster.data()[0].dir).len() < 30, "some files share a block");
+    for path in paths.clone().filter(|path| !path.ends_with('0')) {
+        owner.unlink(path).await.unwrap();
+    }
+    until("the dead bytes to be freed", async || {
+        owner.put(&b"keeps the grant"[..], "/a/b/busy", PutOptions::default()).await.unwrap();
+        for path in paths.clone().step_by(10) {
+            assert!(read_all(&owner, &path).await.unwrap() == content_of(&path, SMALL), "{path} differs");
+        }
+        let df = told(&cluster, "fs df --stored");
+        if df["stored"] == 3 * SMALL { Ok(()) } else { Err(df.to_string()) }
+    })
+    .await;
 }
