@@ -58,6 +58,7 @@ pub(super) struct Core {
     pub reclaim: Worker,
     pub scrub: Worker,
     pub hand_over: Worker,
+    pub shift: Worker,
     /// Replicas that `hand_over` is about to delete: no other server may rely on them.
     pub marked: Mutex<BTreeSet<BlockId>>,
     /// Puts of other processes that have not ended.
@@ -181,6 +182,7 @@ impl Core {
             reclaim: Worker::new("reclaim"),
             scrub: Worker::new("scrub"),
             hand_over: Worker::new("hand_over"),
+            shift: Worker::new("shift"),
             marked: Mutex::default(),
             puts: AtomicU64::new(0),
             rate_max: AtomicU64::new(Orders::default().rate_max),
@@ -278,8 +280,8 @@ impl Core {
         self.map().data.get(&self.node).is_some_and(|own| own.state == NodeState::Removed)
     }
 
-    pub(super) const fn workers(&self) -> [&Worker; 4] {
-        [&self.catch_up, &self.reclaim, &self.scrub, &self.hand_over]
+    pub(super) const fn workers(&self) -> [&Worker; 5] {
+        [&self.catch_up, &self.reclaim, &self.scrub, &self.hand_over, &self.shift]
     }
 
     /// The time that `len` bytes take at the rate that background work may use.

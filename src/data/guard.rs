@@ -128,6 +128,7 @@ fn judge(trust: &Trust, key: &KeyInfo, request: &DataRequest, token: Option<&Tok
         DataRequest::Stat { .. }
         | DataRequest::Verify { .. }
         | DataRequest::List { .. }
+        | DataRequest::Directory { .. }
         | DataRequest::Status => None,
     };
     lacking

@@ -4,7 +4,7 @@
 //! `service` answers requests; `membership` keeps the server registered and sends its heartbeats; `reclaim`,
 //! `catch_up`, `hand_over` and `scrub` are its background workers; `search` reads from other data servers;
 //! `directories` watches each directory; `troubles` tells the leader what is wrong, and `report` how far the
-//! workers are; `shards` reads coded blocks.
+//! workers are; `shards` reads coded blocks; `shift` moves blocks between directories.
 //! Holds: the server starts and serves the blocks it has, even if no other server answers; a block is deleted
 //! only after a metadata server said that nothing refers to it, or when it is proven whole elsewhere.
 //! Not here: which blocks should be stored. The metadata servers know that and are asked through `wire`.
@@ -24,6 +24,7 @@ mod search;
 mod server;
 mod service;
 mod shards;
+mod shift;
 mod status;
 pub mod store;
 #[cfg(test)]

@@ -168,6 +168,7 @@ impl DataServer {
         tasks.spawn("hand-over", hand_over::run(core.clone(), stop()));
         tasks.spawn("report", report::run(core.clone(), stop()));
         tasks.spawn("scrub", scrub::run(core.clone(), stop()));
+        tasks.spawn("shift", super::shift::run(core.clone(), stop()));
         tasks.spawn("troubles", troubles::run(core.clone(), stop()));
         for index in 0..core.store.directory_count() {
             tasks.spawn("directory", directories::run(core.clone(), index, stop()));

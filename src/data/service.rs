@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 use super::core::{Core, rpc_error};
 use super::store::{BlockStore, CopyFault, StoreError, StoredBlock};
-use super::{search, shards};
+use super::{search, shards, shift};
 use crate::net::{Handler, PeerInfo, Reply, Request};
 use crate::types::{BLOCK_LEN_MAX, BlockRef, codec};
 use crate::wire::message::{BLOCKS_MAX, DataReply, DataRequest, ReplicaState, kind};
@@ -142,6 +142,9 @@ async fn answer(
                 core.with_store("list", move |store| (store.list(after, limit), store.capacity())).await;
             let blocks = blocks.into_iter().map(|b| (b.id, b.len, b.checksum)).collect();
             DataReply::List { blocks, capacity }
+        }
+        DataRequest::Directory { path, order } => {
+            DataReply::Directory(shift::order(core, path, order).await?)
         }
         DataRequest::Status => {
             let json = serde_json::to_string(&super::status::server_now(core).await);

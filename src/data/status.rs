@@ -83,8 +83,12 @@ impl Core {
     }
 }
 
-fn directory(usage: &DirectoryUsage) -> DirectoryStatus {
+fn directory(core: &Core, usage: &DirectoryUsage) -> DirectoryStatus {
+    let leaving =
+        core.store.directory_at(usage.path.as_ref()).ok().filter(|index| core.store.is_leaving(*index));
     let word = match usage.state {
+        DirectoryState::Healthy if leaving.is_some_and(|index| core.store.is_retired(index)) => "ok, drained",
+        DirectoryState::Healthy if leaving.is_some() => "ok, draining",
         DirectoryState::Healthy if usage.free < BLOCK_LEN_MAX.into() => "full",
         DirectoryState::Healthy => "ok",
         DirectoryState::ReadOnly => "read-only",
@@ -106,7 +110,7 @@ pub(super) async fn server_now(core: &Core) -> ServerStatus {
     let load = core.load();
     let standing = core.standing.lock().clone();
     let data = DataStatus {
-        directories: usage.iter().map(directory).collect(),
+        directories: usage.iter().map(|usage| directory(core, usage)).collect(),
         mode: match spread(&core.config) {
             Spread::Spread => "spread".to_owned(),
             Spread::Mirror(count) => format!("mirror {count}"),

@@ -285,6 +285,7 @@ fn golden_data_messages() {
         DataRequest::Verify { blocks: vec![block()], deep: true },
         DataRequest::List { after: Some(id), limit: 300 },
         DataRequest::Status,
+        DataRequest::Directory { path: "/a".into(), order: crate::wire::upkeep::DirectoryOrder::Drain },
     ];
     freeze("DataRequest", "data_request", "src/wire/message.rs", requests);
     let replies = vec![
@@ -294,6 +295,7 @@ fn golden_data_messages() {
         DataReply::Verified(vec![ReplicaState::Good, ReplicaState::Corrupt]),
         DataReply::List { blocks: vec![(id, 70_000, Checksum(7))], capacity: capacity() },
         DataReply::Status("{}".into()),
+        DataReply::Directory(super::upkeep::directory_drain()),
     ];
     freeze("DataReply", "data_reply", "src/wire/message.rs", replies);
 }

@@ -5,7 +5,7 @@ use crate::types::{
     SessionId, UpkeepStep,
 };
 use crate::wire::message::{MetaReply, MetaRequest};
-use crate::wire::upkeep::{Comparison, Duties, Home, Order, Ordered, Progress, Report};
+use crate::wire::upkeep::{Comparison, DirectoryDrain, Duties, Home, Order, Ordered, Progress, Report};
 
 const NODE: NodeId = NodeId(101);
 const BLOCK: BlockId = BlockId { session: SessionId(7), index: 300 };
@@ -65,6 +65,16 @@ pub(super) fn requests() -> Vec<MetaRequest> {
     all.extend([Order::Pause(Job::Rewrite), Order::Files(FilesOrder::Dumping)].map(MetaRequest::Order));
     all.push(super::policies::request());
     all
+}
+
+pub(super) fn directory_drain() -> DirectoryDrain {
+    DirectoryDrain {
+        was_leaving: true,
+        is_retired: false,
+        left_count: 2,
+        left_len: 3,
+        progress: Progress::default(),
+    }
 }
 
 pub(super) fn replies() -> Vec<MetaReply> {

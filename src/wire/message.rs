@@ -20,7 +20,7 @@ use super::dump::{DumpReply, DumpRequest, RestoreProgress, RestoreRefusal};
 use super::members::{MembersOutcome, MembersRequest, Refusal};
 use super::rights::{RightsRequest, Trust};
 pub use super::topic::Topic;
-use super::upkeep::{Duties, Home, Order, Ordered, Report};
+use super::upkeep::{DirectoryDrain, DirectoryOrder, Duties, Home, Order, Ordered, Report};
 
 /// Kinds of frames. Each range of numbers belongs to one kind of sender.
 pub mod kind {
@@ -640,6 +640,13 @@ pub enum DataRequest {
     },
     /// Status of this server as JSON, as its HTTP endpoint gives it. Answered by [`DataReply::Status`].
     Status,
+    /// Drain one directory of this server, or ask about that. Answered by [`DataReply::Directory`].
+    Directory {
+        /// Its path on the server.
+        path: String,
+        /// What to do.
+        order: DirectoryOrder,
+    },
 }
 
 /// State of one replica.
@@ -673,4 +680,6 @@ pub enum DataReply {
     },
     /// To `Status`.
     Status(String),
+    /// To `Directory`.
+    Directory(DirectoryDrain),
 }

@@ -180,7 +180,10 @@ impl Need {
         match request {
             DataRequest::Get { .. } | DataRequest::Status => Self::Read,
             DataRequest::Put { .. } => Self::Write,
-            DataRequest::Stat { .. } | DataRequest::Verify { .. } | DataRequest::List { .. } => Self::Admin,
+            DataRequest::Stat { .. }
+            | DataRequest::Verify { .. }
+            | DataRequest::List { .. }
+            | DataRequest::Directory { .. } => Self::Admin,
         }
     }
 }

@@ -120,3 +120,29 @@ pub enum Ordered {
     /// Nothing was changed. The text says why, and what to do.
     Refused(String),
 }
+
+/// What an operator wants for one directory of a data server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DirectoryOrder {
+    /// Nothing changes.
+    Look,
+    /// Its blocks move to the other directories of the server.
+    Drain,
+    /// Its drain is called off.
+    Keep,
+}
+
+/// How far the drain of a directory is.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DirectoryDrain {
+    /// A drain had been ordered before this request.
+    pub was_leaving: bool,
+    /// The directory is empty, and the server will not miss it.
+    pub is_retired: bool,
+    /// Blocks in it.
+    pub left_count: u64,
+    /// Their bytes.
+    pub left_len: u64,
+    /// The worker that moves them.
+    pub progress: Progress,
+}

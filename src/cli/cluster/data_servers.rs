@@ -18,17 +18,17 @@ use crate::wire::status::{ClusterStatus, DataNodeStatus};
 use crate::wire::upkeep::{Order, Ordered};
 
 /// Pause between two looks at a drain.
-const LOOK: Duration = Duration::from_millis(300);
+pub(super) const LOOK: Duration = Duration::from_millis(300);
 /// Shortest time between two lines about its progress.
-const TELL: Duration = Duration::from_secs(3);
+pub(super) const TELL: Duration = Duration::from_secs(3);
 /// How long no metadata server may answer before the command stops waiting.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, Args)]
 pub(super) struct Waiting {
     /// For a data server: end at once, while the blocks move in the background
     #[arg(long, conflicts_with = "timeout")]
-    no_wait: bool,
+    pub(super) no_wait: bool,
     /// Longest wait [default: none for a data server, 600 for a new metadata server]
     #[arg(long, value_name = "SECONDS", value_parser = text::seconds)]
     pub(super) timeout: Option<Duration>,

@@ -6,6 +6,7 @@
 //! `data_servers` has the commands for data servers, `orders` those for the background work on blocks.
 
 mod data_servers;
+mod directories;
 mod operator;
 mod orders;
 mod policy;
@@ -107,12 +108,16 @@ Examples:
   pohmelfs cluster drain data-2
   pohmelfs cluster drain 102 --no-wait
   pohmelfs cluster drain data-2 --cancel
+  pohmelfs cluster drain data-2 --dir /mnt/disk3
 
 The drain goes on if this command is interrupted.")]
     Drain {
         /// Node id or name of the data server
         #[arg(value_name = "NODE")]
         node: String,
+        /// Only this directory of the data server: its blocks move to the other ones
+        #[arg(long, value_name = "PATH")]
+        dir: Option<String>,
         /// Call the drain off: the server stays, and takes blocks again
         #[arg(long, conflicts_with_all = ["no_wait", "timeout"])]
         cancel: bool,
@@ -130,6 +135,10 @@ The node id of a removed server is never used again.")]
         /// Node id or name of the server to remove
         #[arg(value_name = "NODE")]
         node: String,
+        /// Only this directory of the data server: its blocks move to the other ones
+        #[arg(long, value_name = "PATH")]
+        dir: Option<String>,
+
         #[command(flatten)]
         waiting: Waiting,
     },
@@ -210,7 +219,13 @@ pub(super) async fn run(global: &Global, args: &ClusterArgs) -> Result<ExitCode,
             let outcome = operator.promote(node, waits.then(|| wait.timeout)).await?;
             (outcome, MembersRequest::Promote { node })
         }
-        Command::Drain { node, cancel, waiting } => {
+        Command::Drain { node, dir: Some(path), waiting, .. }
+        | Command::Remove { node, dir: Some(path), waiting } => {
+            let cancel = matches!(args.command, Command::Drain { cancel: true, .. });
+            let drain = directories::Drain { node, path, cancel, waiting: *waiting, json: args.json };
+            return drain.run(global, operator).await;
+        }
+        Command::Drain { node, dir: None, cancel, waiting } => {
             let node = node_of(&operator.look().await?, node)?;
             return if *cancel {
                 orders::tell(&operator.order(Order::Keep(node)).await?, "the server stays", args.json)
@@ -218,7 +233,7 @@ pub(super) async fn run(global: &Global, args: &ClusterArgs) -> Result<ExitCode,
                 take_out(operator, node, Drain::default(), *waiting, args.json).await
             };
         }
-        Command::Remove { node, waiting } => return remove(printer, node, *waiting).await,
+        Command::Remove { node, dir: None, waiting } => return remove(printer, node, *waiting).await,
         Command::Replace { old, new, address, waiting } => {
             let address = address.as_deref().map(checked).transpose()?;
             return replace(printer, old, new, address, *waiting).await;

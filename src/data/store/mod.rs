@@ -16,8 +16,8 @@
 //! `directory` (one directory: write, read, shared fsync), `identity` and `open` (which server the
 //! directories belong to), `index` (which blocks are stored), `recent_reads` (which blocks were read
 //! recently), this file (open, adopt, list), `space` (how much room there is), `put` (put, delete), `read`
-//! (get, verify, repair), `take_back` (a directory that was away). What is asked of a disk:
-//! `crate::runtime::disk`.
+//! (get, verify, repair), `take_back` (a directory that was away), `shift` (moves between directories).
+//! What is asked of a disk: `crate::runtime::disk`.
 //! Not here: sockets, which blocks should be stored, and when to scrub.
 
 mod checksums;
@@ -33,6 +33,7 @@ mod pages;
 mod put;
 mod read;
 mod recent_reads;
+mod shift;
 mod space;
 mod status;
 mod take_back;
@@ -42,6 +43,7 @@ mod tests;
 use std::collections::HashSet;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU16;
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
@@ -50,6 +52,7 @@ use serde::{Deserialize, Serialize};
 pub use error::{CopyFault, StoreError};
 pub use index::INDEX_BYTES_PER_BLOCK;
 pub use read::Verified;
+pub use shift::Shift;
 pub use status::{DirectoryState, DirectoryUsage, StoreCounters};
 
 use crate::runtime;
@@ -195,6 +198,10 @@ pub struct BlockStore {
     records: Mutex<Vec<Option<Record>>>,
     /// Held while identities are written.
     changing: Mutex<()>,
+    /// The directories that are being drained or are retired, as a [`DirectorySet`].
+    leaving: AtomicU16,
+    /// Held while a drain begins or ends.
+    ordering: Mutex<()>,
     node: NodeId,
     missing: Mutex<Vec<Lacking>>,
     index: Mutex<Index>,
@@ -252,6 +259,8 @@ impl BlockStore {
             directories: opened.directories,
             records: Mutex::new(opened.records),
             changing: Mutex::new(()),
+            leaving: AtomicU16::new(0),
+            ordering: Mutex::new(()),
             node: opened.node,
             missing: Mutex::new(opened.missing),
             index: Mutex::default(),
@@ -261,7 +270,7 @@ impl BlockStore {
         };
         let scan = |directory: &Directory| directory.takes_writes().then(|| directory.scan());
         for (index, scan) in each_at_once(&*store.disk, &store.directories, scan).into_iter().enumerate() {
-            match scan {
+            match scan.map(|blocks| store.read_marker(index).and(blocks)) {
                 Some(Ok(blocks)) => blocks.into_iter().for_each(|block| store.add_copy(index, block)),
                 // Blocks listed before the error are not used: without the fsync of their folder, they may
                 // not be durable.

@@ -134,7 +134,7 @@ impl BlockStore {
         let need = file_len(len as usize);
         let mut ranked: Vec<(bool, u128, usize)> = Vec::new();
         for (index, directory) in self.directories.iter().enumerate() {
-            if except & 1 << index != 0 || !directory.takes_writes() {
+            if except & 1 << index != 0 || !directory.takes_writes() || self.is_leaving(index) {
                 continue;
             }
             match directory.room_for(need) {

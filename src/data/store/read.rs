@@ -136,9 +136,10 @@ impl BlockStore {
                 }
             }
         }
-        // The block may have been deleted after its entry was read.
-        if self.index.lock().get(id).is_none() {
-            return Err(StoreError::NotFound(id));
+        // The block may have been deleted, or moved to another directory, after its entry was read.
+        let copies = self.index.lock().get(id).ok_or(StoreError::NotFound(id))?.copies;
+        if copies & !entry.copies != 0 {
+            return self.read_any(id, read);
         }
         match silent {
             Some(dir) => Err(StoreError::Silent { dir }),

@@ -60,7 +60,13 @@ impl BlockStore {
     #[must_use]
     pub fn capacity(&self) -> Capacity {
         let mut filesystems: BTreeMap<u64, Filesystem> = BTreeMap::new();
-        for directory in &self.directories {
+        // The copies in leaving directories have the first right to the free space.
+        let mut promised = 0;
+        for (index, directory) in self.directories.iter().enumerate() {
+            if self.is_leaving(index) {
+                promised += self.held_in(index).1;
+                continue;
+            }
             let Ok((space, room)) = directory.space() else { continue };
             let of = filesystems.entry(space.device).or_default();
             of.total = of.total.max(space.total.saturating_sub(self.config.reserve_bytes));
@@ -77,7 +83,11 @@ impl BlockStore {
         let free = room(filesystems.values().map(|of| (of.free, of.healthy_count)), copies);
         Capacity {
             total: room(filesystems.values().map(|of| (of.total, of.count)), copies),
-            free: if is_crowded { 0 } else { free },
+            free: if is_crowded {
+                0
+            } else {
+                free.saturating_sub((promised / copies).next_multiple_of(BLOCK_LEN_MAX.into()))
+            },
             block_count: block_count as u64,
         }
     }

@@ -91,7 +91,8 @@ impl BlockStore {
         self.records.lock()[directory_index] = Some(record);
         drop(changing);
 
-        let blocks = directory.scan().map_err(|error| format!("cannot be listed: {error}"))?;
+        let blocks = self.read_marker(directory_index).and_then(|()| directory.scan());
+        let blocks = blocks.map_err(|error| format!("cannot be listed: {error}"))?;
         let count = blocks.len();
         self.take_in(directory_index, blocks);
         directory.take();

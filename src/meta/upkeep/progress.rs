@@ -11,7 +11,7 @@ use crate::wire::upkeep::Progress;
 /// The jobs that move groups.
 const MOVING: [Job; 3] = [Job::Repair, Job::Drain, Job::Rebalance];
 /// The workers of each data server. The first one copies the blocks of all moves.
-const WORKERS: [&str; 4] = ["catch_up", "hand_over", "reclaim", "scrub"];
+const WORKERS: [&str; 5] = ["catch_up", "hand_over", "reclaim", "scrub", "shift"];
 
 fn line(name: &str, state: &str) -> WorkStatus {
     WorkStatus { name: name.into(), state: state.into(), ..WorkStatus::default() }
@@ -74,7 +74,7 @@ pub(super) fn of_moves(map: &ClusterMap, facts: &Facts, plan: &Plan, table: &Tab
 }
 
 /// The lines of the workers of the data servers.
-pub(super) fn of_workers(map: &ClusterMap, table: &Table) -> [WorkStatus; 4] {
+pub(super) fn of_workers(map: &ClusterMap, table: &Table) -> [WorkStatus; 5] {
     WORKERS.map(|name| {
         let all = map.data.values().filter_map(|server| Some((server, worker(table, server.node, name)?)));
         let busy = all.clone().map(|(_, progress)| progress).filter(|progress| progress.left_count > 0);

@@ -2,6 +2,7 @@
 
 mod balance;
 mod compaction;
+mod directories;
 mod drain;
 mod policies;
 mod repair;

@@ -6,6 +6,7 @@ mod faults;
 mod group_commit;
 mod model;
 mod opening;
+mod shift;
 mod silence;
 mod speed;
 mod ways;

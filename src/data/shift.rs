@@ -1,0 +1,117 @@
+//! The worker that moves blocks between the directories of this server, and the orders to drain one.
+//!
+//! Holds: it moves one block at a time, at the rate that the leader allows for fetches. Not here: which copies
+//! move, and how (`store/shift`).
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::core::Core;
+use super::store::{BlockStore, Shift, StoreError};
+use super::worker::Woken;
+use crate::runtime::{self, StopSignal};
+use crate::wire::RpcError;
+use crate::wire::upkeep::{DirectoryDrain, DirectoryOrder};
+
+/// Block ids taken from the index at a time.
+const PAGE: usize = 1024;
+/// Pause between two passes: long enough for the directories to report their space again.
+const PAUSE: Duration = Duration::from_secs(2);
+/// The pause doubles up to this while no block can move.
+const PAUSE_MAX: Duration = Duration::from_secs(64);
+
+/// Carries out an order for the directory at `path`, and tells how far its drain is.
+pub(super) async fn order(
+    core: &Core,
+    path: String,
+    order: DirectoryOrder,
+) -> Result<DirectoryDrain, RpcError> {
+    let progress = core.shift.progress();
+    let obey = move |store: &BlockStore| {
+        let index = store.directory_at(Path::new(&path))?;
+        let was_leaving = store.is_leaving(index);
+        if order != DirectoryOrder::Look {
+            store.set_leaving(index, order == DirectoryOrder::Drain)?;
+        }
+        let (left_count, left_len) = store.held_in(index);
+        Ok(DirectoryDrain {
+            was_leaving,
+            is_retired: store.is_retired(index),
+            left_count,
+            left_len,
+            progress,
+        })
+    };
+    let drain = core.with_store("directory order", obey).await;
+    if order != DirectoryOrder::Look {
+        core.shift.call();
+    }
+    drain.map_err(|error: StoreError| RpcError::Refused { reason: error.to_string() })
+}
+
+/// Runs this task until the server stops.
+pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
+    let mut pause = PAUSE;
+    core.shift.say("waits");
+    while core.shift.pause(pause, &stop).await != Woken::Stop {
+        let work = async {
+            let mut moved = 0;
+            let shifts = core.with_store("shifts", BlockStore::shifts).await;
+            core.shift.begin();
+            for shift in shifts {
+                moved += pass(&core, shift).await;
+            }
+            moved
+        };
+        let moved = tokio::select! {
+            () = stop.stopped() => return,
+            // The move of a block that has begun runs to its end.
+            moved = work => moved,
+        };
+        pause = if moved > 0 { PAUSE } else { (pause * 2).min(PAUSE_MAX) };
+    }
+}
+
+/// Returns the bytes that have moved.
+async fn pass(core: &Core, shift: Shift) -> u64 {
+    let worker = &core.shift;
+    let (count, len) = core.store.held_in(shift.from);
+    worker.found(count.min(shift.len / (len / count.max(1)).max(1)));
+    worker.say(if shift.to.is_some() { "evens out the directories" } else { "drains a directory" });
+    let (mut after, mut moved) = (None, 0);
+    'pages: loop {
+        let page = core.store.list(after, PAGE);
+        let Some(last) = page.last() else { break };
+        after = Some(last.id);
+        for block in page.into_iter().filter(|block| core.store.is_to_move(block.id, shift)) {
+            if moved + u64::from(block.len) > shift.len {
+                break 'pages;
+            }
+            let moving = core.with_store("shift", move |store| store.shift(block.id, shift));
+            match futures::join!(moving, runtime::sleep(core.time_for(block.len))).0 {
+                Ok(()) => {
+                    moved += u64::from(block.len);
+                    worker.done(block.len);
+                }
+                Err(error) => {
+                    worker.failed(format_args!("block={} step=shift reason={error}", block.id));
+                    if !matches!(error, StoreError::BlockCorrupt { .. }) {
+                        return moved;
+                    }
+                    core.catch_up.call();
+                }
+            }
+        }
+        runtime::yield_now().await;
+    }
+    if shift.to.is_some() && moved == 0 {
+        // With mirrors, the emptiest directory may have all these blocks already.
+        worker.begin();
+    }
+    match core.with_store("retire", move |store| store.retire(shift.from)).await {
+        Ok(()) => worker.say("waits"),
+        Err(error) => worker.failed(error),
+    }
+    moved
+}

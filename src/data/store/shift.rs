@@ -1,0 +1,283 @@
+//! Moves copies of blocks between the directories of a store: to empty one, and to fill them evenly.
+//!
+//! ```text
+//! in use --drain--> leaving (has a marker file, takes no new copies) --empty--> retired (no identity names it)
+//! ```
+//!
+//! `data/shift` calls this block by block. Holds: a copy is deleted only after its replacement is durable and
+//! was read back; a crash leaves at worst a surplus copy. Not here: the rate.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::sync::atomic::Ordering::SeqCst;
+
+use indicatif::HumanBytes;
+
+use super::directory::{BLOCK_PATIENCE, Directory};
+use super::identity::Member;
+use super::index::{DirectorySet, Entry};
+use super::{BlockStore, CopyFault, StoreError, Way};
+use crate::types::{BLOCK_LEN_MAX, BlockId, Place, fitting};
+
+/// An empty file in a directory that is leaving or retired.
+const MARKER: &str = "pohmelfs-data.drain";
+/// Directories whose fullness differs by more than a twenty-fifth are evened out, as servers are.
+const GAP_PARTS: u128 = 25;
+/// Most bytes that are evened out before the space is looked at again.
+const STEP_MAX: u64 = 1 << 30;
+
+/// Copies that should move.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Shift {
+    /// The directory that they leave.
+    pub from: usize,
+    /// The directory that they go to. None: any, because `from` is drained.
+    pub to: Option<usize>,
+    /// Their bytes.
+    pub len: u64,
+}
+
+impl BlockStore {
+    /// The position of the directory at `path`, as it is configured or as the status shows it.
+    ///
+    /// # Errors
+    /// The store has no such directory.
+    pub fn directory_at(&self, path: &Path) -> Result<usize, StoreError> {
+        let mut paths = self.directories.iter().zip(&self.config.directories);
+        paths.position(|(directory, configured)| directory.path == path || configured == path).ok_or_else(
+            || {
+                let all: Vec<_> = self.directories.iter().map(|d| d.path.display().to_string()).collect();
+                StoreError::Directory {
+                    dir: path.into(),
+                    problem: format!("is not among {}", all.join(", ")),
+                }
+            },
+        )
+    }
+
+    /// True if the directory is being drained, or is retired.
+    #[must_use]
+    pub fn is_leaving(&self, index: usize) -> bool {
+        self.leaving.load(SeqCst) & 1 << index != 0
+    }
+
+    /// The number of copies in a directory, and their bytes.
+    #[must_use]
+    pub fn held_in(&self, index: usize) -> (u64, u64) {
+        self.index.lock().usage(index)
+    }
+
+    /// True if the directory is empty, and the store will not miss it.
+    #[must_use]
+    pub fn is_retired(&self, index: usize) -> bool {
+        let records = self.records.lock().clone();
+        let Some(own) = &records[index] else { return false };
+        let others = records.iter().zip(&self.directories).filter(|(_, directory)| directory.takes_writes());
+        let mut named = others.filter_map(|(record, _)| record.as_ref()).flat_map(|record| &record.members);
+        self.is_leaving(index) && self.held_in(index).0 == 0 && named.all(|m| m.directory != own.directory)
+    }
+
+    /// Begins the drain of a directory, or calls it off. Either outlasts a restart, if the directory can be
+    /// written.
+    ///
+    /// # Errors
+    /// The other directories cannot hold the blocks, the directory is missing, or a disk failed.
+    pub fn set_leaving(&self, index: usize, leaves: bool) -> Result<(), StoreError> {
+        let _ordering = self.ordering.lock();
+        let directory = &self.directories[index];
+        if leaves == self.is_leaving(index) {
+            return Ok(());
+        }
+        if leaves {
+            let refuse = |why| StoreError::Directory {
+                dir: directory.path.clone(),
+                problem: format!("cannot be drained: {why}"),
+            };
+            self.may_leave(index).map_err(refuse)?;
+        } else {
+            self.set_member(index, true)?;
+        }
+        if directory.takes_writes() || !leaves {
+            let failed =
+                |source| StoreError::Io { what: "note the drain in", path: directory.path.clone(), source };
+            write_marker(directory, leaves).map_err(failed)?;
+        }
+        self.leaving.fetch_xor(1 << index, SeqCst);
+        tracing::info!(dir = %directory.path.display(), leaves, "the drain of a data directory begins or is called off");
+        Ok(())
+    }
+
+    fn may_leave(&self, index: usize) -> Result<(), String> {
+        if self.records.lock()[index].is_none() {
+            return Err(
+                "it is missing. Mount it, or start the server once with --set forget_missing=true".into()
+            );
+        }
+        let (mut filesystems, mut len) = (BTreeMap::<u64, Place>::new(), 0);
+        for (other, directory) in self.directories.iter().enumerate() {
+            let held = if directory.is_trusted() { self.held_in(other).1 } else { 0 };
+            len += held;
+            if let Ok((space, room)) = directory.space() {
+                let place = filesystems.entry(space.device).or_insert(Place { room, each_max: 0 });
+                place.room += held;
+                place.each_max += u64::from(other != index && self.stays(other));
+            }
+        }
+        let places = Vec::from_iter(filesystems.into_values());
+        let copies = u64::from(self.config.mode.copy_count());
+        let (count, room) =
+            (places.iter().map(|place| place.each_max).sum::<u64>(), fitting(&places, copies));
+        let why = if count < copies {
+            format!("{count} working directories would be left, and each block needs {copies}")
+        } else if len / copies > room {
+            let [len, room] = [len / copies, room].map(HumanBytes);
+            format!("the server's blocks have {len}, but its other directories have room for only {room}")
+        } else {
+            return Ok(());
+        };
+        Err(why + ". Add a directory, or drain the whole server")
+    }
+
+    fn stays(&self, index: usize) -> bool {
+        self.directories[index].takes_writes() && !self.is_leaving(index)
+    }
+
+    /// Looks for the marker in a directory that is taken into use.
+    pub(super) fn read_marker(&self, index: usize) -> io::Result<()> {
+        let names = self.directories[index].call(BLOCK_PATIENCE, |disk, path| disk.list(path));
+        if names.map_err(|_| io::ErrorKind::TimedOut)??.iter().any(|entry| entry.name == MARKER) {
+            self.leaving.fetch_or(1 << index, SeqCst);
+        }
+        Ok(())
+    }
+
+    /// Retires a leaving directory if it is empty.
+    ///
+    /// # Errors
+    /// No identity could be written.
+    pub fn retire(&self, index: usize) -> Result<(), StoreError> {
+        let _ordering = self.ordering.lock();
+        // These puts may have chosen the directory before it was leaving.
+        let busy = Vec::from_iter(self.busy.blocks.lock().iter().copied());
+        busy.into_iter().for_each(|id| drop(self.busy.enter(id)));
+        if self.is_leaving(index) && self.held_in(index).0 == 0 {
+            self.set_member(index, false)
+        } else {
+            Ok(())
+        }
+    }
+
+    fn set_member(&self, index: usize, is_member: bool) -> Result<(), StoreError> {
+        let directory = self.records.lock()[index].as_ref().ok_or(StoreError::NoDirectory)?.directory;
+        let member = Member { directory, path: self.directories[index].path.display().to_string() };
+        self.change_records(|record, _| {
+            let mut changed = record.clone();
+            changed.members.retain(|other| other.directory != directory);
+            changed.members.extend(is_member.then(|| member.clone()));
+            Ok((changed.members.len() != record.members.len()).then_some(changed))
+        })
+    }
+
+    /// What should move now: all copies of leaving directories, or else some of the fullest one.
+    #[must_use]
+    pub fn shifts(&self) -> Vec<Shift> {
+        let leaving =
+            (0..self.directories.len()).filter(|index| self.is_leaving(*index) && !self.is_retired(*index));
+        let drains: Vec<Shift> = leaving.map(|from| Shift { from, to: None, len: u64::MAX }).collect();
+        if drains.is_empty() && self.directories.len() > 1 { Vec::from_iter(self.evening()) } else { drains }
+    }
+
+    fn evening(&self) -> Option<Shift> {
+        const FULL: u128 = 1 << 32;
+        let look = |index: usize| {
+            let (space, room) = self.directories[index].space().ok()?;
+            let total = u128::from(space.total.saturating_sub(self.config.reserve_bytes));
+            Some(((total.saturating_sub(room.into()) * FULL).checked_div(total)?, total, space.device, index))
+        };
+        let all: Vec<_> =
+            (0..self.directories.len()).filter(|index| self.stays(*index)).filter_map(look).collect();
+        let &(least, to_total, to_device, to) = all.iter().min()?;
+        let sources =
+            all.iter().filter(|(.., device, index)| *device != to_device && self.held_in(*index).0 > 0);
+        let &(most, from_total, _, from) = sources.max()?;
+        // Half of the gap on the smaller disk: the two never change places.
+        let len = u64::try_from((most - least) * from_total.min(to_total) / FULL / 2).ok()?.min(STEP_MAX);
+        (most - least > FULL / GAP_PARTS && len >= BLOCK_LEN_MAX.into()).then_some(Shift {
+            from,
+            to: Some(to),
+            len,
+        })
+    }
+
+    /// True if `shift` applies to a copy of this block.
+    #[must_use]
+    pub fn is_to_move(&self, id: BlockId, shift: Shift) -> bool {
+        let copies = self.index.lock().get(id).map_or(0, |entry| entry.copies);
+        let has_target =
+            shift.to.map_or(self.is_leaving(shift.from), |to| copies & 1 << to == 0 && self.stays(to));
+        copies & 1 << shift.from != 0 && has_target
+    }
+
+    /// Moves the copy of a block, if `shift` applies to it.
+    ///
+    /// # Errors
+    /// No copy is good, or no directory takes the new one. The old copy stays then.
+    pub fn shift(&self, id: BlockId, shift: Shift) -> Result<(), StoreError> {
+        let _guard = self.busy.enter(id);
+        if !self.is_to_move(id, shift) {
+            return Ok(());
+        }
+        let entry = || self.index.lock().get(id).ok_or(StoreError::NotFound(id));
+        let from: DirectorySet = 1 << shift.from;
+        if entry()?.copies != from {
+            // Other copies count only if they were read just now.
+            self.mend_locked(id, entry()?)?;
+        }
+        let mut entry = entry()?;
+        let others = self.holders(entry.copies & !entry.bad & !from).filter(|(index, _)| self.stays(*index));
+        if entry.copies & from != 0 && others.count() < self.config.mode.copy_count().into() {
+            entry.copies |=
+                self.copy(id, entry, shift.to.map_or(entry.copies, |to| entry.copies | !(1 << to)))?;
+        }
+        self.index.lock().set(id, Entry { copies: entry.copies & !from, bad: entry.bad & !from, ..entry });
+        let directory = &self.directories[shift.from];
+        let failed =
+            |source| StoreError::Io { what: "delete a block in", path: directory.path.clone(), source };
+        directory
+            .unlink(&entry.block(id))
+            .or_else(|error| if directory.is_trusted() { Err(failed(error)) } else { Ok(()) })
+    }
+
+    /// Writes one more copy outside `except`, reads it back, and returns its directory.
+    fn copy(&self, id: BlockId, entry: Entry, except: DirectorySet) -> Result<DirectorySet, StoreError> {
+        let block = entry.block(id);
+        let read =
+            |set| self.holders(set).find_map(|(_, copy)| copy.read(&block, 0, block.len, Way::Direct).ok());
+        let unreadable = StoreError::BlockCorrupt { block: id, fault: CopyFault::Io };
+        let Some((head, data)) = read(entry.copies) else {
+            // Marks the block as damaged, so that it is fetched from another server.
+            return self.mend_locked(id, entry).and(Err(unreadable));
+        };
+        let added = self.write_copies(&head, &data, 1, except)?;
+        if read(added).is_none() {
+            self.index
+                .lock()
+                .set(id, Entry { copies: entry.copies | added, bad: entry.bad | added, ..entry });
+            return Err(unreadable);
+        }
+        Ok(added)
+    }
+}
+
+fn write_marker(directory: &Directory, is_there: bool) -> io::Result<()> {
+    let written = directory.call(BLOCK_PATIENCE, move |disk, path| {
+        let marker = path.join(MARKER);
+        match if is_there { disk.create(&marker).and_then(|file| file.sync()) } else { disk.unlink(&marker) }
+        {
+            Err(error) if is_there || error.kind() != io::ErrorKind::NotFound => Err(error),
+            _ => disk.sync_dir(path),
+        }
+    });
+    written.map_err(|_| io::ErrorKind::TimedOut)?
+}
