@@ -24,7 +24,12 @@ pub fn program() -> Command {
 
 /// The program under test, to be started at a place.
 pub fn program_at(place: &Place) -> Command {
-    run_at(place, Path::new(env!("CARGO_BIN_EXE_pohmelfs")))
+    run_at(place, &program_path())
+}
+
+/// `POHMELFS_BIN` names another build of the program, such as an optimised one for measuring.
+fn program_path() -> PathBuf {
+    std::env::var_os("POHMELFS_BIN").map_or_else(|| env!("CARGO_BIN_EXE_pohmelfs").into(), PathBuf::from)
 }
 
 /// Where and how a server runs.
@@ -129,7 +134,7 @@ impl Node {
         assert!(self.child.is_none(), "{} runs already", self.name);
         let log = OpenOptions::new().create(true).append(true).open(&self.log).unwrap();
         let pretend = self.pretend.as_ref().map(|program| ("POHMELFS_PRETEND", program));
-        let ours = PathBuf::from(env!("CARGO_BIN_EXE_pohmelfs"));
+        let ours = program_path();
         let tcp_alone = self.program.is_none() && !self.id.is_multiple_of(2);
         let child = run_at(&self.place, self.program.as_ref().unwrap_or(&ours))
             .envs(pretend)

@@ -77,7 +77,7 @@ pub async fn ended(lost: &[NodeId]) -> Result<Vec<NodeId>, String> {
         let Ok(map) = client.refresh_map().await else { continue };
         let with =
             |state| map.data.values().filter(move |server| server.state == state).map(|server| server.node);
-        if map.groups.values().all(|group| group.members.len() == usize::from(map.layout.replica_count))
+        if map.groups.values().all(|group| group.members.len() == map.width(group.group.class()))
             && map.grouped().iter().all(|node| map.data[node].state == NodeState::Up && !lost.contains(node))
             && with(NodeState::Draining).count() == 0
         {

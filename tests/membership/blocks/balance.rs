@@ -6,11 +6,9 @@ use super::*;
 use crate::common::rounds;
 use crate::common::small_disk::SmallDisk;
 
-/// The only group is split on the way. `POHMELFS_ROUNDS` multiplies the size of the disks.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_new_server_takes_its_share_of_a_cluster_that_is_nearly_full() {
-    let mib = 100 * rounds(1);
-    let Some(disks) = (0..4).map(|_| SmallDisk::mount(mib)).collect::<Option<Vec<_>>>() else { return };
+/// Three running data servers, and the index of a fourth one, each on a disk of `mib` MiB.
+async fn on_small_disks(mib: usize) -> Option<(Vec<SmallDisk>, Cluster, usize)> {
+    let disks = (0..4).map(|_| SmallDisk::mount(mib)).collect::<Option<Vec<_>>>()?;
     let mut cluster = Cluster::prepare(shape(1, 3)).await;
     let new = cluster.prepare_data();
     for (index, disk) in cluster.data_indexes().zip(&disks) {
@@ -19,6 +17,73 @@ async fn a_new_server_takes_its_share_of_a_cluster_that_is_nearly_full() {
     cluster.write_configs();
     cluster.nodes[..new].iter_mut().for_each(|node| node.start());
     cluster.ready().await;
+    Some((disks, cluster, new))
+}
+
+/// Prints what writers notice. `POHMELFS_ROUNDS` multiplies the size of the disks.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "measures: run it with --no-capture"]
+async fn writers_go_on_during_a_rebalance() {
+    let mib = 100 * rounds(1);
+    let Some((_disks, mut cluster, new)) = on_small_disks(mib).await else { return };
+    let files = Files(mib * 8 / 10, 1 << 20).write(&cluster).await;
+    let client = cluster.client().await;
+    // Writes the same small file without a rest, so that the disks hardly fill.
+    let write_until = async |what: &str, end: &mut (dyn Future<Output = ()> + Unpin)| {
+        let (began, mut count, mut longest) = (Instant::now(), 0, Duration::ZERO);
+        let writes = async {
+            loop {
+                let call = Instant::now();
+                client.write("/again", [7; 6000]).await.unwrap();
+                (count, longest) = (count + 1, longest.max(call.elapsed()));
+            }
+        };
+        tokio::select! { () = end => {} () = writes => {} }
+        let time = began.elapsed();
+        println!(
+            "{what}: {:.0} writes/s for {time:.1?}, the longest {longest:.2?}",
+            f64::from(count) / time.as_secs_f64()
+        );
+    };
+    write_until("before", &mut Box::pin(tokio::time::sleep(Duration::from_secs(4)))).await;
+    cluster.nodes[new].start();
+    work(&cluster, "rebalance", |work| work.state == "running").await;
+    write_until(
+        "during the rebalance",
+        &mut Box::pin(work(&cluster, "rebalance", |work| work.state == "idle")),
+    )
+    .await;
+    files.compare(&client).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_cluster_takes_writes_again_when_a_server_joins() {
+    let Some((_disks, mut cluster, new)) = on_small_disks(40 * rounds(1)).await else { return };
+    let client = cluster.client().await;
+    let write = async |name: String| client.write(&name, content_of(&name, 1 << 20)).await;
+    let mut count = 0;
+    let error = loop {
+        match write(format!("/{count}")).await {
+            Ok(()) => count += 1,
+            Err(error) => break error,
+        }
+    };
+    assert_eq!(error.fs(), Some(pohmelfs::types::FsError::NoSpace));
+    let began = Instant::now();
+    cluster.nodes[new].start();
+    until("room", async || write(format!("/{count}")).await.map_err(|error| error.to_string())).await;
+    println!(
+        "full with {count} MiB; a write succeeds {:.1?} after the new server was started",
+        began.elapsed()
+    );
+    Files(count + 1, 1 << 20).compare(&client).await;
+}
+
+/// The only group is split on the way. `POHMELFS_ROUNDS` multiplies the size of the disks.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_server_takes_its_share_of_a_cluster_that_is_nearly_full() {
+    let mib = 100 * rounds(1);
+    let Some((disks, mut cluster, new)) = on_small_disks(mib).await else { return };
     let files = Files(mib * 8 / 10, 1 << 20).write(&cluster).await;
     let replica_count = whole(&cluster, 3).await;
     let with_old_map = cluster.client().await;

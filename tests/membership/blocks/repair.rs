@@ -18,8 +18,15 @@ async fn servers_are_lost_one_after_the_other_under_load() {
         load.begin_round();
         destroy(&mut cluster, victim);
         let began = Instant::now();
-        files.compare(&cluster.client().await).await;
-        repaired(&cluster, victim).await;
+        let reader = cluster.client().await;
+        files.compare(&reader).await;
+        let reads = async {
+            loop {
+                tokio::time::sleep(Duration::from_millis(500)).await;
+                files.compare(&reader).await;
+            }
+        };
+        tokio::select! { () = repaired(&cluster, victim) => {} () = reads => {} }
         let name = cluster.nodes[victim].name.clone();
         println!(
             "{name}: {} MiB, healthy after {:.1?}, longest write {:.2?}",
@@ -33,6 +40,28 @@ async fn servers_are_lost_one_after_the_other_under_load() {
     load.finish(&cluster).await.assert_clean("load while servers were lost");
     whole(&cluster, 3).await;
     cluster.same_state().await;
+}
+
+/// Nobody reads or checks here, so only the scrub can find the damage.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_scrub_finds_and_mends_every_kind_of_damage() {
+    let mut cluster =
+        Cluster::of(Shape { data_keys: "[timers]\nscrub_ms = 1000".into(), ..shape(1, 3) }).await;
+    Files(4, 50_000).write(&cluster).await;
+    whole(&cluster, 3).await;
+    let paths = block_files(&cluster.nodes[1].dir);
+    let read = || Vec::from_iter(paths.iter().map(|path| std::fs::read(path).unwrap_or_default()));
+    let good = read();
+    cluster.nodes[1].kill();
+    let mut bad = good.clone();
+    bad[0][20] ^= 1;
+    bad[1][8192..16384].rotate_left(4096);
+    bad[2].truncate(49_000);
+    bad[3].clear();
+    paths.iter().zip(bad).for_each(|(path, bytes)| std::fs::write(path, bytes).unwrap());
+    // A pass begins at the start.
+    cluster.nodes[1].start();
+    until("the old bytes", async || if read() == good { Ok(()) } else { Err("other bytes".into()) }).await;
 }
 
 /// While the server is away, all other replicas rot, and nobody knows. It must not rely on them.
