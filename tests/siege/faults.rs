@@ -21,6 +21,14 @@ pub enum Kind {
     Replace,
     /// The disk is replaced by an empty one.
     Wipe,
+    /// A data server never returns, so others take its place; then a new one joins.
+    Lost,
+    /// A data server is drained and wiped; then a new one joins.
+    Drain,
+    /// A drain begins, and is called off unless it has ended.
+    DrainCalledOff,
+    /// Files get another number of replicas, or are coded.
+    Policy,
     /// Bits flip in blocks at rest.
     BitRot,
     /// The power fails: writes that were not synced are lost or torn.
@@ -68,7 +76,7 @@ pub enum Victims {
 }
 
 impl Kind {
-    pub const EVERY: [Self; 25] = [
+    pub const EVERY: [Self; 29] = [
         Self::Kill,
         Self::Bounce,
         Self::Pause,
@@ -76,6 +84,10 @@ impl Kind {
         Self::Transfer,
         Self::Replace,
         Self::Wipe,
+        Self::Lost,
+        Self::Drain,
+        Self::DrainCalledOff,
+        Self::Policy,
         Self::BitRot,
         Self::PowerCut,
         Self::ForgottenSyncs,
@@ -106,6 +118,10 @@ impl Kind {
             Self::Transfer => "leadership transferred",
             Self::Replace => "member replaced",
             Self::Wipe => "disk lost",
+            Self::Lost => "lost for good",
+            Self::Drain => "drained",
+            Self::DrainCalledOff => "drain called off",
+            Self::Policy => "policy changed",
             Self::BitRot => "bits flipped in blocks",
             Self::PowerCut => "power cut, writes torn",
             Self::ForgottenSyncs => "fsync ignored, then power cut",
@@ -156,6 +172,7 @@ impl Kind {
         match self {
             Self::Transfer | Self::Replace => victims == Victims::Meta,
             Self::BitRot | Self::ForgottenSyncs => victims == Victims::Data,
+            Self::Lost | Self::Drain | Self::DrainCalledOff | Self::Policy => victims == Victims::Data,
             Self::AllKilled | Self::AllPowerCut | Self::AllApart => victims == Victims::All,
             _ => victims != Victims::All,
         }
@@ -167,6 +184,7 @@ impl Kind {
             self,
             Self::Pause
                 | Self::Transfer
+                | Self::Policy
                 | Self::BitRot
                 | Self::SlowDisk
                 | Self::Isolated
@@ -182,6 +200,6 @@ impl Kind {
     /// True if acknowledged data is lost from one disk. All other servers must have it before such a fault,
     /// and the victim must have it again before the next one.
     pub fn loses_something(self) -> bool {
-        matches!(self, Self::Wipe | Self::BitRot | Self::ForgottenSyncs | Self::Replace)
+        matches!(self, Self::Wipe | Self::Lost | Self::BitRot | Self::ForgottenSyncs | Self::Replace)
     }
 }

@@ -28,8 +28,8 @@ use common::{Cluster, Shape, seed};
 use hosts::Hosts;
 use run::Plan;
 
-/// Machines: one for each of the six servers, and a spare one that takes the place of another.
-const HOSTS: usize = 7;
+/// Machines: one for each of the seven servers, and a spare one that takes the place of another.
+const HOSTS: usize = 8;
 
 fn number(name: &str) -> Option<u64> {
     let text = std::env::var(name).ok().filter(|text| !text.is_empty())?;
@@ -37,8 +37,10 @@ fn number(name: &str) -> Option<u64> {
 }
 
 fn shape() -> Shape {
+    // Repairs begin during the longer faults, and files follow a policy soon.
+    let meta_timers = "down_ms = 3000\nrepair_ms = 4000\nrewrite_ms = 1000\n".into();
     // Snapshots are taken, sent and installed many times an hour.
-    Shape::default().with_snapshots(3_000, 1_000)
+    Shape { data: 4, meta_timers, ..Shape::default() }.with_snapshots(3_000, 1_000)
 }
 
 async fn siege(plan: Plan, hosts: Hosts, root: tempfile::TempDir, turn: Turn) {

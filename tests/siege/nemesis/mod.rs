@@ -13,6 +13,8 @@
 //! server leads at that moment.
 //! Not here: the load, and the verdict.
 
+mod moves;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -162,7 +164,7 @@ impl Nemesis {
         match self.lanes[lane].phase {
             Phase::Rest(until) if now >= until => self.strike(lane).await,
             Phase::Struck { kind, node, until } if now >= until => {
-                self.mend(kind, node).await;
+                let node = self.mend(kind, node).await;
                 self.lanes[lane].phase = Phase::Mending { kind, node, since: now, looked: now, starts: 0 };
             }
             Phase::Mending { kind, node, since, looked, starts } => {
@@ -259,7 +261,9 @@ impl Nemesis {
                 return answer.map(|_| false);
             }
             Kind::Replace => return self.replace(node, draw).await.map(|()| false),
-            Kind::Wipe => {
+            Kind::Policy => return self.change_policy(draw).map(|()| false),
+            Kind::Drain | Kind::DrainCalledOff => self.begin_drain(node),
+            Kind::Wipe | Kind::Lost => {
                 self.cluster.nodes[at].kill();
                 self.cluster.nodes[at].wipe();
             }
@@ -305,13 +309,14 @@ impl Nemesis {
         Ok(true)
     }
 
-    /// Ends a fault.
-    async fn mend(&mut self, kind: Kind, node: u64) {
+    /// Ends a fault. Returns the id that the victim has now.
+    async fn mend(&mut self, kind: Kind, mut node: u64) -> u64 {
         let at = self.at(node);
         let host = self.host_of[&node];
         match kind {
             Kind::Pause => self.cluster.nodes[at].resume(),
             Kind::Stop => self.stopped(at).await,
+            Kind::Drain | Kind::DrainCalledOff | Kind::Lost => node = self.end_removal(kind, node).await,
             Kind::ForgottenSyncs => {
                 if self.cluster.nodes[at].is_started() {
                     self.cluster.nodes[at].kill();
@@ -338,6 +343,7 @@ impl Nemesis {
             _ => {}
         }
         self.start(at);
+        node
     }
 
     fn start(&mut self, at: usize) {
@@ -397,6 +403,9 @@ impl Nemesis {
 
     /// True if every server of this kind has all the data that it should have.
     async fn is_whole(&self, victims: Victims) -> bool {
+        if victims == Victims::Data && !self.moves_have_ended().await {
+            return false;
+        }
         let members = self.members(victims);
         let index = |name: &str| self.seen.of(name).and_then(|s| s.meta).map(|m| m.applied);
         let newest = self.cluster.meta().iter().filter_map(|n| index(&n.name)).max().unwrap_or(0);
