@@ -12,13 +12,13 @@ use super::cluster::meta_addresses;
 use super::workload;
 
 /// Changes the policy of all files about once a second, for the time `span`.
-pub async fn change_policies(span: Duration, may_code: bool) {
+pub async fn change_policies(span: Duration) {
     let began = runtime::now();
     let client = workload::connect("operator", &meta_addresses()).await;
     let mut operator = Operator::new(&meta_addresses());
     while began.elapsed() < span {
         if let Ok(old) = client.policy(ROOT_INODE).await {
-            let code = StorageClass::coded(2, 1).filter(|_| may_code && runtime::random_below(2) == 0);
+            let code = StorageClass::coded(2, 1).filter(|_| runtime::random_below(2) == 0);
             let new = Policy {
                 block_len: Some(Policy::BLOCK_LEN_MIN << runtime::random_below(4)),
                 erasure: code.map(|class| Erasure::On { class, cold_ms: 0 }),

@@ -142,7 +142,7 @@ pub fn run(plan: &Plan) -> Verdict {
         }
     }
     if has_rewrites {
-        let program = move || rewrites::change_policies(FAULTS_UNTIL, !has_moves);
+        let program = move || rewrites::change_policies(FAULTS_UNTIL);
         running.cluster.add("operator", Box::new(move |_disk| Box::pin(program())));
     }
     let mut faults: Vec<Timed> = plan.disturbances.iter().flatten().cloned().collect();

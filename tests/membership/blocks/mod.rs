@@ -1,6 +1,7 @@
 //! Data servers are lost, added and taken out, and the blocks follow: no call fails, and no byte is lost.
 
 mod balance;
+mod classes;
 mod compaction;
 mod directories;
 mod drain;
