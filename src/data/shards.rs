@@ -61,8 +61,10 @@ pub(super) async fn rebuild(core: &Core, block: BlockRef, shard: BlockRef) -> Re
         // Shards are seldom damaged in the same place.
         Err(RpcError::BlockCorrupt { .. }) => {
             let mut sectors = Vec::new();
-            for offset in (0..block.len).step_by(SECTOR_LEN as usize) {
-                sectors.push(read(core, block, offset, SECTOR_LEN.min(block.len - offset)).await?);
+            for (start, len) in block.cut(0, block.len) {
+                for offset in (0..len).step_by(SECTOR_LEN as usize) {
+                    sectors.push(read(core, block, start + offset, SECTOR_LEN.min(len - offset)).await?);
+                }
             }
             verified(block, sectors.concat().into())?
         }

@@ -1,7 +1,7 @@
 //! The worker that moves blocks between the directories of this server, and the orders to drain one.
 //!
-//! Holds: it moves one block at a time, at the rate that the leader allows for fetches. Not here: which copies
-//! move, and how (`store/shift`).
+//! Holds: it moves one block at a time, at the rate that the leader allows for fetches. Not here: which
+//! copies move, and how (`store/shift`).
 
 use std::path::Path;
 use std::sync::Arc;
@@ -60,7 +60,9 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
             let shifts = core.with_store("shifts", BlockStore::shifts).await;
             core.shift.begin();
             for shift in shifts {
-                moved += pass(&core, shift).await;
+                if moved == 0 || shift.to.is_none() {
+                    moved += pass(&core, shift).await;
+                }
             }
             moved
         };

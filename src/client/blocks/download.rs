@@ -109,7 +109,7 @@ impl Core {
             }
             done => return done,
         };
-        let Some(first) = first_part(offset, len) else { return Err(unread) };
+        let Some(first) = first_part(offset % block.piece_len(), len) else { return Err(unread) };
         // Boxed, because the function is recursive.
         let mut parts = BytesMut::with_capacity(len as usize);
         parts.extend_from_slice(&Box::pin(self.read_block(block, offset, first, deadline)).await?);

@@ -107,6 +107,11 @@ impl Index {
         count
     }
 
+    /// The bytes of all blocks, each counted once.
+    pub(super) fn block_bytes(&self) -> u64 {
+        self.blocks.values().map(|entry| u64::from(entry.len)).sum()
+    }
+
     /// Number of copies in a directory, and their bytes.
     pub(super) fn usage(&self, directory_index: usize) -> (u64, u64) {
         self.usage[directory_index]

@@ -200,6 +200,8 @@ pub struct BlockStore {
     changing: Mutex<()>,
     /// The directories that are being drained or are retired, as a [`DirectorySet`].
     leaving: AtomicU16,
+    /// The directories whose blocks the index has. Any other one only seems to be empty.
+    listed: AtomicU16,
     /// Held while a drain begins or ends.
     ordering: Mutex<()>,
     node: NodeId,
@@ -260,6 +262,7 @@ impl BlockStore {
             records: Mutex::new(opened.records),
             changing: Mutex::new(()),
             leaving: AtomicU16::new(0),
+            listed: AtomicU16::new(0),
             ordering: Mutex::new(()),
             node: opened.node,
             missing: Mutex::new(opened.missing),
@@ -271,7 +274,10 @@ impl BlockStore {
         let scan = |directory: &Directory| directory.takes_writes().then(|| directory.scan());
         for (index, scan) in each_at_once(&*store.disk, &store.directories, scan).into_iter().enumerate() {
             match scan.map(|blocks| store.read_marker(index).and(blocks)) {
-                Some(Ok(blocks)) => blocks.into_iter().for_each(|block| store.add_copy(index, block)),
+                Some(Ok(blocks)) => {
+                    blocks.into_iter().for_each(|block| store.add_copy(index, block));
+                    store.note_listed(index);
+                }
                 // Blocks listed before the error are not used: without the fsync of their folder, they may
                 // not be durable.
                 Some(Err(error)) => store.directories[index].condemn("scan", &error),

@@ -230,9 +230,9 @@ impl BlockStore {
             return Err(StoreError::BlockCorrupt { block: id, fault: CopyFault::Stranded });
         }
         let mut surplus: DirectorySet = 0;
-        if trusted(copies) == copies && silent == 0 {
+        if trusted(copies) == copies && silent == 0 && mended == 0 {
             // A directory was away or had failed, and came back with copies that others have replaced
-            // meanwhile.
+            // meanwhile. A copy that was just written is unread, so it makes no other one surplus.
             surplus = self.holders(good).skip(wanted).fold(0, |set, (index, _)| set | 1 << index);
             (copies, good) = (copies & !surplus, good & !surplus);
         }

@@ -1,7 +1,7 @@
 //! Moves copies of blocks between the directories of a store: to empty one, and to fill them evenly.
 //!
 //! ```text
-//! in use --drain--> leaving (has a marker file, takes no new copies) --empty--> retired (no identity names it)
+//! in use --drain--> leaving (marker file, no new copies) --empty--> retired (no identity names it)
 //! ```
 //!
 //! `data/shift` calls this block by block. Holds: a copy is deleted only after its replacement is durable and
@@ -68,14 +68,26 @@ impl BlockStore {
         self.index.lock().usage(index)
     }
 
-    /// True if the directory is empty, and the store will not miss it.
+    pub(super) fn note_listed(&self, index: usize) {
+        self.listed.fetch_or(1 << index, SeqCst);
+    }
+
+    fn is_listed(&self, index: usize) -> bool {
+        self.listed.load(SeqCst) & 1 << index != 0
+    }
+
+    fn is_drained(&self, index: usize) -> bool {
+        self.is_leaving(index) && self.is_listed(index) && self.held_in(index).0 == 0
+    }
+
+    /// True if the directory is empty and no identity lists it, so that the server starts without it.
     #[must_use]
     pub fn is_retired(&self, index: usize) -> bool {
         let records = self.records.lock().clone();
         let Some(own) = &records[index] else { return false };
         let others = records.iter().zip(&self.directories).filter(|(_, directory)| directory.takes_writes());
         let mut named = others.filter_map(|(record, _)| record.as_ref()).flat_map(|record| &record.members);
-        self.is_leaving(index) && self.held_in(index).0 == 0 && named.all(|m| m.directory != own.directory)
+        self.is_drained(index) && named.all(|m| m.directory != own.directory)
     }
 
     /// Begins the drain of a directory, or calls it off. Either outlasts a restart, if the directory can be
@@ -104,20 +116,21 @@ impl BlockStore {
             write_marker(directory, leaves).map_err(failed)?;
         }
         self.leaving.fetch_xor(1 << index, SeqCst);
-        tracing::info!(dir = %directory.path.display(), leaves, "the drain of a data directory begins or is called off");
+        let drain = if leaves { "begins" } else { "is called off" };
+        tracing::info!(dir = %directory.path.display(), "the drain of a data directory {drain}");
         Ok(())
     }
 
     fn may_leave(&self, index: usize) -> Result<(), String> {
-        if self.records.lock()[index].is_none() {
+        if !self.is_listed(index) {
             return Err(
-                "it is missing. Mount it, or start the server once with --set forget_missing=true".into()
+                "it cannot be read. Mount it, or start the server once without it and with --set forget_missing=true".into()
             );
         }
-        let (mut filesystems, mut len) = (BTreeMap::<u64, Place>::new(), 0);
+        let (mut filesystems, len) = (BTreeMap::<u64, Place>::new(), self.index.lock().block_bytes());
         for (other, directory) in self.directories.iter().enumerate() {
             let held = if directory.is_trusted() { self.held_in(other).1 } else { 0 };
-            len += held;
+
             if let Ok((space, room)) = directory.space() {
                 let place = filesystems.entry(space.device).or_insert(Place { room, each_max: 0 });
                 place.room += held;
@@ -130,8 +143,8 @@ impl BlockStore {
             (places.iter().map(|place| place.each_max).sum::<u64>(), fitting(&places, copies));
         let why = if count < copies {
             format!("{count} working directories would be left, and each block needs {copies}")
-        } else if len / copies > room {
-            let [len, room] = [len / copies, room].map(HumanBytes);
+        } else if len > room {
+            let [len, room] = [len, room].map(HumanBytes);
             format!("the server's blocks have {len}, but its other directories have room for only {room}")
         } else {
             return Ok(());
@@ -143,8 +156,12 @@ impl BlockStore {
         self.directories[index].takes_writes() && !self.is_leaving(index)
     }
 
-    /// Looks for the marker in a directory that is taken into use.
+    /// Looks for the marker in a directory that is taken into use, or writes it if the drain was ordered
+    /// while the directory took no writes.
     pub(super) fn read_marker(&self, index: usize) -> io::Result<()> {
+        if self.is_leaving(index) {
+            return write_marker(&self.directories[index], true);
+        }
         let names = self.directories[index].call(BLOCK_PATIENCE, |disk, path| disk.list(path));
         if names.map_err(|_| io::ErrorKind::TimedOut)??.iter().any(|entry| entry.name == MARKER) {
             self.leaving.fetch_or(1 << index, SeqCst);
@@ -161,11 +178,7 @@ impl BlockStore {
         // These puts may have chosen the directory before it was leaving.
         let busy = Vec::from_iter(self.busy.blocks.lock().iter().copied());
         busy.into_iter().for_each(|id| drop(self.busy.enter(id)));
-        if self.is_leaving(index) && self.held_in(index).0 == 0 {
-            self.set_member(index, false)
-        } else {
-            Ok(())
-        }
+        if self.is_drained(index) { self.set_member(index, false) } else { Ok(()) }
     }
 
     fn set_member(&self, index: usize, is_member: bool) -> Result<(), StoreError> {
@@ -179,35 +192,38 @@ impl BlockStore {
         })
     }
 
-    /// What should move now: all copies of leaving directories, or else some of the fullest one.
+    /// What should move now: all copies of leaving directories, or else the ways to even out the others,
+    /// best first. With mirrors the best one may move nothing, because its target has the same blocks.
     #[must_use]
     pub fn shifts(&self) -> Vec<Shift> {
         let leaving =
             (0..self.directories.len()).filter(|index| self.is_leaving(*index) && !self.is_retired(*index));
         let drains: Vec<Shift> = leaving.map(|from| Shift { from, to: None, len: u64::MAX }).collect();
-        if drains.is_empty() && self.directories.len() > 1 { Vec::from_iter(self.evening()) } else { drains }
+        if drains.is_empty() && self.directories.len() > 1 { self.evenings() } else { drains }
     }
 
-    fn evening(&self) -> Option<Shift> {
+    fn evenings(&self) -> Vec<Shift> {
         const FULL: u128 = 1 << 32;
         let look = |index: usize| {
             let (space, room) = self.directories[index].space().ok()?;
             let total = u128::from(space.total.saturating_sub(self.config.reserve_bytes));
             Some(((total.saturating_sub(room.into()) * FULL).checked_div(total)?, total, space.device, index))
         };
-        let all: Vec<_> =
+        let mut all: Vec<_> =
             (0..self.directories.len()).filter(|index| self.stays(*index)).filter_map(look).collect();
-        let &(least, to_total, to_device, to) = all.iter().min()?;
-        let sources =
-            all.iter().filter(|(.., device, index)| *device != to_device && self.held_in(*index).0 > 0);
-        let &(most, from_total, _, from) = sources.max()?;
-        // Half of the gap on the smaller disk: the two never change places.
-        let len = u64::try_from((most - least) * from_total.min(to_total) / FULL / 2).ok()?.min(STEP_MAX);
-        (most - least > FULL / GAP_PARTS && len >= BLOCK_LEN_MAX.into()).then_some(Shift {
-            from,
-            to: Some(to),
-            len,
-        })
+        all.sort_unstable();
+        let mut shifts = Vec::new();
+        for &(most, from_total, from_device, from) in all.iter().rev() {
+            for &(least, to_total, device, to) in all.iter().take_while(|to| to.0 + FULL / GAP_PARTS < most) {
+                // Half of the gap on the smaller disk, so the target never becomes fuller than the source.
+                let len =
+                    u64::try_from((most - least) * from_total.min(to_total) / FULL / 2).unwrap_or(STEP_MAX);
+                if device != from_device && len >= BLOCK_LEN_MAX.into() && self.held_in(from).0 > 0 {
+                    shifts.push(Shift { from, to: Some(to), len: len.min(STEP_MAX) });
+                }
+            }
+        }
+        shifts
     }
 
     /// True if `shift` applies to a copy of this block.
@@ -230,9 +246,10 @@ impl BlockStore {
         }
         let entry = || self.index.lock().get(id).ok_or(StoreError::NotFound(id));
         let from: DirectorySet = 1 << shift.from;
-        if entry()?.copies != from {
-            // Other copies count only if they were read just now.
-            self.mend_locked(id, entry()?)?;
+        // Other copies count only if they were read just now: a copy that had to be written is read again.
+        let had_to_write = || Ok::<_, StoreError>(self.mend_locked(id, entry()?)?.mended_count > 0);
+        if entry()?.copies != from && had_to_write()? && had_to_write()? {
+            return Err(StoreError::BlockCorrupt { block: id, fault: CopyFault::Io });
         }
         let mut entry = entry()?;
         let others = self.holders(entry.copies & !entry.bad & !from).filter(|(index, _)| self.stays(*index));
@@ -260,11 +277,13 @@ impl BlockStore {
             return self.mend_locked(id, entry).and(Err(unreadable));
         };
         let added = self.write_copies(&head, &data, 1, except)?;
-        if read(added).is_none() {
-            self.index
-                .lock()
-                .set(id, Entry { copies: entry.copies | added, bad: entry.bad | added, ..entry });
-            return Err(unreadable);
+        if let Some((_, target)) = self.holders(added).find(|_| read(added).is_none()) {
+            let source = target.unlink(&block).err().unwrap_or_else(|| io::ErrorKind::InvalidData.into());
+            return Err(StoreError::Io {
+                what: "read back a new copy in",
+                path: target.path.clone(),
+                source,
+            });
         }
         Ok(added)
     }

@@ -95,6 +95,7 @@ impl BlockStore {
         let blocks = blocks.map_err(|error| format!("cannot be listed: {error}"))?;
         let count = blocks.len();
         self.take_in(directory_index, blocks);
+        self.note_listed(directory_index);
         directory.take();
         Ok(count)
     }

@@ -214,7 +214,7 @@ fn of_data_servers(map: &ClusterMap, data: &[DataNodeStatus], groups: GroupTotal
         );
     }
     if groups.lost > 0 {
-        let what = format!("{} groups have no server that answers, or too few for their shards", groups.lost);
+        let what = format!("{} groups have too few running servers to be read", groups.lost);
         add(Health::Down, what, "start their servers: until then their blocks cannot be read");
     }
     reasons.extend(of_space(map));

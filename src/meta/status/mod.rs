@@ -277,7 +277,8 @@ impl MetaStatusSource {
             Ok(Ok(QueryReply::Totals(t))) => t,
             _ => crate::types::FsTotals::default(),
         };
-        let groups = group_totals(&map);
+        let in_use = upkeep::in_use(&map, leads.as_ref().and_then(|leader| leader.upkeep.as_ref()));
+        let groups = group_totals(&in_use);
         let own_meta = own.meta.unwrap_or_default();
         let mut reasons = reasons(&map, &meta, &data, groups, own_meta.leader);
         let now = runtime::now();
@@ -290,7 +291,7 @@ impl MetaStatusSource {
         ));
         reasons.extend(leads.iter().flat_map(|leader| health::of_troubles(&map, &leader.troubles)));
         let upkeep = leads.and_then(|leader| leader.upkeep);
-        reasons.extend(upkeep::reasons(&map, upkeep.as_ref()));
+        reasons.extend(upkeep::reasons(&in_use, upkeep.as_ref()));
         notes.extend(upkeep::of_domains(&map));
         let superblock = service.state.read(namespace::superblock).ok().flatten();
         notes.extend(superblock.as_ref().and_then(|s| notes::of_times(s.newest, runtime::wall_clock())));

@@ -1,11 +1,25 @@
 //! What the status says about the places of blocks: replicas that are missing, work that waits, and replicas
 //! that share a failure domain.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::placement::domain_count;
 use crate::types::{ClusterMap, Group, Job, NodeId, StorageClass};
 use crate::wire::status::{Health, HealthReason, UpkeepStatus};
+
+/// The map without the groups of unused classes: if these lose their servers, no file is harmed.
+pub(super) fn in_use<'m>(map: &'m ClusterMap, upkeep: Option<&UpkeepStatus>) -> Cow<'m, ClusterMap> {
+    let mut map = Cow::Borrowed(map);
+    for class in upkeep
+        .iter()
+        .flat_map(|upkeep| &upkeep.unused_classes)
+        .filter_map(|name| name.parse::<StorageClass>().ok())
+    {
+        map.to_mut().groups.retain(|group, _| group.class() != class);
+    }
+    map
+}
 
 /// Names repairs that have not ended, and moves that cannot go on.
 pub(super) fn reasons(map: &ClusterMap, upkeep: Option<&UpkeepStatus>) -> Vec<HealthReason> {

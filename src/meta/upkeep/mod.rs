@@ -61,6 +61,8 @@ pub(super) struct Upkeep {
     deciding: tokio::sync::Mutex<()>,
     /// The status of the moves, as of the last round.
     moves: Mutex<Vec<WorkStatus>>,
+    /// The classes in which the last round knew of no block.
+    unused: Mutex<Vec<StorageClass>>,
     /// The status of the rewriter.
     rewrite: Mutex<Option<WorkStatus>>,
 }
@@ -75,6 +77,7 @@ impl Upkeep {
             wants_census: AtomicBool::new(false),
             deciding: tokio::sync::Mutex::default(),
             moves: Mutex::default(),
+            unused: Mutex::default(),
             rewrite: Mutex::default(),
         }
     }
@@ -150,6 +153,7 @@ impl Upkeep {
             replicas: map.layout.replica_count,
             write_rule: map.layout.durable_min,
             rate_max: orders.rate_max,
+            unused_classes: self.unused.lock().iter().map(ToString::to_string).collect(),
             draining: orders.drains.keys().map(|node| node.0).collect(),
             work,
         })
@@ -162,7 +166,17 @@ impl Upkeep {
             return Ok(Duration::ZERO);
         }
         let (map, facts) = self.facts()?;
-        let has_work = facts.is_uneven() || self.table.lock().has_moves() || !facts.jobs(&map).is_empty();
+        // Whether such a group is a problem depends on whether it has blocks.
+        let is_short = |group: &GroupId| {
+            group
+                .class()
+                .width()
+                .is_some_and(|width| map.members(*group).filter(|m| m.state.answers()).count() < width.into())
+        };
+        let has_work = facts.is_uneven()
+            || map.groups.keys().any(is_short)
+            || self.table.lock().has_moves()
+            || !facts.jobs(&map).is_empty();
         let sizes = match self.sizes() {
             None if self.wants_census.swap(false, Relaxed) || has_work => Some(self.count().await?),
             sizes => sizes,
@@ -172,7 +186,9 @@ impl Upkeep {
         let (map, mut facts) = self.facts()?;
         let knows_all = self.table.lock().knows_all(&map, began);
         let may_plan = has_work && knows_all;
+        let counted = map.classes().into_iter().filter(|class| has_work && *class != StorageClass::DEFAULT);
         facts.sizes = sizes.unwrap_or_default();
+        *self.unused.lock() = counted.filter(|class| facts.total_len(*class) == 0).collect();
         let mut plan = if may_plan { placement::plan(&map, &facts) } else { Plan::default() };
         let (ended, drained) = {
             let mut table = self.table.lock();
@@ -189,6 +205,12 @@ impl Upkeep {
                 tracing::info!(%node, "a drained data server is removed");
             }
             return Ok(took);
+        }
+        // Only empty groups may shrink, and the census may be minutes old.
+        let shrinks = |new: &Group| new.members.len() < map.members(new.group).count();
+        if plan.moves.iter().any(shrinks) {
+            let sizes = self.count().await?;
+            plan.moves.retain(|moved| !(shrinks(moved) && sizes.contains_key(&moved.group)));
         }
         plan.moves.retain(|moved| !ended.iter().any(|group| group.group == moved.group));
         self.regroup(map.epoch, &[ended, plan.moves, formed].concat()).await?;

@@ -106,7 +106,7 @@ fn require_servers(map: &ClusterMap, facts: &Facts, class: StorageClass, width: 
     let all = map.data.values().filter(|server| server.state != NodeState::Removed).count();
     Err(format!(
         "{} need {width} data servers that are up, run this release and stay, but there are {count} (of {all}). \
-         Add a data server, or choose fewer with `pohmelfs policy set`",
+         Add a data server, or choose fewer replicas or shards with `pohmelfs policy set`",
         copies(class, width)
     ))
 }

@@ -46,6 +46,25 @@ fn a_drain_outlasts_a_power_cut_at_every_call() {
     }
 }
 
+/// A failed read-back must not cost the old copy, and a directory that could not be listed is not empty.
+#[test]
+fn no_failed_call_retires_a_directory_whose_block_is_nowhere_else() {
+    for (is_at_start, call) in (0..30).flat_map(|call| [(true, call), (false, call)]) {
+        let (disk, config) = (plain_disk(), config(Spread::Spread, 2));
+        let store = open(&disk, config.clone()).unwrap();
+        put(&store, id(1, 1), &bytes_of(id(1, 1), 100)).unwrap();
+        store.set_leaving(0, true).unwrap();
+        drop(store);
+        let fail = |now: bool| now.then(|| disk.fail_call(call, rustix::io::Errno::IO));
+        fail(is_at_start);
+        let Ok(store) = open(&disk, config) else { continue };
+        fail(!is_at_start);
+        let outcome = drain(&store);
+        let [old, new] = ["/a/blocks", "/b/blocks"].map(|dir| disk.files_below(Path::new(dir)).len());
+        assert!(new == 1 || (old == 1 && !store.is_retired(0)), "call {call}: {outcome:?}");
+    }
+}
+
 #[test]
 fn a_damaged_copy_holds_the_drain_up_until_it_is_put_again() {
     let disk = plain_disk();
