@@ -60,7 +60,9 @@ impl Nemesis {
         if server.is_started() {
             server.kill();
         }
-        server.wipe();
+        if kind != Kind::Lost {
+            server.wipe();
+        }
         server.id = new;
         let host = self.host_of.remove(&node).unwrap();
         self.host_of.insert(new, host);
