@@ -211,12 +211,6 @@ impl Session {
         Making { session: self.clone(), number }
     }
 
-    /// Whether the session has a handle on `inode`.
-    #[cfg(test)]
-    pub(super) fn holds(&self, inode: InodeId) -> bool {
-        self.handles.lock().held.contains_key(&inode)
-    }
-
     /// Older sessions in which a file is still open.
     fn older(&self) -> impl Iterator<Item = Arc<Self>> {
         self.before.iter().filter_map(Weak::upgrade)
