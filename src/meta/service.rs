@@ -344,8 +344,8 @@ impl Service {
             let note = MetaRequest::Order(Order::Files(FilesOrder::Dumping));
             // A cluster that commits nothing any more needs its dump most.
             let until = deadline.min(runtime::now() + LEADER_PATIENCE);
-            let noted =
-                runtime::timeout_at(until, self.through_leader(encode(&note)?.into(), note, until)).await;
+            let noting = Box::pin(self.through_leader(encode(&note)?.into(), note, until));
+            let noted = runtime::timeout_at(until, noting).await;
             if !matches!(noted, Ok(Ok(MetaReply::Ordered(Ordered::Done)))) {
                 tracing::warn!(?noted, "the leader has not noted this dump: rewrites may free its blocks");
             }
