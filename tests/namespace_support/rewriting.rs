@@ -118,7 +118,9 @@ impl World {
         let mut next = Some((InodeId(0), Cookie(0)));
         while let Some(after) = next {
             let page = rewrite::adoptions(&self.view, after).unwrap();
-            page.0.into_iter().for_each(|step| drop(self.command(Op::Rewrite(step)).unwrap()));
+            for step in page.0 {
+                self.command(Op::Rewrite(step)).unwrap();
+            }
             next = page.1;
         }
         let (mut plans, mut from) = (Vec::new(), None);
@@ -158,7 +160,9 @@ impl World {
                 });
             }
             let block = BlockRef { group: group_of(plan.class), ..self.block(&bytes) };
-            plan.swaps(block).into_iter().for_each(|swap| drop(self.command(Op::Rewrite(swap)).unwrap()));
+            for swap in plan.swaps(block) {
+                self.command(Op::Rewrite(swap)).unwrap();
+            }
             let fate = namespace::block_refs(&self.view, &[block.id]).unwrap();
             assert!(!matches!(fate[0], namespace::BlockUse::Unknown { .. }), "the block is used or freed");
         }
