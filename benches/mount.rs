@@ -1,5 +1,5 @@
-//! Load for a mount and for two passthroughs: the kernel of one keeps no names and attributes, as here, that
-//! of the other does. Measures metadata calls, small files, large files, and what people do with a tree.
+//! Load for mounts and for what they are compared with. Measures metadata calls, small files, large files,
+//! and what people do with a tree.
 //!
 //! Every figure is measured in all directories, one right after the other, in each of several runs; medians
 //! are printed as Markdown. Before a cold measurement the caches of the whole machine are dropped, so it
@@ -7,8 +7,11 @@
 //! Not here: the cluster and the mounts (`scripts/bench-mount`).
 //!
 //! ```text
-//! mount --here DIR --passthrough DIR --keeping DIR --scratch DIR [--quick] [--runs N]
+//! mount --scratch DIR [--other NAME=DIR]... --base NAME=DIR --here NAME=DIR... [--quick] [--runs N]
+//!       [--only PART]
 //! ```
+//!
+//! Each directory is a column. The figures of each `--here` are also given as a ratio to those of `--base`.
 #![allow(clippy::unwrap_used, reason = "a measurement that fails is no measurement")]
 
 use std::cell::RefCell;
@@ -20,14 +23,27 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-const WORKERS: [usize; 3] = [1, 4, 16];
+const WORKERS: [usize; 2] = [1, 16];
 /// What is listed, and what is stat'ed.
 const LISTED: usize = 10_000;
 /// Files of the tree that is unpacked and searched, and how many a directory has.
 const TREE: usize = 5_000;
 const TREE_WIDTH: usize = 100;
 const MIB: usize = 1 << 20;
-const SIDES: usize = 3;
+/// Files of the tree that are read again and again.
+const WARM: usize = 1_000;
+
+/// A part of the load. It works in the directory that its last argument names, on every side.
+type Part = fn(&Bench, &Plan, &str);
+const PARTS: [(&str, Part); 7] = [
+    ("metadata", metadata),
+    ("listing", listing),
+    ("small", small_files),
+    ("large", large_file),
+    ("lines", lines),
+    ("tree", tree),
+    ("programs", programs),
+];
 
 /// How much is done.
 struct Plan {
@@ -45,46 +61,37 @@ struct Row {
     what: String,
     workers: usize,
     unit: &'static str,
-    /// The least ratio that is promised.
-    floor: Option<f64>,
     /// Of each side.
-    figures: [Vec<f64>; SIDES],
+    figures: Vec<Vec<f64>>,
 }
 
 /// The directories, and the table as it grows.
 struct Bench {
-    /// Ours, the passthrough without and the one with names that the kernel keeps.
-    sides: [PathBuf; SIDES],
+    /// The others, then the base, then ours.
+    sides: Vec<PathBuf>,
+    /// The heading of each side's column.
+    names: Vec<String>,
+    /// The index of the side to which ratios refer.
+    base: usize,
     /// On the disk that is below all of them.
     scratch: PathBuf,
-    /// What that disk takes in a second, fsynced, in MiB.
-    disk: RefCell<Vec<f64>>,
     rows: RefCell<Vec<Row>>,
 }
 
 impl Bench {
     /// Takes one figure on all sides. Higher is better, always.
-    fn figure(
-        &self,
-        what: &str,
-        workers: usize,
-        unit: &'static str,
-        floor: Option<f64>,
-        measure: impl Fn(&Path) -> f64,
-    ) {
-        let figures = self.sides.each_ref().map(|side| {
-            // All are on one disk: whoever comes next would wait until what the one before wrote is there.
+    fn figure(&self, what: &str, workers: usize, unit: &'static str, measure: impl Fn(&Path) -> f64) {
+        let measure = |side: &PathBuf| {
+            // All sides are on one disk: the next one would wait for the writes of the one before.
             run(&mut Command::new("sync"));
             measure(side)
-        });
-        let [here, passthrough, keeping] = figures;
-        eprintln!(
-            "{what}, {workers}: {here:.1} here, passthrough {passthrough:.1}, {keeping:.1} with names kept ({unit})"
-        );
+        };
+        let figures: Vec<f64> = self.sides.iter().map(measure).collect();
+        eprintln!("{what}, {workers}: {figures:.1?} {unit}");
         let mut rows = self.rows.borrow_mut();
         let found = rows.iter().position(|row| row.what == what && row.workers == workers);
         let at = found.unwrap_or_else(|| {
-            rows.push(Row { what: what.to_owned(), workers, unit, floor, figures: Default::default() });
+            rows.push(Row { what: what.to_owned(), workers, unit, figures: vec![Vec::new(); figures.len()] });
             rows.len() - 1
         });
         for (all, figure) in rows[at].figures.iter_mut().zip(figures) {
@@ -93,26 +100,20 @@ impl Bench {
     }
 
     fn print(&self) {
-        println!("| what | workers | passthrough | with names kept | here | unit | ratio | floor |");
-        println!("|---|---|---|---|---|---|---|---|");
+        println!("| what | workers | unit | {} |", self.names.join(" | "));
+        println!("|{}", "---|".repeat(3 + self.names.len()));
         for row in self.rows.borrow_mut().iter_mut() {
-            let [here, passthrough, keeping] = row.figures.each_mut().map(|figures| median(figures));
-            let floor = row.floor.map_or(String::new(), |floor| format!("{floor:.2} x"));
-            println!(
-                "| {} | {} | {passthrough:.0} | {keeping:.0} | {here:.0} | {} | {:.2} x | {floor} |",
-                row.what,
-                row.workers,
-                row.unit,
-                here / passthrough
-            );
+            let medians: Vec<f64> = row.figures.iter_mut().map(|figures| median(figures)).collect();
+            print!("| {} | {} | {} |", row.what, row.workers, row.unit);
+            for (side, figure) in medians.iter().enumerate() {
+                print!(" {figure:.0} ");
+                if side > self.base {
+                    print!("({:.2} x) ", figure / medians[self.base]);
+                }
+                print!("|");
+            }
+            println!();
         }
-        let disk = median(&mut self.disk.borrow_mut());
-        println!();
-        println!(
-            "The disk itself takes {disk:.0} MiB/s, written and fsynced in the same way. Three replicas go to it, so the floor of sequential writes \
-             is 0.8 of a third: {:.0} MiB/s.",
-            disk * 0.8 / 3.0
-        );
     }
 }
 
@@ -123,14 +124,15 @@ fn median(figures: &mut [f64]) -> f64 {
 
 fn main() {
     let mut arguments = std::env::args().skip(1);
-    let (mut here, mut passthrough, mut keeping, mut scratch) = (None, None, None, None);
+    let (mut others, mut base, mut ours, mut scratch, mut only) = (vec![], None, vec![], None, None);
     let mut plan = Plan { time: Duration::from_secs(3), mebibytes: 1024, stats: |_| LISTED, runs: 3 };
     while let Some(argument) = arguments.next() {
         let mut value = || arguments.next().expect("a value");
         match argument.as_str() {
-            "--here" => here = Some(PathBuf::from(value())),
-            "--passthrough" => passthrough = Some(PathBuf::from(value())),
-            "--keeping" => keeping = Some(PathBuf::from(value())),
+            "--other" => others.push(value()),
+            "--base" => base = Some(value()),
+            "--here" => ours.push(value()),
+            "--only" => only = Some(value()),
             "--scratch" => scratch = Some(PathBuf::from(value())),
             "--runs" => plan.runs = value().parse().unwrap(),
             "--quick" => {
@@ -146,14 +148,14 @@ fn main() {
             other => panic!("unknown argument {other}"),
         }
     }
-    let (Some(here), Some(passthrough), Some(keeping), Some(scratch)) = (here, passthrough, keeping, scratch)
-    else {
+    let (Some(base), Some(scratch)) = (base, scratch) else {
         println!("nothing to measure: see scripts/bench-mount");
         return;
     };
-    let archive = archive(&scratch);
-    let sides = [here, passthrough, keeping];
-    let bench = Bench { sides, scratch, disk: RefCell::default(), rows: RefCell::default() };
+    assert!(only.as_ref().is_none_or(|only| PARTS.iter().any(|(name, _)| name == only)), "no such part");
+    let all = others.iter().chain([&base]).chain(&ours).map(|side| side.split_once('=').expect("NAME=DIR"));
+    let (names, sides) = all.map(|(name, dir)| (name.to_owned(), PathBuf::from(dir))).unzip();
+    let bench = Bench { sides, names, base: others.len(), scratch, rows: RefCell::default() };
     for run in 0..plan.runs {
         eprintln!("run {} of {}", run + 1, plan.runs);
         // Every run has directories of its own, that are empty.
@@ -161,11 +163,9 @@ fn main() {
         for side in &bench.sides {
             fs::create_dir(side.join(&root)).unwrap();
         }
-        metadata(&bench, &plan, &root);
-        listing(&bench, &plan, &root);
-        small_files(&bench, &plan, &root);
-        large_file(&bench, &plan, &root);
-        tree(&bench, &root, &archive);
+        for (_, part) in PARTS.iter().filter(|(name, _)| only.as_ref().is_none_or(|only| name == only)) {
+            part(&bench, &plan, &root);
+        }
         // What the last run leaves goes with the cluster.
         if run + 1 < plan.runs {
             for side in &bench.sides {
@@ -186,18 +186,13 @@ fn metadata(bench: &Bench, plan: &Plan, root: &str) {
                 fs::create_dir_all(place(side, worker)).unwrap();
             }
         }
-        let floor = match workers {
-            1 => Some(0.2),
-            16 => Some(0.15),
-            _ => None,
-        };
-        bench.figure("create", workers, "1/s", floor, |dir| {
+        bench.figure("create", workers, "1/s", |dir| {
             rate(workers, plan.time, |worker, call| {
                 drop(File::create_new(place(dir, worker).join(format!("f{call}"))).unwrap());
                 true
             })
         });
-        bench.figure("rename", workers, "1/s", None, |dir| {
+        bench.figure("rename", workers, "1/s", |dir| {
             rate(workers, plan.time, |worker, call| {
                 let name = |call: u64| match call {
                     0 => place(dir, worker).join("f0"),
@@ -208,7 +203,7 @@ fn metadata(bench: &Bench, plan: &Plan, root: &str) {
             })
         });
         // What create made, save the one that was renamed; it may be done before the time is.
-        bench.figure("unlink", workers, "1/s", None, |dir| {
+        bench.figure("unlink", workers, "1/s", |dir| {
             rate(workers, plan.time, |worker, call| {
                 match fs::remove_file(place(dir, worker).join(format!("f{}", call + 1))) {
                     Ok(()) => true,
@@ -217,7 +212,7 @@ fn metadata(bench: &Bench, plan: &Plan, root: &str) {
                 }
             })
         });
-        bench.figure("mkdir", workers, "1/s", None, |dir| {
+        bench.figure("mkdir", workers, "1/s", |dir| {
             rate(workers, plan.time, |worker, call| {
                 fs::create_dir(place(dir, worker).join(format!("d{call}"))).unwrap();
                 true
@@ -235,19 +230,13 @@ fn listing(bench: &Bench, plan: &Plan, root: &str) {
         share(16, LISTED, |index| drop(File::create_new(file(side, index)).unwrap()));
     }
     for workers in WORKERS {
-        let floor = match workers {
-            1 => Some(0.4),
-            16 => Some(0.2),
-            _ => None,
-        };
         let count = (plan.stats)(workers);
-        bench.figure("stat, cold", workers, "1/s", floor, |dir| {
+        bench.figure("stat, cold", workers, "1/s", |dir| {
             drop_caches();
             share(workers, count, |index| assert!(fs::metadata(file(dir, index)).unwrap().is_file()))
         });
     }
-    // Half the time: twice as many names a second.
-    bench.figure("`ls -l` of 10,000, cold", 1, "names/s", Some(2.0), |dir| {
+    bench.figure("`ls -l` of 10,000, cold", 1, "names/s", |dir| {
         drop_caches();
         let began = Instant::now();
         run(Command::new("ls").arg("-l").arg(dir.join(&name)));
@@ -257,12 +246,12 @@ fn listing(bench: &Bench, plan: &Plan, root: &str) {
 
 fn small_files(bench: &Bench, plan: &Plan, root: &str) {
     let bytes = noise(4096, 1);
-    for workers in [1, 16] {
+    for workers in WORKERS {
         let name = format!("{root}/small-{workers}");
         for side in &bench.sides {
             fs::create_dir(side.join(&name)).unwrap();
         }
-        bench.figure("create + 4 KiB + fsync", workers, "1/s", None, |dir| {
+        bench.figure("create + 4 KiB + fsync", workers, "1/s", |dir| {
             rate(workers, plan.time, |worker, call| {
                 let path = dir.join(&name).join(format!("{worker}-{call}"));
                 let mut file = File::create_new(path).unwrap();
@@ -277,21 +266,16 @@ fn small_files(bench: &Bench, plan: &Plan, root: &str) {
 fn large_file(bench: &Bench, plan: &Plan, root: &str) {
     let name = format!("{root}/large");
     let bytes = noise(MIB, 2);
-    let write = |path: &Path| {
+    bench.figure("sequential write + fsync", 1, "MiB/s", |dir| {
         let began = Instant::now();
-        let mut file = File::create_new(path).unwrap();
+        let mut file = File::create_new(dir.join(&name)).unwrap();
         for _ in 0..plan.mebibytes {
             file.write_all(&bytes).unwrap();
         }
         file.sync_all().unwrap();
         per_second(plan.mebibytes, began)
-    };
-    bench.figure("sequential write + fsync", 1, "MiB/s", None, |dir| write(&dir.join(&name)));
-    let probe = bench.scratch.join("disk");
-    run(&mut Command::new("sync"));
-    bench.disk.borrow_mut().push(write(&probe));
-    fs::remove_file(probe).unwrap();
-    bench.figure("sequential read, cold", 1, "MiB/s", Some(0.8), |dir| {
+    });
+    bench.figure("sequential read, cold", 1, "MiB/s", |dir| {
         drop_caches();
         let began = Instant::now();
         let (mut file, mut buffer, mut seen) = (File::open(dir.join(&name)).unwrap(), vec![0; MIB], 0);
@@ -304,56 +288,136 @@ fn large_file(bench: &Bench, plan: &Plan, root: &str) {
         assert_eq!(seen, plan.mebibytes * MIB, "the file is as long as it was written");
         per_second(plan.mebibytes, began)
     });
-    for workers in [1, 16] {
-        bench.figure("random read of 4 KiB, cold", workers, "1/s", None, |dir| {
+    let read_pages = |file: &File, workers: usize, pages: usize| {
+        rate(workers, plan.time, |worker, call| {
+            let index = mix(((worker as u64) << 40) + call) % pages as u64;
+            file.read_exact_at(&mut [0; 4096], index * 4096).unwrap();
+            true
+        })
+    };
+    for workers in WORKERS {
+        bench.figure("random read of 4 KiB, cold", workers, "1/s", |dir| {
             drop_caches();
-            let file = OpenOptions::new().read(true).open(dir.join(&name)).unwrap();
-            let pages = (plan.mebibytes * MIB / 4096) as u64;
-            rate(workers, plan.time, |worker, call| {
-                let mut page = [0; 4096];
-                let index = mix(((worker as u64) << 40) + call) % pages;
-                file.read_exact_at(&mut page, index * 4096).unwrap();
-                true
-            })
+            read_pages(&File::open(dir.join(&name)).unwrap(), workers, plan.mebibytes * MIB / 4096)
         });
     }
+    bench.figure("random read of 4 KiB in 16 MiB, warm", 1, "1/s", |dir| {
+        let (file, pages) = (File::open(dir.join(&name)).unwrap(), 16 * MIB / 4096);
+        // Backwards, so that nothing takes these reads for a stream.
+        (0..pages as u64).rev().for_each(|index| file.read_exact_at(&mut [0; 4096], index * 4096).unwrap());
+        read_pages(&file, 1, pages)
+    });
 }
 
-fn tree(bench: &Bench, root: &str, archive: &Path) {
-    let name = format!("{root}/tree");
-    for side in &bench.sides {
-        fs::create_dir(side.join(&name)).unwrap();
-    }
-    bench.figure("untar of 5,000 files", 1, "files/s", None, |dir| {
-        let began = Instant::now();
-        run(Command::new("tar").arg("-xf").arg(archive).arg("-C").arg(dir.join(&name)));
-        per_second(TREE, began)
+/// A log that grows line by line, and a reader that takes one byte at a time, as `read` of a shell does.
+fn lines(bench: &Bench, plan: &Plan, root: &str) {
+    let name = format!("{root}/log");
+    bench.figure("append of 100 bytes", 1, "1/s", |dir| {
+        let file = OpenOptions::new().append(true).create(true).open(dir.join(&name)).unwrap();
+        rate(1, plan.time, |_, _| (&file).write_all(&[b'x'; 100]).map(|()| true).unwrap())
     });
-    bench.figure("`grep -r` in 5,000 files, cold", 1, "files/s", None, |dir| {
+    let name = format!("{root}/text");
+    bench.figure("read of one byte", 1, "1/s", |dir| {
+        fs::write(dir.join(&name), noise(MIB, 3)).unwrap();
+        let file = File::open(dir.join(&name)).unwrap();
+        rate(1, plan.time, |_, _| (&file).read(&mut [0]).unwrap() == 1)
+    });
+}
+
+fn tree(bench: &Bench, plan: &Plan, root: &str) {
+    let (name, archive) = (format!("{root}/tree"), archive(&bench.scratch));
+    // Files a second, of a shell command that goes through the whole tree.
+    let through = |dir: &Path, command: &str| {
+        let began = Instant::now();
+        run(Command::new("sh").args(["-c", command, "sh"]).arg(&archive).current_dir(dir.join(&name)));
+        per_second(TREE, began)
+    };
+    bench.figure("untar of 5,000 files", 1, "files/s", |dir| {
+        fs::create_dir(dir.join(&name)).unwrap();
+        through(dir, r#"tar -xf "$1""#)
+    });
+    // The words are in no file: grep reads every one to its end, and ends with 1.
+    let grep = "grep -rq 'needle in a haystack' dir-*; test $? = 1";
+    bench.figure("`grep -r` in them, cold", 1, "files/s", |dir| {
         drop_caches();
-        let began = Instant::now();
-        // In no file: every one is read to its end, and grep ends with 1.
-        let status = Command::new("grep")
-            .args(["-r", "-q", "needle in a haystack"])
-            .arg(dir.join(&name))
-            .status()
-            .unwrap();
-        assert_eq!(status.code(), Some(1), "grep reads all files and finds nothing");
-        per_second(TREE, began)
+        through(dir, grep)
     });
+    for side in &bench.sides {
+        // An index without objects: `git status` needs none, and storing them takes longer than all figures.
+        through(side, "git init -q && git update-index --add --info-only dir-*/*");
+    }
+    for (what, command) in
+        [("grep -r", grep), ("du", "du -s dir-*"), ("git status", "git status --no-renames")]
+    {
+        bench.figure(&format!("`{what}`, second run"), 1, "files/s", |dir| {
+            through(dir, command);
+            through(dir, command)
+        });
+    }
+    let file = |dir: &Path, index: usize| dir.join(&name).join(source_name(index % WARM));
+    for workers in WORKERS {
+        let warm = |call: &(dyn Fn(usize) + Sync)| {
+            (0..WARM).for_each(call);
+            rate(workers, plan.time, |worker, number| {
+                call(worker * 61 + usize::try_from(number).unwrap());
+                true
+            })
+        };
+        bench.figure("stat, warm", workers, "1/s", |dir| {
+            warm(&|index| assert!(fs::metadata(file(dir, index)).unwrap().is_file()))
+        });
+        bench.figure("open + read + close, warm", workers, "1/s", |dir| {
+            warm(&|index| assert!(File::open(file(dir, index)).unwrap().read(&mut [0; 16_384]).unwrap() > 0))
+        });
+    }
+    bench.figure("`rm -rf` of them, cold", 1, "files/s", |dir| {
+        drop_caches();
+        through(dir, "rm -rf dir-*")
+    });
+}
+
+/// Whole programs: a compiler, and the load of a file server.
+fn programs(bench: &Bench, plan: &Plan, root: &str) {
+    bench.figure("`cargo build` of a small crate", 1, "1/min", |dir| {
+        let dir = dir.join(root).join("small-crate");
+        fs::create_dir_all(dir.join("src")).unwrap();
+        let manifest = "[package]\nname = \"small\"\nedition = \"2024\"\n[workspace]\n";
+        fs::write(dir.join("Cargo.toml"), manifest).unwrap();
+        // The crate is this program. It includes a file of this name, which may be empty there.
+        fs::write(dir.join("src/main.rs"), include_str!("mount.rs")).unwrap();
+        fs::write(dir.join("src/mount.rs"), "").unwrap();
+        let mut cargo = Command::new("cargo");
+        cargo.args(["build", "--quiet", "--offline", "--target-dir"]).current_dir(&dir);
+        // The first build loads the compiler into memory.
+        run(Command::new("cargo").args(cargo.get_args()).arg(bench.scratch.join("target")).current_dir(&dir));
+        let began = Instant::now();
+        run(cargo.arg("target"));
+        per_second(60, began)
+    });
+    bench.figure("dbench", 4, "MB/s", |dir| {
+        let seconds = (plan.time.as_secs() * 3).max(5).to_string();
+        let ran =
+            Command::new("dbench").args(["-t", &seconds, "4", "-D"]).arg(dir.join(root)).output().unwrap();
+        let said = String::from_utf8_lossy(&ran.stdout);
+        let figure =
+            said.split_once("Throughput ").and_then(|(_, rest)| rest.split(' ').next()?.parse().ok());
+        figure.unwrap_or_else(|| panic!("dbench gives no figure: {ran:?}"))
+    });
+}
+
+fn source_name(index: usize) -> String {
+    format!("dir-{}/file-{index}.rs", index / TREE_WIDTH)
 }
 
 /// An archive of text files as sources are: most are small.
 fn archive(scratch: &Path) -> PathBuf {
     let source = scratch.join("source");
     for index in 0..TREE {
-        let dir = source.join(format!("dir-{}", index / TREE_WIDTH));
-        if index % TREE_WIDTH == 0 {
-            fs::create_dir_all(&dir).unwrap();
-        }
+        let path = source.join(source_name(index));
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
         let len = 200 + usize::try_from(mix(index as u64) % 12_000).unwrap();
         let text: Vec<u8> = noise(len, index as u64).iter().map(|b| b'a' + b % 26).collect();
-        fs::write(dir.join(format!("file-{index}.rs")), text).unwrap();
+        fs::write(path, text).unwrap();
     }
     let archive = scratch.join("tree.tar");
     run(Command::new("tar").arg("-cf").arg(&archive).arg("-C").arg(&source).arg("."));
