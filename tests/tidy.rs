@@ -287,6 +287,35 @@ fn rule_length(source: &Source) -> Vec<String> {
     }
 }
 
+/// A guard lives until the end of its statement. A second guard of the same lock then waits for ever, also
+/// for reading: a writer that comes in between keeps new readers out.
+fn rule_lock_once(source: &Source) -> Vec<String> {
+    const TAKES: [&str; 5] = [".lock()", ".read()", ".write()", ".borrow()", ".borrow_watched()"];
+    if source.test {
+        return Vec::new();
+    }
+    // The guards in a condition or in an arm end with that condition or arm.
+    let code = source.code.replace("=>", ";").replace("if ", ";").replace("fn ", ";");
+    let (mut line, mut breaches) = (0, Vec::new());
+    for statement in code.split(';') {
+        let opens_block = statement.matches('{').count() > statement.matches('}').count();
+        for part in statement.splitn(if opens_block { 2 } else { 1 }, '{') {
+            let joined = part.split_whitespace().collect::<Vec<_>>().join(" ").replace(" .", ".");
+            let mut taken = BTreeSet::new();
+            for (at, _) in TAKES.iter().flat_map(|take| joined.match_indices(take)) {
+                let lock = joined[..at].rsplit(|c: char| !c.is_alphanumeric() && !"._".contains(c)).next();
+                if let Some(lock) =
+                    lock.filter(|lock| lock.starts_with(char::is_alphabetic) && !taken.insert(*lock))
+                {
+                    breaches.push(source.breach(line, format!("the next statement takes `{lock}` twice")));
+                }
+            }
+        }
+        line += statement.matches('\n').count();
+    }
+    breaches
+}
+
 fn rule_comment_width(source: &Source) -> Vec<String> {
     let lines = source.text.lines().zip(blank(&source.text).lines().map(str::to_owned).collect::<Vec<_>>());
     let wide = lines.enumerate().filter(|(_, (line, code))| {
@@ -457,6 +486,14 @@ fn messages_name_only_what_an_installed_program_has() {
 fn files_have_one_idea_each() {
     assert!(breaks(rule_length, "src/x.rs", &"//! x\n".repeat(LINES_MAX)));
     hold(rule_length);
+}
+
+#[test]
+fn no_statement_takes_a_lock_twice() {
+    hold(rule_lock_once);
+    let twice = "let s = S { a: x.leader.borrow().a, b: x\n.leader.borrow().b };";
+    assert!(breaks(rule_lock_once, "src/meta/x.rs", twice));
+    assert!(!breaks(rule_lock_once, "src/meta/x.rs", "let a = x.a.lock().a; f(x.a.lock().b, x.b.lock().b);"));
 }
 
 #[test]

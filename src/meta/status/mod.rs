@@ -144,6 +144,7 @@ impl MetaStatusSource {
             matched: raft.matched.get(node).map(|index| index.0),
         });
         let room = service.consensus.room().unwrap_or_default();
+        let leader = service.leader.borrow().clone();
         let meta = MetaStatus {
             raft_state: word(&raft.state),
             term: raft.term,
@@ -173,12 +174,12 @@ impl MetaStatusSource {
             programs: programs(&service.data_servers.programs()),
             request_count,
             request_rate: self.request_rate(request_count),
-            heard: service.leader.borrow().as_ref().map_or_else(Vec::new, |l| heard(&l.reports(), &l.kept())),
+            heard: leader.as_ref().map_or_else(Vec::new, |l| heard(&l.reports(), &l.kept())),
             disk_reserve: room.reserve,
             elsewhere: service.pulses.elsewhere(runtime::now()).into_iter().map(Into::into).collect(),
             upkeep: service.upkeep().ok().and_then(|upkeep| upkeep.status()),
             notes: layout.into_iter().collect(),
-            troubles: service.leader.borrow().as_ref().map_or_else(Vec::new, |leader| {
+            troubles: leader.as_ref().map_or_else(Vec::new, |leader| {
                 leader.troubles().into_iter().map(|(node, what)| TroubleStatus::new(node, what)).collect()
             }),
         };
