@@ -225,13 +225,14 @@ async fn only_pages_of_the_cluster_may_read_names() {
         stream.read_to_string(&mut answer).await.unwrap();
         answer
     };
-    let ours = ["http://127.0.0.1:8003", "http://localhost:8101"];
+    // The port of a page speaks both HTTP and HTTPS.
+    let ours = ["http://127.0.0.1:8003", "http://localhost:8101", "https://127.0.0.1:8001"];
     let foreign = [
         "null",
         "http://",
         "http://127.0.0.1:7001",
         "http://127.0.0.1.example:8001",
-        "https://127.0.0.1:8001",
+        "https://127.0.0.1:7001",
     ];
     for route in ["/files", "/usage"] {
         for origin in ours.iter().chain(&foreign) {
