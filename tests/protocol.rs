@@ -139,7 +139,6 @@ fn codes_and_classes_of_errors_are_those_of_the_code() {
         RpcError::NoSpace,
         RpcError::LevelTooLow { active: Level(1), needed: Level(2), reason: reason() },
         RpcError::TooMany { peer: peer(), reason: reason() },
-        RpcError::WrongService { peer: peer(), found: String::new() },
     ];
     let mut names = variants(&read("src/wire/error.rs"), "RpcError");
     assert_eq!(names.pop().as_deref(), Some("Other"), "the one without a code of its own");

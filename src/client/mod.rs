@@ -218,7 +218,23 @@ impl Client {
     /// # Errors
     /// When no server answers in time.
     pub async fn request(&self, request: &MetaRequest, timeout: Duration) -> Result<MetaReply, ClientError> {
-        self.core.request(request, Patience::Whole, runtime::now() + timeout).await
+        let deadline = runtime::now() + timeout;
+        match (self.core.request(request, Patience::Whole, deadline).await?, request) {
+            // Another client must publish first. The caller expects `Answered` to every query.
+            (
+                MetaReply::Claimed { .. } | MetaReply::Owner(_),
+                MetaRequest::Query { cred, query, epoch, .. },
+            ) => {
+                let result = match self.core.query_since(cred, query.clone(), None, deadline).await {
+                    Ok((reply, _)) => Ok(reply),
+                    Err(error) => Err(error.fs().ok_or(error)?),
+                };
+                let map = self.core.refresh_map(deadline).await?;
+                let addresses = if map.epoch == *epoch { Vec::new() } else { map.addresses_in(&result) };
+                Ok(MetaReply::Answered { result, epoch: map.epoch, addresses, as_of: None })
+            }
+            (reply, _) => Ok(reply),
+        }
     }
 
     /// Sends a request to one data server of the map, once; meant for tools.

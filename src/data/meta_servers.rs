@@ -159,7 +159,8 @@ impl MetaServers {
                 // A single address of a wrong cluster is a mistake in the configuration: the other servers
                 // are asked all the same.
                 RpcError::WrongCluster { server, .. } => foreign.push((channel.address().clone(), server)),
-                RpcError::Unreachable { .. } | RpcError::WrongService { .. } => {}
+                RpcError::Unreachable { .. } => {}
+                _ if error.is_wrong_service() => {}
                 _ => own = Some(error.clone()),
             }
             if error.retry() == RetryClass::Never && !error.is_by_stranger() {

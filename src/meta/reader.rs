@@ -9,10 +9,7 @@ use parking_lot::RwLock;
 
 use super::state::State;
 use crate::namespace::{self, View, ViewError};
-use crate::types::{
-    ClusterId, ClusterMap, Cred, Epoch, ExtentSource, FsResult, Level, LogIndex, NodeAddress, NodeId, Query,
-    QueryReply,
-};
+use crate::types::{ClusterId, ClusterMap, Cred, Epoch, Level, LogIndex, Query};
 use crate::wire::RpcError;
 use crate::wire::message::MetaReply;
 use crate::wire::owners::OwnerReply;
@@ -136,28 +133,8 @@ impl StateReader {
                 }
             }
             let map = self.map_of(view, now)?;
-            let addresses = if map.epoch == epoch { Vec::new() } else { addresses_of(&map, &result) };
+            let addresses = if map.epoch == epoch { Vec::new() } else { map.addresses_in(&result) };
             Ok(MetaReply::Answered { result, epoch: map.epoch, addresses, as_of: as_of(at) })
         })
     }
-}
-
-/// Addresses of the data servers that an answer names.
-fn addresses_of(map: &ClusterMap, result: &FsResult<QueryReply>) -> Vec<(NodeId, NodeAddress)> {
-    let mut nodes = std::collections::BTreeSet::new();
-    match result {
-        Ok(QueryReply::Found(found) | QueryReply::Walked { found, .. }) => nodes.extend(&found.servers),
-        Ok(QueryReply::Page { entries, .. }) => {
-            nodes.extend(entries.iter().filter_map(|e| e.found.as_ref()).flat_map(|f| &f.servers));
-        }
-        Ok(QueryReply::Extents { extents, .. }) => {
-            let groups = extents.iter().filter_map(|e| match &e.source {
-                ExtentSource::Block { block, .. } => map.groups.get(&block.group),
-                _ => None,
-            });
-            nodes.extend(groups.flat_map(|g| &g.members));
-        }
-        _ => {}
-    }
-    nodes.into_iter().filter_map(|id| map.data.get(id).map(|n| (*id, n.address.clone()))).collect()
 }

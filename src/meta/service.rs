@@ -475,7 +475,7 @@ impl Service {
     fn of_leader(&self, error: RpcError) -> RpcError {
         match error {
             RpcError::WrongCluster { caller, .. } if self.cluster() != Some(caller) => error,
-            RpcError::WrongCluster { .. } | RpcError::WrongService { .. } => {
+            _ if matches!(error, RpcError::WrongCluster { .. }) || error.is_wrong_service() => {
                 tracing::warn!(%error, "not the leader answers at its address");
                 RpcError::NoLeader
             }

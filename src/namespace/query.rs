@@ -21,7 +21,7 @@ use super::view::scan;
 use super::{View, ViewError, access, extents, inspect, keys, mount_queries};
 use crate::types::{
     Access, Cookie, Cred, DataNode, DomainLabel, FileKind, Found, FsError, FsTotals, Group, GroupId, InodeId,
-    Name, NodeId, NodeState, Place, Query, QueryReply, fitting,
+    Name, NodeId, NodeState, Query, QueryReply, Storage, fitting,
 };
 
 /// Answers one query with the rights of `cred`.
@@ -233,7 +233,7 @@ fn room(nodes: &[DataNode], of: impl Fn(&DataNode) -> u64, replicas: usize) -> u
     } else {
         nodes.iter().map(of).collect()
     };
-    let places: Vec<Place> = rooms.into_iter().map(|room| Place { room, each_max: 1 }).collect();
+    let places: Vec<Storage> = rooms.into_iter().map(|room| Storage { room, each_max: 1 }).collect();
     fitting(&places, replicas as u64)
 }
 

@@ -227,7 +227,7 @@ async fn greet(shared: &Shared, pipe: Pipe) -> Result<(Link, Arc<Connection>), R
         .expect("a greeting is shorter than any meta may be");
     outbox.push(&header, greeting, Bytes::new());
     link.flush(&outbox).await.map_err(unreachable)?;
-    let stranger = |found: &str| RpcError::WrongService { peer: peer(), found: found.to_owned() };
+    let stranger = |found: &str| RpcError::wrong_service(&peer(), found);
     let frame = link.read_frame().await.map_err(|broken| match broken {
         Broken::Frame { error: FrameError::Http, .. } => stranger("an HTTP server"),
         Broken::Frame { error, .. } => bad(error.to_string()),
@@ -267,10 +267,7 @@ fn admit(shared: &Shared, server: &Hello) -> Result<u16, RpcError> {
     }
     // Without this check the first request would break the connection with an error about frames.
     if shared.class == Class::Metadata && server.role == Role::Data {
-        return Err(RpcError::WrongService {
-            peer: shared.address.clone(),
-            found: "a data server".to_owned(),
-        });
+        return Err(RpcError::wrong_service(&shared.address, "a data server"));
     }
     // A client that knows no cluster stays with the first one that it connects to.
     hello.cluster = hello.cluster.or(server.cluster);

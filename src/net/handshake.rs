@@ -80,7 +80,7 @@ impl Failed {
     /// The error of the calls to `peer`.
     pub(super) fn of_call(&self, peer: &NodeAddress) -> RpcError {
         match self {
-            Self::Http => RpcError::WrongService { peer: peer.clone(), found: "an HTTP server".to_owned() },
+            Self::Http => RpcError::wrong_service(peer, "an HTTP server"),
             Self::Keyless => RpcError::bad_key(format!("{peer}: {self}")),
             Self::Tls(error) if refusal(error).is_some() => RpcError::bad_key(format!("{peer}: {self}")),
             _ => RpcError::Unreachable { peer: peer.clone(), reason: self.to_string() },

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::types::{
-    ClusterMap, DomainLabel, Group, GroupId, Job, NodeId, Orders, Place, StorageClass, fitting,
+    ClusterMap, DomainLabel, Group, GroupId, Job, NodeId, Orders, Storage, StorageClass, fitting,
 };
 
 /// The fullness of a server without free space.
@@ -119,7 +119,7 @@ impl Facts {
     /// The bytes that the takers can hold with `replica_count` replicas.
     #[must_use]
     pub fn room(&self, replica_count: u8) -> u64 {
-        let places = self.takers.values().map(|space| Place { room: space.usable(), each_max: 1 });
+        let places = self.takers.values().map(|space| Storage { room: space.usable(), each_max: 1 });
         fitting(&places.collect::<Vec<_>>(), replica_count.into())
     }
 }

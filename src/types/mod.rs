@@ -63,7 +63,7 @@ pub use params::{
 };
 pub use policy::{Copied, Erasure, FilesOrder, Policy, PolicyOf, RewriteStep, SwapPiece};
 pub use records::{RecordRange, Records};
-pub use room::{Place, fitting};
+pub use room::{Storage, fitting};
 #[cfg(feature = "server")]
 pub(crate) use shard::RUN_LEN;
 pub use tally::{StateHash, Tally};

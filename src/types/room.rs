@@ -6,7 +6,7 @@
 
 /// A place that stores copies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct Storage {
     /// Copies that it has room for.
     pub room: u64,
     /// Most copies of the same thing that it may take.
@@ -16,14 +16,14 @@ pub struct Place {
 /// How many things of equal size fit with `copies` copies each. If one place has more room than all others
 /// together, some of its room may be useless.
 #[must_use]
-pub fn fitting(places: &[Place], copies: u64) -> u64 {
+pub fn fitting(places: &[Storage], copies: u64) -> u64 {
     let copies = copies.max(1);
     // With `count` things, each place takes at most `count * each_max` copies, and at most what it has room
     // for. Their sum grows ever more slowly with `count`, but the copies needed grow in proportion. So
     // everything fits up to some count and nothing above it: a binary search finds that count.
     let fits = |count: u64| {
         let taken =
-            |place: &Place| u128::from(place.room).min(u128::from(place.each_max) * u128::from(count));
+            |place: &Storage| u128::from(place.room).min(u128::from(place.each_max) * u128::from(count));
         places.iter().map(taken).sum::<u128>() >= u128::from(copies) * u128::from(count)
     };
     let all = places.iter().fold(0_u64, |sum, place| sum.saturating_add(place.room));
@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     fn alike(rooms: &[u64], copies: u64) -> u64 {
-        let places: Vec<Place> = rooms.iter().map(|&room| Place { room, each_max: 1 }).collect();
+        let places: Vec<Storage> = rooms.iter().map(|&room| Storage { room, each_max: 1 }).collect();
         fitting(&places, copies)
     }
 
@@ -62,7 +62,7 @@ mod tests {
 
     #[test]
     fn a_place_may_take_several_copies_of_one_thing() {
-        let place = |room, each_max| Place { room, each_max };
+        let place = |room, each_max| Storage { room, each_max };
         assert_eq!(fitting(&[place(10, 2)], 2), 5, "two directories on one disk");
         assert_eq!(fitting(&[place(10, 2), place(100, 1)], 2), 10);
         assert_eq!(fitting(&[place(10, 1), place(100, 2)], 2), 55);

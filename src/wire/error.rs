@@ -23,7 +23,8 @@ pub enum Applied {
     Maybe,
 }
 
-/// An exchange failed. New variants go to the end, because their position is part of the encoding.
+/// An exchange failed. Programs for the released library may match all variants, so a new error is an
+/// [`RpcError::Other`] with a code of its own.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(remote = "Self")]
 pub enum RpcError {
@@ -168,17 +169,7 @@ pub enum RpcError {
         /// What there is too much of.
         reason: String,
     },
-    /// The peer is not a server of the kind that was called.
-    #[error(
-        "{found} answers at {peer}: use the address that `listen` has in the configuration of the right server"
-    )]
-    WrongService {
-        /// The address that was called.
-        peer: NodeAddress,
-        /// What answers there.
-        found: String,
-    },
-    /// An error that only newer versions know.
+    /// An error without a variant of its own.
     #[error("error {code}: {text}")]
     Other {
         /// Its code.
@@ -192,12 +183,28 @@ pub enum RpcError {
     },
 }
 
+/// The code of [`RpcError::wrong_service`].
+const WRONG_SERVICE: u16 = 2013;
 /// The code of [`RpcError::bad_key`].
 const BAD_KEY: u16 = 2014;
 
 impl RpcError {
-    /// One end has no key, or refuses the key of the other. Released programs match all variants, so this
-    /// error has none of its own.
+    /// `found` answers at `peer`, instead of a server of the kind that was called.
+    #[must_use]
+    pub fn wrong_service(peer: &NodeAddress, found: &str) -> Self {
+        let text = format!(
+            "{found} answers at {peer}: use the address that `listen` has in the configuration of the right server"
+        );
+        Self::Other { code: WRONG_SERVICE, text, retry: RetryClass::Never, applied: Applied::No }
+    }
+
+    /// True for an error of [`RpcError::wrong_service`].
+    #[must_use]
+    pub const fn is_wrong_service(&self) -> bool {
+        self.code() == WRONG_SERVICE
+    }
+
+    /// One end has no key, or refuses the key of the other.
     #[must_use]
     pub const fn bad_key(text: String) -> Self {
         Self::Other { code: BAD_KEY, text, retry: RetryClass::Never, applied: Applied::No }
@@ -225,7 +232,6 @@ impl RpcError {
             Self::WrongNode { .. } => 2010,
             Self::Internal { .. } => 2011,
             Self::TooMany { .. } => 2012,
-            Self::WrongService { .. } => 2013,
             Self::NoLeader => 3001,
             Self::NotReady { .. } => 3002,
             Self::LeaderLost => 3003,
@@ -248,17 +254,14 @@ impl RpcError {
     /// address is wrong then, and others may be right.
     #[must_use]
     pub const fn is_by_stranger(&self) -> bool {
-        matches!(self, Self::WrongCluster { .. } | Self::WrongService { .. }) || self.is_bad_key()
+        matches!(self, Self::WrongCluster { .. }) || self.is_wrong_service() || self.is_bad_key()
     }
 
     /// Where to try again.
     #[must_use]
     pub const fn retry(&self) -> RetryClass {
         match self {
-            Self::WrongCluster { .. }
-            | Self::Refused { .. }
-            | Self::LevelTooLow { .. }
-            | Self::WrongService { .. } => RetryClass::Never,
+            Self::WrongCluster { .. } | Self::Refused { .. } | Self::LevelTooLow { .. } => RetryClass::Never,
             Self::Busy { .. } | Self::BadFrame { .. } | Self::TooMany { .. } => RetryClass::SameNode,
             Self::WrongNode { .. } | Self::NoSpace => RetryClass::RefreshMap,
             Self::Other { retry, .. } => *retry,
@@ -300,8 +303,7 @@ impl RpcError {
             | Self::BlockCorrupt { .. }
             | Self::NoSpace
             | Self::LevelTooLow { .. }
-            | Self::TooMany { .. }
-            | Self::WrongService { .. } => Applied::No,
+            | Self::TooMany { .. } => Applied::No,
         }
     }
 }
@@ -396,10 +398,6 @@ pub(crate) mod tests {
             RpcError::NoSpace,
             RpcError::LevelTooLow { active: Level(1), needed: Level(2), reason: "because".into() },
             RpcError::TooMany { peer: NodeAddress("meta-1:7000".into()), reason: "because".into() },
-            RpcError::WrongService {
-                peer: NodeAddress("meta-1:7000".into()),
-                found: "an HTTP server".into(),
-            },
             RpcError::Other {
                 code: 4999,
                 text: "new".into(),

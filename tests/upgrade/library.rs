@@ -4,9 +4,12 @@
 use pohmelfs::client::{Client, ClientError, ClientOptions, File, OpenOptions, PutOptions, Spread};
 use pohmelfs::types::{Attr, Cred, FileKind, FsError, NodeAddress, RenameMode, SetAttr, SetTime, Timestamp};
 
+use pohmelfs::wire::RpcError;
+
 use std::time::Duration;
 
 use crate::common::Cluster;
+use crate::common::wait::until;
 
 async fn program(servers: Vec<NodeAddress>) -> Result<(), ClientError> {
     let options = ClientOptions {
@@ -82,6 +85,58 @@ async fn a_program_of_the_first_release_works() {
     program(cluster.addresses()).await.unwrap();
 }
 
+/// The first release answers a raw query with `Answered` alone, so its programs know no reply about claims.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_raw_query_about_a_claimed_file_is_answered() {
+    use pohmelfs::types::{Epoch, Query};
+    use pohmelfs::wire::message::{MetaReply, MetaRequest, Reading};
+
+    let cluster = Cluster::start(1, 1).await;
+    let addresses = cluster.addresses();
+    let connect = async || Client::connect(&addresses, ClientOptions::default()).await.unwrap();
+    let (writer, reader) = (connect().await, connect().await);
+    let file = writer.open("/claimed", OpenOptions::writing()).await.unwrap();
+    until("the writer has a claim", async || {
+        file.write_coherently(&Cred::root(), 0, "unpublished".into()).await.unwrap();
+        if file.overlay().is_empty() { Err("the write was published".to_owned()) } else { Ok(()) }
+    })
+    .await;
+    let query = Query::GetAttr { inode: file.inode() };
+    let request = MetaRequest::Query { cred: Cred::root(), query, epoch: Epoch(0), reading: Reading::Exact };
+    match reader.request(&request, Duration::from_secs(30)).await.unwrap() {
+        MetaReply::Answered { result, .. } => assert_eq!(result.unwrap().attrs()[0].size, 11),
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Names every variant that [`RpcError`] had in the first release.
+fn is_about_a_peer(error: &RpcError) -> bool {
+    use RpcError::*;
+    match error {
+        Unreachable { .. }
+        | TimedOut { .. }
+        | Disconnected { .. }
+        | BadFrame { .. }
+        | Busy { .. }
+        | TooMany { .. } => true,
+        WrongCluster { .. }
+        | WrongVersion { .. }
+        | Refused { .. }
+        | Stopping
+        | WrongNode { .. }
+        | Internal { .. }
+        | NoLeader
+        | NotReady { .. }
+        | LeaderLost
+        | StoreFailed { .. }
+        | BlockNotFound { .. }
+        | BlockCorrupt { .. }
+        | NoSpace
+        | LevelTooLow { .. }
+        | Other { .. } => false,
+    }
+}
+
 /// Says whether a call that failed with this error may have taken effect. No variant may be added, because a
 /// program that names all of them would not compile any more.
 fn may_have_taken_effect(error: &ClientError) -> bool {
@@ -123,7 +178,7 @@ fn a_program_that_names_every_case_and_field_compiles() {
     };
     assert_eq!((rename(RenameMode::Exchange), kind(FileKind::Fifo), spread(Spread::Even)), (2, false, 3));
     assert_eq!(time(SetTime::At(Timestamp(7))), Some(Timestamp(7)));
-    assert!(!may_have_taken_effect(&ClientError::Closed));
+    assert!(!may_have_taken_effect(&ClientError::Closed) && !is_about_a_peer(&RpcError::NoLeader));
     let open = OpenOptions {
         read: true,
         write: false,

@@ -270,7 +270,7 @@ mod tests {
         assert_eq!(next(&error, 3, 3, 3, 0), Step::GiveUp);
         assert_eq!(next(&error, 1, 1, 1, 0), Step::GiveUp);
         // A service of another kind at the only address ends the call at once, not at its deadline.
-        let error = RpcError::WrongService { peer: Default::default(), found: "an HTTP server".into() };
+        let error = RpcError::wrong_service(&Default::default(), "an HTTP server");
         assert_eq!(
             (next(&error, 1, 1, 1, 0), next(&error, 1, 1, 2, 0)),
             (Step::GiveUp, Step::Again(Duration::ZERO))

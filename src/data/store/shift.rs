@@ -18,7 +18,7 @@ use super::directory::{BLOCK_PATIENCE, Directory};
 use super::identity::Member;
 use super::index::{DirectorySet, Entry};
 use super::{BlockStore, CopyFault, StoreError, Way};
-use crate::types::{BLOCK_LEN_MAX, BlockId, Place, fitting};
+use crate::types::{BLOCK_LEN_MAX, BlockId, Storage, fitting};
 
 /// An empty file in a directory that is leaving or retired.
 const MARKER: &str = "pohmelfs-data.drain";
@@ -127,12 +127,12 @@ impl BlockStore {
                 "it cannot be read. Mount it, or start the server once without it and with --set forget_missing=true".into()
             );
         }
-        let (mut filesystems, len) = (BTreeMap::<u64, Place>::new(), self.index.lock().block_bytes());
+        let (mut filesystems, len) = (BTreeMap::<u64, Storage>::new(), self.index.lock().block_bytes());
         for (other, directory) in self.directories.iter().enumerate() {
             let held = if directory.is_trusted() { self.held_in(other).1 } else { 0 };
 
             if let Ok((space, room)) = directory.space() {
-                let place = filesystems.entry(space.device).or_insert(Place { room, each_max: 0 });
+                let place = filesystems.entry(space.device).or_insert(Storage { room, each_max: 0 });
                 place.room += held;
                 place.each_max += u64::from(other != index && self.stays(other));
             }

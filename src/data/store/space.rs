@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use super::format::file_len;
 use super::{BlockStore, DirectoryState, DirectoryUsage};
-use crate::types::{BLOCK_LEN_MAX, Capacity, Place, fitting};
+use crate::types::{BLOCK_LEN_MAX, Capacity, Storage, fitting};
 
 /// A filesystem that holds directories of the store.
 #[derive(Clone, Copy, Debug, Default)]
@@ -50,8 +50,8 @@ impl Taken {
 /// directories.
 fn room(filesystems: impl Iterator<Item = (u64, u64)>, copies: u64) -> u64 {
     let file_len = file_len(BLOCK_LEN_MAX as usize);
-    let places: Vec<Place> =
-        filesystems.map(|(room, count)| Place { room: room / file_len, each_max: count }).collect();
+    let places: Vec<Storage> =
+        filesystems.map(|(room, count)| Storage { room: room / file_len, each_max: count }).collect();
     fitting(&places, copies).saturating_mul(BLOCK_LEN_MAX.into())
 }
 
