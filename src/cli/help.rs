@@ -31,7 +31,8 @@ const COLUMNS: usize = 80;
 /// Parses a command line. Help is an error, as with clap.
 pub(super) fn parse<T: Parser>(words: &[OsString]) -> Result<T, clap::Error> {
     let parsed = T::try_parse_from(words);
-    // `-h` of `fs ls` and `fs du` is the flag of coreutils, unless it stands alone.
+    // For `fs ls` and `fs du`, `-h` means sizes with units, as in coreutils. It means help only if it is the
+    // last word and follows the command directly.
     let lone_h = matches!(words, [.., name, flag] if flag == "-h" && (name == "ls" || name == "du"));
     let is_help = |e: &clap::Error| {
         matches!(e.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand)
@@ -76,7 +77,7 @@ fn first_sentence(arg: Arg) -> Arg {
     }
 }
 
-/// The first examples. One that is too wide loses the explanation behind it.
+/// The first examples. An example that is too wide loses its explanation.
 fn first_examples(long: &str) -> String {
     let lines = long.lines().skip_while(|line| *line != "Examples:").take_while(|line| !line.is_empty());
     let fitted = lines.take(1 + EXAMPLES_MAX).map(|line| match line.trim_start().split_once("  ") {

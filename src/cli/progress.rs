@@ -88,7 +88,7 @@ fn bar(total: Option<u64>, template: &str) -> ProgressBar {
 
 fn with_key(style: ProgressStyle, key: &'static str, text: fn(&ProgressState) -> String) -> ProgressStyle {
     style.with_key(key, move |state: &ProgressState, out: &mut dyn Write| {
-        // The target is a string.
+        // Writing to a string cannot fail.
         let _ = out.write_str(&text(state));
     })
 }

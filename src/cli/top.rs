@@ -28,7 +28,7 @@ const RATES: [&str; 4] = ["queries/s", "updates/s", "    read/s", "   write/s"];
 const FIGURES_WIDTH: usize = 52;
 /// Columns that a name keeps in the narrowest terminal.
 const NAME_WIDTH_MIN: usize = 20;
-/// Lines of clients for whose sake the servers are left out of a low terminal.
+/// The table of servers is left out if it would leave fewer lines than this for clients.
 const CLIENT_LINES_MIN: usize = 5;
 
 #[derive(Clone, Debug, Args)]

@@ -389,7 +389,7 @@ impl Core {
         self.send_for_sure(session, cred, update).await
     }
 
-    /// As [`Core::update_for_sure`], past the log of an owner.
+    /// As [`Core::update_for_sure`], but the update goes straight to the cluster, never into an owner's log.
     pub(super) async fn send_for_sure(
         &self,
         session: &Arc<Session>,

@@ -14,7 +14,7 @@ use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::needs::Need;
 use crate::wire::rights::{RightsRequest, Trust};
 
-/// Time between two questions of a confined client whether there is a new signing key.
+/// How often a confined client asks whether there is a new signing key.
 const RENEW_PERIOD: Duration = Duration::from_secs(2);
 
 impl Core {

@@ -164,8 +164,8 @@ fn fill_missing(place: &str, tree: &mut Map<String, Value>, keys: &[Key], found:
     }
 }
 
-/// Reports the numbers that are too large for the types of their keys, and puts examples in their places.
-/// Such a number makes the example invalid when it is put in there.
+/// Reports the numbers that are too large for the types of their keys, and puts examples in their places. A
+/// number is too large if the example configuration no longer decodes with it.
 fn replace_too_large<T: Serialize + DeserializeOwned>(
     tree: &mut Map<String, Value>,
     example: &T,

@@ -33,8 +33,8 @@ pub(super) fn admit(
 }
 
 /// The hello was checked when the connection began, and this server may not have known its cluster then. So
-/// each request is checked again. Otherwise a data server could ask new metadata servers, which took the
-/// place of its own, about its blocks, and would hear that nobody knows them.
+/// each request is checked again. Otherwise a data server could reach a new cluster at the addresses of its
+/// old one, and would hear that nothing refers to its blocks.
 fn belongs_here(caller: Option<ClusterId>, ours: impl FnOnce() -> Option<ClusterId>) -> Result<(), RpcError> {
     let Some(caller) = caller else { return Ok(()) };
     match ours() {

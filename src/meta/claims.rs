@@ -168,7 +168,7 @@ impl Claims {
         }
     }
 
-    /// Those of `claims` that have not ended: first those of living sessions, then the others.
+    /// The `claims` that still stand, in two lists: those of living sessions, and those of ended sessions.
     fn standing(&self, claims: Vec<Claim>) -> Result<(Vec<Claim>, Vec<Claim>), RpcError> {
         self.reader.read(|view, _| {
             let (mut living, mut abandoned) = (Vec::new(), Vec::new());

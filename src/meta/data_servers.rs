@@ -243,7 +243,7 @@ fn uses(view: &dyn View, stored: &[BlockId]) -> Result<Vec<BlockUse>, ViewError>
     namespace::block_refs(view, &Vec::from_iter(stored.iter().map(|id| id.whole())))
 }
 
-/// The servers that keep what `node` has `stored` for `block`; none if `node` has to keep it.
+/// Where the replica or shard `stored` of `block` belongs, if `node` may give it up; otherwise none.
 fn elsewhere(map: &ClusterMap, node: NodeId, stored: BlockId, block: BlockRef) -> Option<Home> {
     let group = map.groups.get(&block.group)?;
     let (width, is_member) = (map.width(block.group.class()), group.members.contains(&node));

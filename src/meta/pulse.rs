@@ -320,8 +320,8 @@ impl Pulses {
     }
 
     fn look_at(&self, consensus: &Consensus, disks: &Disks) {
-        // The servers look at different moments. What the leader said last counts here too: it refuses
-        // requests for all of them.
+        // The servers judge the disks at different moments. Each also starts from the leader's last verdict,
+        // because the leader refuses the updates.
         let leader = consensus.leader().map(|leader| leader.node);
         let before = self.is_full() || leader.is_some_and(|leader| self.says_full(leader));
         let are_full = disks.are_full(before);

@@ -142,7 +142,8 @@ impl Recalls {
         let deadline = began + self.wait_max;
         if self.consensus.leads_until(began) {
             // No other server leads, so this one has applied all that was ever acknowledged. But a follower
-            // may apply an entry first, and show it to another reader.
+            // may apply an entry first, and show it to another reader: so wait for every entry that followers
+            // know to be committed.
             self.consensus.wait_applied(self.consensus.announced(), deadline).await?;
         } else {
             self.linearizer.linearize(deadline).await?;

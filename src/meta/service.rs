@@ -82,7 +82,8 @@ pub struct Service {
     pub(super) leases: Leases,
     pub(super) recalls: Arc<Recalls>,
     pub(super) claims: Claims,
-    /// False until this server meets an owner. So far, updates need no look for grants before the log.
+    /// False until this server meets an owner. While it is false, updates enter the log without a search for
+    /// grants.
     pub(super) has_owners: AtomicBool,
     pub(super) pulses: Arc<Pulses>,
     /// Tables of the leader, while this server leads and has applied everything of earlier terms.
@@ -342,7 +343,7 @@ impl Service {
     async fn dump(self: &Arc<Self>, request: DumpRequest, deadline: Instant) -> Result<MetaReply, RpcError> {
         if request == DumpRequest::Begin && self.level()? >= Level::POLICIES {
             let note = MetaRequest::Order(Order::Files(FilesOrder::Dumping));
-            // A cluster that commits nothing any more needs its dump most.
+            // The dump goes on without the note: a cluster that can no longer commit needs a dump most.
             let until = deadline.min(runtime::now() + LEADER_PATIENCE);
             let noting = Box::pin(self.through_leader(encode(&note)?.into(), note, until));
             let noted = runtime::timeout_at(until, noting).await;

@@ -139,7 +139,7 @@ impl Trustee {
                 Ok::<_, RpcError>(())
             };
             tokio::select! {
-                // The next leader makes up for a dropped change.
+                // If a change is dropped here, the next leader proposes it again.
                 () = stop.stopped() => return,
                 looked = look => if let Err(error) = looked {
                     tracing::debug!(%error, "the signing key stays until the next look");

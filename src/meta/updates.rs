@@ -67,7 +67,7 @@ impl Service {
         if is_owner {
             self.claims.look_again();
         } else if result == Err(FsError::TooManyInFlight) {
-            // A grant from the time of another leader may be the reason.
+            // The update may have met a grant that began under another leader.
             self.has_owners.store(true, Ordering::SeqCst);
         }
         if result == Err(FsError::Restoring) {
@@ -117,7 +117,8 @@ impl Service {
         Ok(())
     }
 
-    /// The file at which an update must wait for its turn: the update claims it, or another session has.
+    /// The file for which an update must queue: the update claims that file, or another session has claimed
+    /// it.
     fn contested_file(&self, request: &UpdateRequest) -> Result<Option<InodeId>, RpcError> {
         let Some(inode) = request.update.subject() else { return Ok(None) };
         let is_contested = matches!(request.update, Update::Claim { .. })
@@ -125,8 +126,8 @@ impl Service {
         Ok((is_contested && self.is_new(request)?).then_some(inode))
     }
 
-    /// Whether an update has no answer yet and may get one: else the log gives it, whatever the update would
-    /// do.
+    /// True if the update has no remembered reply, and its session lives. Otherwise `apply` answers it
+    /// without running it.
     fn is_new(&self, request: &UpdateRequest) -> Result<bool, RpcError> {
         self.read(|view, _| {
             let is_answered = namespace::remembered(view, request.session, request.request)?.is_some();

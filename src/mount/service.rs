@@ -22,7 +22,7 @@ use crate::types::{Cred, FileKind, InodeId, ROOT_INODE};
 
 /// Written bytes are published at the latest after this time.
 const FLUSH_AGE: Duration = Duration::from_secs(5);
-/// The same in the write-back mode, where nothing stays unsent for more than a second.
+/// Takes the place of `FLUSH_AGE` in the write-back mode, where nothing stays unsent for more than a second.
 const WRITE_BACK_AGE: Duration = Duration::from_millis(500);
 
 /// After a signal that does not kill the process, an operation may continue for this long. Programs get

@@ -323,7 +323,8 @@ pub(super) fn checked(extent: &Extent, base: u64) -> Result<Extent, FsError> {
 
 /// EIO unless a session may publish this block: extents refer to it already, or it is a new block of the
 /// session. An unreferenced block of another session may be deleted at any moment, and so may a block in the
-/// reclaim queue. `block` has the tag to store, and the client has named `group`.
+/// reclaim queue. `block.group` is the tag that will be stored (`routes`); `group` is the group that the
+/// client has named.
 pub(super) fn admit(records: &Overlay<'_>, session: SessionId, block: &BlockRef, group: GroupId) -> Step<()> {
     let good = if let Some(known) = read::<Block>(records, &keys::block(block.id))? {
         known.agrees(block)

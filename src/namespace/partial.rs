@@ -294,7 +294,7 @@ pub enum Keeps {
     All,
 }
 
-/// Reads what is known, and notes when something is not.
+/// Reads the records that the client has, and notes when a record is missing.
 struct Reader<'p> {
     part: &'p Partial,
     owned: Option<&'p Owned>,

@@ -104,7 +104,7 @@ pub(super) fn obstacles(view: &dyn View, inode_count: u64) -> Result<Option<Stri
         let behind = [
             ([keys::HEALTHY, &[0]].concat(), keys::LEVEL.to_vec()),
             ([keys::LEVEL, &[0]].concat(), keys::SIGNING.to_vec()),
-            // So may its signing keys and its revoked keys.
+            // The cluster's signing keys and revoked keys may stay too.
             (vec![keys::REVOKED + 1], vec![u8::MAX]),
         ];
         for (from, to) in own.into_iter().chain(behind) {

@@ -55,7 +55,7 @@ pub(super) struct Overlay<'v> {
     // In a RefCell, because reads fill this cache. A scan borrows it, so the callback of a scan must not use
     // the overlay.
     records: RefCell<BTreeMap<Key, Held>>,
-    /// False on the records of an owner, which lack those of blocks.
+    /// Whether references to blocks are counted. False on an owner, which has no records of blocks.
     pub(super) counts_blocks: bool,
 }
 

@@ -31,8 +31,9 @@ pub struct Failures(Mutex<State>);
 #[derive(Debug, Default)]
 struct State {
     row: Option<Row>,
-    /// The allowance for new reasons: each one that is logged moves this moment [`CHANGE_PERIOD`] further. If
-    /// it is [`CHANGES_MAX`] periods ahead, no new reason is logged.
+    /// Limits how often a new reason is logged, like a token bucket. Each logged reason moves this moment on
+    /// by [`CHANGE_PERIOD`]. While the moment is [`CHANGES_MAX`] periods ahead of now, no new reason is
+    /// logged.
     paid_until: Option<Instant>,
 }
 

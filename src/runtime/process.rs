@@ -39,7 +39,8 @@ pub fn umask() -> u32 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let listed =
         status.lines().find_map(|line| u32::from_str_radix(line.strip_prefix("Umask:")?.trim(), 8).ok());
-    // Without /proc, reading means setting. A file that another thread makes meanwhile stays private.
+    // Without /proc, only setting a umask returns the old one. The interim value 0o077 keeps a file private
+    // that another thread makes meanwhile.
     listed.unwrap_or_else(|| {
         let old = rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
         rustix::process::umask(old);

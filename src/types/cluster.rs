@@ -122,7 +122,7 @@ pub struct MetaNode {
 pub struct Group {
     /// Identity.
     pub group: GroupId,
-    /// Its members: as many stayers as its class asks for, and behind them the leavers of a move. In a coded
+    /// Its members: as many stayers as its class asks for, and after them the leavers of a move. In a coded
     /// group, the place of a stayer is the number of the shard that it keeps.
     pub members: Vec<NodeId>,
 }

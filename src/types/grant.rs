@@ -19,7 +19,7 @@ pub enum OwnerUpdate {
         grant: u64,
         /// At most [`OwnerUpdate::TAKE_MAX`].
         inodes: Vec<InodeId>,
-        /// Unless 0: so many ids for new inodes replace the unused ones.
+        /// How many ids to reserve for new inodes, in place of the unused ones. 0 keeps the unused ones.
         id_count: u16,
     },
     /// The next steps of the owner's log.

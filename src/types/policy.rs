@@ -136,8 +136,8 @@ pub enum RewriteStep {
         /// At most [`RewriteStep::ITEMS_MAX`], in the order of files and offsets.
         pieces: Vec<SwapPiece>,
     },
-    /// The files under these dentries follow the policies of these directories, unless they follow safer
-    /// ones.
+    /// Each pair names a directory and one of its entries. The file of that entry follows the directory's
+    /// policy from now on, if that policy is safer than the file's present one.
     Adopt(Vec<(InodeId, Cookie)>),
     /// Frees some of the blocks that were retained for dumps before this time.
     Release(Timestamp),

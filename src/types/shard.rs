@@ -63,13 +63,14 @@ impl BlockRef {
         })
     }
 
-    /// The bytes of a coded block in each of its data shards; at least 1.
+    /// How many bytes of a coded block each data shard holds, with padding; at least 1.
     pub(crate) fn piece_len(&self) -> u32 {
         let len = self.len.max(1);
         self.code().map_or(len, |code| len.div_ceil(code.data_count.into()).next_multiple_of(RUN_LEN))
     }
 
-    /// Cuts a range of the block where pieces end. Gives the offset in the block and the length of each part.
+    /// Cuts a range of the block at the borders between its pieces. Gives the offset in the block and the
+    /// length of each part.
     pub(crate) fn cut(self, offset: u32, len: u32) -> impl Iterator<Item = (u32, u32)> {
         let (piece_len, end) = (self.piece_len(), offset + len);
         (offset / piece_len..end.div_ceil(piece_len)).map(move |number| {

@@ -1,8 +1,8 @@
 //! Tokens: signed notes that the holder of a key was told of a file, a session or bytes of a block.
 //!
-//! Metadata servers sign them, clients keep them, and all servers verify them (decision 0030).
-//! Holds: a token counts for one key, and ends when the signing key has been replaced twice. No clock is
-//! involved. Debug output never shows a signing key.
+//! Metadata servers sign them, clients keep them, and all servers verify them (decision 0030). Holds: a token
+//! is valid for one key, and ends when the signing key has been replaced twice. No clock is involved. Debug
+//! output never shows a signing key.
 
 use std::fmt;
 
@@ -81,7 +81,7 @@ impl fmt::Debug for SigningKey {
     }
 }
 
-/// The signing keys whose tokens count.
+/// The signing keys whose tokens are valid.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Signing {
     /// The number of the current key, from 1.
@@ -126,7 +126,7 @@ impl Signing {
     }
 }
 
-/// A change of which keys and tokens count. New variants go to the end.
+/// Revokes a key, or replaces the signing key. New variants go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RightsStep {
     /// This key is refused from now on.

@@ -68,7 +68,7 @@ impl Orders {
 
 impl Default for Orders {
     fn default() -> Self {
-        // A quarter of a disk's sequential rate, a tenth of a 10 Gbit link.
+        // 128 MiB/s is a quarter of a disk's sequential rate, or a tenth of a 10 Gbit link.
         Self { drains: BTreeMap::new(), paused: BTreeSet::new(), rate_max: 128 << 20 }
     }
 }

@@ -20,7 +20,7 @@ pub enum Need {
     Write,
     /// A key that is not confined: the request is not judged inode by inode.
     WholeRead,
-    /// A key that is neither.
+    /// A key that is neither confined nor read-only.
     WholeWrite,
     /// An admin's key.
     Admin,

@@ -1,7 +1,7 @@
 //! Messages about tokens and revoked keys, how tokens travel, and the errors for what a key may not do.
 //!
-//! Tokens follow a request in the same meta, and are the payload of a reply. So the messages themselves are
-//! the same with and without keys.
+//! In a request, tokens follow the encoded message in the frame's meta; in a reply, they are the frame's
+//! payload. So the messages themselves are the same with and without keys.
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -33,7 +33,7 @@ impl RightsRequest {
     }
 }
 
-/// Which keys and tokens count.
+/// The revoked keys and the signing key: together they say which keys and tokens are valid.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trust {
     /// The revoked keys, in order.

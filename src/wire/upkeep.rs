@@ -19,7 +19,7 @@ pub struct Report {
     pub stored: u64,
     /// The last comparison since the server was away, if one has ended.
     pub compared: Option<Comparison>,
-    /// Under this map the server holds no block and accepts none.
+    /// The epoch of a map under which the server holds no block and accepts none.
     pub empty_at: Option<Epoch>,
     /// Its workers.
     pub workers: Vec<Progress>,
@@ -89,7 +89,8 @@ pub enum Order {
     Drain(NodeId, Drain),
     /// Call off the drain of a data server.
     Keep(NodeId),
-    /// Change the policy of the cluster. A value that is not given stays, as far as it can.
+    /// Change the policy of the cluster. A value that is not given stays, but the write rule sinks to the
+    /// number of replicas.
     Policy {
         /// Replicas of each block.
         replica_count: Option<u8>,

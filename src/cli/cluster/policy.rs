@@ -215,8 +215,8 @@ async fn change(operator: &mut Operator, dir: InodeId, old: Policy, new: Policy)
     if dir != ROOT_INODE || replica_count.or(durable_min).is_none() {
         return operator.order(order(old, new)).await;
     }
-    // The replicas of the cluster change with its groups, without a rewrite of files. That order comes last,
-    // because the other one is cheap to take back.
+    // For the root, replicas and write rule are an order of their own: it changes groups, and rewrites no
+    // file. That order comes last, because the order for the other values is cheap to take back.
     let new = Policy { replica_count: None, durable_min: None, ..new };
     let first = operator.order(order(old, new)).await?;
     if !matches!(first, Ordered::Done | Ordered::Already) {

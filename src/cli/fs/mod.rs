@@ -322,7 +322,7 @@ struct CopyBars {
 }
 
 impl CopyBars {
-    /// About as many bytes move in the time that one more file takes.
+    /// Files are small below this average length: making a file takes about as long as copying so many bytes.
     const SMALL_LEN: u64 = 64 << 10;
 
     fn of(lengths: impl Iterator<Item = u64>) -> Self {

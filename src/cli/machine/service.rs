@@ -95,8 +95,8 @@ async fn keep_running(processes: &mut [Process]) -> Result<ExitCode, Failure> {
     for process in processes.iter_mut() {
         process.start()?;
         if process.server.part == Part::Data {
-            // An operator gives up missing directories for one start, not for those that happen by
-            // themselves.
+            // `forget_missing` holds for the first start only: an automatic restart must not give up a
+            // missing directory.
             process.command.arg("--set=forget_missing=false");
         }
     }

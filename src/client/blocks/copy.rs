@@ -72,7 +72,7 @@ impl Client {
 
 fn spans(mut ranges: Vec<(BlockRef, Range<u32>, u32)>) -> Vec<Span> {
     ranges.sort_by_key(|(block, range, _)| (block.id, range.start));
-    // Clones name the same range.
+    // Several clones may name the same range.
     ranges.dedup();
     let mut spans: Vec<Span> = Vec::new();
     for (block, range, to) in ranges {

@@ -206,7 +206,7 @@ pub(super) struct Leaving {
     way: Way,
 }
 
-/// How far the block had come when [`Leaving::is_coming`] was last called.
+/// The progress of a block's upload when [`Leaving::is_coming`] was last called.
 #[derive(Debug, Default)]
 struct Way {
     /// The block has left when the network has taken this many bytes: all that were queued at the first call.

@@ -71,7 +71,8 @@ fn rank(state: NodeState, avoided: bool, usual: Option<Duration>, draw: u64) -> 
 
 impl Core {
     fn replicas(&self, map: &ClusterMap, block: &BlockRef, offset: u32) -> Vec<Arc<DataServer>> {
-        // Any member answers for a coded block, but only the keeper of the bytes needs no other server.
+        // Any member can answer for a coded block. The keeper of the wanted shard is preferred, because it
+        // needs no other server.
         let shard = block.shards().nth((offset / block.piece_len()) as usize);
         let keeper = shard.and_then(|shard| map.keeper(&shard)).map(|keeper| keeper.node);
         let mut ranked: Vec<_> = map
@@ -120,7 +121,7 @@ impl Core {
         if is_whole && Checksum::of(&bytes) != block.checksum { Err(unread) } else { Ok(bytes) }
     }
 
-    /// A range of a coded block, from all shards that have a part of it at once.
+    /// Reads a range of a coded block: in parallel from each shard that holds a part of the range.
     async fn read_pieces(
         &self,
         block: &BlockRef,
@@ -131,7 +132,8 @@ impl Core {
         let parts = block.cut(offset, len).map(|(offset, len)| self.read_block(block, offset, len, deadline));
         let bytes = Bytes::from(futures::future::try_join_all(parts).await?.concat());
         if len == block.len && Checksum::of(&bytes) != block.checksum {
-            // Each member in turn puts the block together, and is named if it fails.
+            // Some piece is wrong. Now one member after the other is asked for the whole block, so that an
+            // error can name the server.
             return self.read_replica(block, offset, len, deadline).await;
         }
         Ok(bytes)

@@ -34,7 +34,7 @@ impl KnownPolicies {
         self.newest.fetch_max(epoch.0, Relaxed);
     }
 
-    /// The newest epoch that an answer has shown before the client had its map.
+    /// The newest epoch that an answer has shown. The client may not have fetched that map yet.
     pub(super) fn newest(&self) -> Epoch {
         Epoch(self.newest.load(Relaxed))
     }
@@ -47,7 +47,7 @@ impl KnownPolicies {
         known.uniform.map(|(of, policy)| (policy, of == epoch)).or_else(single)
     }
 
-    /// `epoch` is the newest one that was known before the question.
+    /// Keeps an answer. `epoch` is the newest epoch that the client knew before it asked.
     pub(super) fn learn(&self, inode: InodeId, epoch: Epoch, policy: PolicyOf) {
         let mut known = self.known.lock();
         known.uniform = policy.is_uniform.then_some((epoch, policy.effective()));

@@ -81,8 +81,8 @@ impl Core {
         self.block_len(policy.ok().and_then(Result::ok).unwrap_or_default())
     }
 
-    /// [`Core::upload`] under `policy`. If no group of its class takes the block, a default group may, under
-    /// the same write rule.
+    /// [`Core::upload`] under `policy`. If no group of the policy's class takes the block, the upload tries
+    /// the default class with the same write rule.
     pub(in crate::client) async fn upload_under(
         &self,
         policy: Policy,

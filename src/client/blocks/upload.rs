@@ -118,7 +118,8 @@ impl Core {
     /// [`Core::upload`] into a group of `class`. Without `write_rule`, that of the cluster holds.
     ///
     /// # Errors
-    /// The same. Only the default class waits for servers that are away or have just failed.
+    /// Those of [`Core::upload`]. Only an upload into the default class waits for servers that are away or
+    /// have just failed.
     pub(in crate::client) async fn upload_in(
         &self,
         session: &Session,

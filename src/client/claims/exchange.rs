@@ -1,7 +1,7 @@
 //! Talks to the leader about claims: recalls those of other clients, and gives back those of this one.
 //!
-//! Holds: no request here must succeed. A client that needs a file repeats its recall until the claim has
-//! ended.
+//! Holds: any request here may fail without harm. A client that needs a file repeats its recall until the
+//! claim has ended.
 
 use std::collections::BTreeSet;
 use std::pin::pin;

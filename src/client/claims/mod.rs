@@ -62,7 +62,7 @@ struct Table {
 }
 
 impl Claims {
-    /// A new claim, before its update is sent. `None` while the cluster knows no claims.
+    /// A new claim, before its update is sent. `None` while the cluster's format level is too low for claims.
     pub(super) fn begin(self: &Arc<Self>) -> Option<HeldClaim> {
         let mut table = self.table.lock();
         if table.paused_until.is_some_and(|until| runtime::now() < until) {
@@ -80,7 +80,7 @@ impl Claims {
         self.used.notify_one();
     }
 
-    /// Notes that the cluster knows no claims.
+    /// Notes that the cluster's format level is too low for claims.
     pub(super) fn pause(&self) {
         self.table.lock().paused_until = Some(runtime::now() + REFUSED_PAUSE);
     }
@@ -91,7 +91,7 @@ impl Claims {
     }
 }
 
-/// A claim of this client, or the wish for one.
+/// A claim of this client, granted or only requested.
 #[derive(Debug)]
 pub(super) struct HeldClaim {
     claims: Arc<Claims>,
@@ -126,13 +126,14 @@ impl Drop for HeldClaim {
         let mut table = self.claims.table.lock();
         table.held.remove(&self.number);
         match &self.granted {
-            // A claim for which the list has no room ends when another client recalls it.
+            // The list is full. This claim stands until another client recalls it.
             Some(_) if table.dropped.len() == Claim::BATCH_MAX => {}
             Some((session, inode)) => {
                 table.dropped.push(Claim { session: session.id(), number: self.number, inode: *inode });
                 self.claims.dropped.notify_one();
             }
-            // The update may have taken effect although its caller gave up.
+            // The cluster may have granted the claim although the caller gave up, so the client must listen
+            // for recalls.
             None if table.paused_until.is_none_or(|until| until <= runtime::now()) => {
                 self.claims.used.notify_one()
             }

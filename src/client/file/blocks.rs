@@ -23,7 +23,8 @@ impl File {
         self.0.block_len.load(Relaxed)
     }
 
-    /// Looks up the length of blocks, if `more` bytes after `held` dirty ones may fill a short block.
+    /// Asks for the policy's block length when a write of `more` bytes takes the `held` dirty bytes beyond
+    /// the shortest length that a policy can set. Fewer bytes fill no block, so they need no question.
     pub(super) async fn follow_policy(&self, held: usize, more: usize) {
         if (held..held + more).contains(&(Policy::BLOCK_LEN_MIN as usize)) {
             self.0.block_len.store(Box::pin(self.core().block_len_of(self.inode())).await, Relaxed);

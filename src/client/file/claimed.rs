@@ -1,9 +1,9 @@
 //! Writes that every other client sees at once, although they are not published yet.
 //!
-//! The mount writes this way. Before its first write, the file is claimed; a client that meets the claim has
-//! the writes published first. Holds: such a write returns under a claim whose session surely lives, or after
-//! it is published. A claim begins and ends only while the state of the file is locked. (Decision 0028.)
-//! Not here: the table of claims, and messages about them (`claims`).
+//! The mount writes this way. Before its first write, the file is claimed; a client that meets the claim
+//! makes the writer publish first. Holds: such a write returns under a claim whose session surely lives, or
+//! after it is published. A claim begins and ends only while the state of the file is locked. (Decision
+//! 0028.) Not here: the table of claims, and messages about them (`claims`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -74,7 +74,7 @@ impl File {
         self.flush_locked(&mut state).await
     }
 
-    /// Makes sure that the file has a claim, if the cluster knows claims.
+    /// Makes sure that the file has a claim, if the cluster's format level allows claims.
     async fn claim(&self, state: &mut State) -> Result<(), ClientError> {
         let core = self.core();
         while state.claim.as_ref().and_then(HeldClaim::live_session).is_none() {

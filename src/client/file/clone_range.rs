@@ -44,7 +44,7 @@ impl File {
             return Err(FsError::Invalid.into());
         }
         from.flush().await?;
-        // The question makes another client that writes to the source publish its writes.
+        // If another client is writing to the source, this query makes that client publish.
         from.attr().await?;
         let mut clone =
             CloneRange { from: from.inode(), from_offset, to: self.inode(), to_offset: offset, len };

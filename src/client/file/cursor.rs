@@ -31,9 +31,9 @@ const PART_MAX: usize = 1 << 20;
 /// An open file with a position: `AsyncRead`, `AsyncBufRead`, `AsyncWrite` and `AsyncSeek` of tokio.
 ///
 /// **Flush or close it after writing.** Only then are the bytes durable and visible to other clients. As with
-/// tokio's `BufWriter`, a drop loses what was not flushed. After an error, a flush may be repeated. But
-/// once bytes of the file are lost with a session, every flush fails, and once a lock on it is lost, every
-/// write: make a new cursor and write again.
+/// tokio's `BufWriter`, a drop loses what was not flushed. After an error, a flush may be repeated. But if
+/// bytes of the file were lost with a session, every flush fails. If a lock on the file was lost, every write
+/// fails. In both cases, make a new cursor and write again.
 ///
 /// Reads are buffered, by up to 1 MiB. A seek empties the buffer, so the next read sees everything that other
 /// clients have published.

@@ -60,7 +60,7 @@ impl File {
         let publish = Publish { inode: self.inode(), extents, grow_to: None, append, mtime: state.mtime };
         match self.log(state, &Update::Publish(publish), !append)? {
             Ok(UpdateReply::Attr(attr)) => Some(attr),
-            // The usual way ends with the same error.
+            // The caller now sends the update as usual, and gets the same error.
             _ => None,
         }
     }

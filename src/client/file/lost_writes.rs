@@ -56,7 +56,7 @@ pub struct Told {
     count: AtomicU64,
     /// Losses before this opener opened the file. Its close does not report them.
     before: u64,
-    /// The same for losses of the write-back mode.
+    /// How many losses of written-back changes this opener knows of.
     mark: super::super::SyncMark,
 }
 
@@ -122,8 +122,8 @@ impl File {
         Told { count: AtomicU64::new(losses.told), before: losses.count, mark: self.0.client.sync_mark() }
     }
 
-    /// Like [`File::sync`]. Also returns an error, once for each opener, for bytes that were lost since it
-    /// opened the file, or earlier if no opener has got that error yet.
+    /// Like [`File::sync`]. Also reports lost bytes, once to each opener. A loss from before the open is
+    /// reported only if no opener has got its error yet.
     ///
     /// # Errors
     /// Those of [`File::flush`]; [`ClientError::SessionExpired`] for lost bytes.

@@ -91,7 +91,7 @@ struct Inner {
     /// The file has several openers and outlives the session in which it was opened. Losses are reported to
     /// them later.
     shared: bool,
-    /// As the policy said when a write last looked.
+    /// The length of a full block, as the file's policy said when a write last asked.
     block_len: AtomicUsize,
     state: Mutex<State>,
     overlay: Lock<Overlay>,

@@ -17,7 +17,8 @@ impl File {
     /// Those of [`File::flush`]. The bytes and the time are kept, the time until more is written.
     pub async fn flush_stamped(&self, mtime: Timestamp) -> Result<Option<Attr>, ClientError> {
         let mut state = self.0.state.lock().await;
-        // An update in flight sets the time it was sent with, and there may be nothing else to publish.
+        // An update in flight cannot take the new time, so it is settled first. After that, nothing may be
+        // left to publish.
         self.settle_earlier(&mut state).await?;
         if state.is_published() {
             return Ok(None);

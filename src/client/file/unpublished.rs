@@ -66,7 +66,7 @@ pub(in crate::client) struct State {
     pub(super) version: Option<Version>,
     /// The cluster has answered that the file no longer exists.
     pub(super) is_freed: bool,
-    /// While the file has a claim, other clients have its writes published before they use it.
+    /// While the file has a claim, other clients make this client publish before they use the file.
     pub(super) claim: Option<super::super::claims::HeldClaim>,
 }
 

@@ -121,7 +121,7 @@ pub(in crate::client) struct Session {
     handles: Mutex<Handles>,
     lockers: Lockers,
     gone: AtomicBool,
-    /// When the last request left whose answer said that the session lives.
+    /// When the client sent the last request whose answer said that the session lives.
     confirmed: Mutex<Option<Instant>>,
     /// True if the client had an older session.
     renewed: bool,
@@ -152,7 +152,7 @@ impl Session {
         }
     }
 
-    /// Notes that the cluster began the ttl anew, for a request that left at `sent`.
+    /// Notes that the cluster has renewed the session, in answer to a request that was sent at `sent`.
     pub(in crate::client) fn confirm(&self, sent: Instant) {
         *self.confirmed.lock() = Some(sent);
     }

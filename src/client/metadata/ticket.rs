@@ -111,8 +111,8 @@ impl Ticket {
     /// What an answer means for the caller of the update.
     pub(in crate::client) fn meaning(&self, result: UpdateResult) -> UpdateResult {
         match (result, self.refusal) {
-            // No update that can be allowed first and refused later returns the attributes of the root, so
-            // this is the answer to the change without effect.
+            // The change without effect returns the attributes of the root. An update that can be allowed
+            // first and refused later never does, so the original update has not taken effect.
             (Ok(UpdateReply::Attr(attr)), Some(why)) if attr.inode == ROOT_INODE => Err(why),
             (other, _) => other,
         }

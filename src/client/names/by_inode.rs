@@ -498,9 +498,9 @@ impl Client {
         Some((one(reply.ok()?).ok()?, ttl))
     }
 
-    /// A page of a directory; true if nothing follows. Afterwards the attributes of most entries can be had
-    /// [from here](Client::shown_child_from_here). The page waits for no other client, so its own
-    /// attributes may lack unpublished writes.
+    /// A page of a directory; true if nothing follows. Afterwards [`Client::shown_child_from_here`] has the
+    /// attributes of most entries. The call waits for no other client, so the attributes in the page may lack
+    /// unpublished writes.
     ///
     /// # Errors
     /// Those of [`Client::readdir_page`].

@@ -116,7 +116,7 @@ impl Core {
                     cred,
                     query,
                 );
-                // The subject may have been taken meanwhile.
+                // This client may have taken the inode meanwhile; then its own records are newer.
                 let answer = grant.and_then(|grant| grant.answer(cred, query)).or(answer);
                 self.records.wanted.notify_one();
                 answer

@@ -39,8 +39,8 @@ const LEN_MAX: usize = 64 << 20;
 /// Most inodes whose last change is remembered, for answers that are on their way. Beyond that, all inodes
 /// count as changed.
 const CHANGES_MAX: usize = 16_384;
-/// Most inodes that this client may unlink or rename under one client id. No update recalls the lease on a
-/// removed inode, so the leader drops such leases only with the id.
+/// After it has unlinked, renamed or taken this many inodes, the client forgets its records and draws a new
+/// id. No update recalls the lease on a removed inode, so the leader keeps such leases as long as the id.
 const REMOVED_MAX: usize = 32_768;
 /// Two clocks may differ in speed by one part in this many.
 const DRIFT: u32 = 64;

@@ -218,8 +218,8 @@ struct StuckStream {
 }
 
 impl StuckStream {
-    /// Lets one request without entries pass. It tells a peer that is getting a snapshot what is committed;
-    /// and the stream of a heartbeat has no other request.
+    /// Fails at the second empty request that follows a purged entry. The first one must pass: it tells a
+    /// peer that is getting a snapshot what is committed, and it is the only request of a heartbeat.
     fn check(&mut self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), ReadError> {
         if !request.entries.is_empty() {
             return Ok(());

@@ -246,7 +246,8 @@ impl State {
         &self.core().locks
     }
 
-    /// Gathers what the applied changes mean for the rewriter, unless it is none. Apply waits for this lock.
+    /// Where apply notes changes for the rewriter; it notes nothing while the value is `None`. Apply waits
+    /// for this lock.
     pub(super) fn changed(&self) -> parking_lot::MutexGuard<'_, Option<namespace::rewrite::Changed>> {
         self.core().changed.lock()
     }

@@ -47,7 +47,8 @@ impl Recorder {
                 Some(before) if uptime >= span => requests.add(&traffic.total.since(before)),
                 // The server has restarted, or was still starting the last time.
                 _ if uptime < 2 * span => requests.add(&traffic.total),
-                // Nobody knows when its requests came.
+                // The server was silent the last time. Its requests may be from any step, so they are left
+                // out.
                 _ => {}
             }
             self.before.insert(server.node, traffic.total.clone());

@@ -36,7 +36,7 @@ pub(super) fn reasons(map: &ClusterMap, upkeep: Option<&UpkeepStatus>) -> Vec<He
             format!("{short} groups have fewer than {replica_count} data servers"),
         ));
     }
-    // The new members of such a group answer, but have nobody to fetch from.
+    // In a deserted group the new members answer, but too few old members are left to fetch from.
     let is_away = |node: &&NodeId| map.data.get(node).is_some_and(|server| !server.state.answers());
     let is_deserted = |group: &&Group| {
         let away = group.members.iter().filter(is_away).count();

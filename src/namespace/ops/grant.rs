@@ -106,7 +106,7 @@ fn take(
     Ok(())
 }
 
-/// False if the batch ends its grant.
+/// Applies the steps of a batch. Returns false if the batch ends its grant.
 fn batch(
     txn: &mut Txn<'_>,
     sender: &Caller<'_>,
@@ -158,7 +158,7 @@ fn replay(
             Logged::Release(_) => {}
             Logged::Abandon => return Ok(false),
             Logged::End => {
-                // The owner has shown none of the unused ids, so other inodes may get them.
+                // No program has seen any of the unused ids, so other inodes may get them.
                 let next = &mut txn.founded()?.next_inode;
                 if next.0 == grant.ids.end {
                     *next = InodeId(grant.ids.start);

@@ -47,7 +47,8 @@ fn answering(view: &dyn View, node: NodeId) -> Result<NodeState, ViewError> {
     Ok(if orders(view)?.drains.contains_key(&node) { NodeState::Draining } else { NodeState::Up })
 }
 
-/// Default groups whose members are all Up; all if there is none, because a lookup names servers even then.
+/// The groups of the default class whose members are all Up. If there is no such group, all groups of that
+/// class: a lookup must still name servers.
 pub(crate) fn healthy_groups(view: &dyn View) -> Result<Vec<GroupId>, ViewError> {
     let takers: Vec<NodeId> =
         data_nodes(view)?.iter().filter(|n| n.state.takes_blocks()).map(|n| n.node).collect();

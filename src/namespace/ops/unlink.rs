@@ -44,10 +44,10 @@ pub(super) fn drop_dentry(
     }
     txn.with_inode(id, |inode| {
         inode.nlink = nlink;
-        // The leader frees orphans without asking an owner.
+        // An orphan leaves its grant, because the leader frees orphans without asking an owner.
         inode.grant.take_if(|_| nlink == 0);
         if nlink > 0 {
-            // The file may have lost its name in the directory that it follows.
+            // The removed name may have been in the directory whose policy the file follows.
             inode.parent = NO_DIR;
         }
         inode.changed(at);

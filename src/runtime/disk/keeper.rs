@@ -260,7 +260,7 @@ impl Drop for Keeper {
     }
 }
 
-/// Everything that the process does: looks at `dir` and holds `lock` until its server has ended.
+/// The main function of a keeper process: watches `dir` and holds `lock` until the data server has ended.
 ///
 /// # Errors
 /// The server no longer reads, or no thread can be started.

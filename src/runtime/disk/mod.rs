@@ -257,8 +257,8 @@ pub trait Disk: Send + Sync + fmt::Debug + 'static {
         false
     }
 
-    /// Where there are no threads: how long the next write with its sync, or the next read, has to take. A
-    /// task sleeps that long first. Zero for the disks of the system, which take their own time.
+    /// The simulated duration of the next read, or of the next write with its sync. The calling task sleeps
+    /// that long first. Zero for real disks.
     fn latency(&self) -> Duration {
         Duration::ZERO
     }
