@@ -136,8 +136,8 @@ fn the_client_alone_has_few_dependencies() {
     let needed = all.iter().filter(|(_, how)| how.get("optional").is_none()).map(|(name, _)| name.as_str());
     assert_eq!(
         needed.collect::<Vec<_>>().join(" "),
-        "bincode bytes crc32c futures memmap2 parking_lot quick_cache rand rustix serde socket2 thiserror tokio \
-         tokio-util tracing xxhash-rust"
+        "bincode bytes crc32c futures memmap2 parking_lot quick_cache rand reed-solomon-simd ring rustix rustls \
+         serde socket2 thiserror tokio tokio-rustls tokio-util tracing xxhash-rust"
     );
 }
 
