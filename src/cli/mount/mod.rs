@@ -33,10 +33,10 @@ use crate::mount::table;
     mount -t pohmelfs meta-1:7000,meta-2:7000:/photos /mnt/photos\n\n\
 In fstab, for a client that starts together with its servers:\n  \
     meta-1:7000,meta-2:7000,meta-3:7000:/  /mnt/pohmelfs  pohmelfs  _netdev,connect_timeout=80  0 0\n\n\
-If root mounts a cluster on several directories, they are one filesystem, served by the program of the first mount until\n\
-the last one is unmounted. So programs can tell that two paths lead to the same file: otherwise `cp` or `mv` of a file onto\n\
-itself would destroy it. A mount is a filesystem of its own with -o separate, with other values of the shared options\n\
-(sync, transport, memory, timeout), and for users other than root; a warning says so.")]
+If root mounts a cluster on several directories, they are one filesystem, served by the program of the first mount until \
+the last one is unmounted. So programs can tell that two paths lead to the same file: otherwise `cp` or `mv` of a file onto \
+itself would destroy it. A mount is a filesystem of its own with -o separate, with other values of the shared options \
+(sync, transport, memory, timeout, writeback, long_cookies), and for users other than root; a warning says so.")]
 pub(crate) struct MountArgs {
     /// The directory to mount on
     #[arg(value_name = "DIR")]

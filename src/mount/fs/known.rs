@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 use crate::types::{Attr, Cred, InodeId, Version};
 
-/// Slots. With so many, a name that was looked up is still here when the same call changes its inode.
+/// Enough slots that the owner from a lookup is still here when the same system call changes that inode.
 const SLOTS: usize = 4096;
 
 /// The owner and the group that an inode had in one of its versions.

@@ -288,10 +288,10 @@ impl MountFs {
         let Lock { inode, owner, range, .. } = granted;
         let owed = open.owed.forgive(owner, range).await;
         let is_sure = owed.late_count == late_count;
-        let is_his = call.flock || self.shared.owners.on(call.owner, inode) == Some(owner);
+        let is_same_owner = call.flock || self.shared.owners.on(call.owner, inode) == Some(owner);
         // Up to here the guard has held up late unlocks.
         drop(owed);
-        if is_his {
+        if is_same_owner {
             open.has_locked().await;
             return Ok(is_sure && self.shared.client.has_locked(inode, owner));
         }
