@@ -102,6 +102,10 @@ impl Authority {
             _ => return Err(broken()),
         };
         let pair = KeyPair::from_pem(private).map_err(|_| broken())?;
+        // rcgen panics on some damaged names of an issuer.
+        if !is_self_signed(own) {
+            return Err(broken());
+        }
         let issuer = Issuer::from_ca_cert_pem(own, pair).map_err(|_| broken())?;
         let authority = Self { own: own.clone(), former, issuer };
         authority.key(&KeyInfo::new(KeySerial(0), "probe", KeyRole::Client)).map_err(|_| broken())?;
@@ -169,6 +173,12 @@ impl Authority {
     }
 }
 
+/// True if the certificate in `pem` carries a valid signature of its own key, so no byte of it has changed.
+fn is_self_signed(pem: &str) -> bool {
+    x509_parser::pem::parse_x509_pem(pem.as_bytes())
+        .is_ok_and(|(_, pem)| pem.parse_x509().is_ok_and(|own| own.verify_signature(None).is_ok()))
+}
+
 fn params(name: &str, begins: Timestamp, expires: Timestamp) -> CertificateParams {
     let date = |at: Timestamp| {
         rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(u64::try_from(at.secs()).unwrap_or(0))
@@ -180,4 +190,24 @@ fn params(name: &str, begins: Timestamp, expires: Timestamp) -> CertificateParam
     params.serial_number = Some(SerialNumber::from_slice(&(random_u128() | (1 << 127)).to_be_bytes()));
     params.use_authority_key_identifier_extension = true;
     params
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_damaged_name_in_the_file_of_an_authority_is_refused() {
+        let text = Authority::new().unwrap().to_text().into_bytes();
+        assert!(Authority::from_text(&text).is_ok());
+        // The first four lines of the certificate hold the names of its issuer and its subject.
+        let first = text.windows(6).position(|part| part == b"-----\n").unwrap() + 6;
+        for at in (first..first + 4 * 65).filter(|at| text[*at] != b'\n') {
+            for letter in (b'A'..=b'Z').chain(b'a'..=b'z').filter(|letter| *letter != text[at]) {
+                let mut damaged = text.clone();
+                damaged[at] = letter;
+                assert!(Authority::from_text(&damaged).is_err(), "{} at {at}", char::from(letter));
+            }
+        }
+    }
 }
