@@ -74,9 +74,8 @@ pub(super) struct DfArgs {
     /// Show the bytes of all replicas and shards too. Lists all blocks of the cluster
     #[arg(long)]
     stored: bool,
-    /// Size and Free are for files with the replicas of this path
-    #[arg(default_value = "/")]
-    path: PathBuf,
+    /// Size and Free are for files with the replicas of this path [default: /, or the key's directory]
+    path: Option<PathBuf>,
 }
 
 /// The figures of one line of `du`.
@@ -244,8 +243,10 @@ async fn stored(client: &Client) -> Result<u64, Failure> {
 }
 
 pub(super) async fn df(client: &Client, args: &DfArgs) -> Result<ExitCode, Failure> {
+    let top = client.key().and_then(|key| key.info().path.clone()).unwrap_or_else(|| "/".into());
+    let path = args.path.clone().unwrap_or_else(|| top.into());
     let (attr, mut totals, files_free) =
-        tokio::try_join!(client.stat(&args.path), client.statfs(), client.files_free())?;
+        tokio::try_join!(client.stat(&path), client.statfs(), client.files_free())?;
     let cluster = client.map().layout;
     let replicas = client.layout(attr.inode).await?.replica_count;
     for len in [&mut totals.total, &mut totals.free] {
