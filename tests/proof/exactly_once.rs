@@ -87,6 +87,9 @@ async fn copies_sent_at_the_same_moment_take_effect_once() {
         }
         let created = |r: &UpdateResult| matches!(r, Ok(UpdateReply::Made { created: true, .. }));
         assert!(replies.iter().all(|r| created(r) && *r == replies[0]), "{replies:?}");
+        // On a slow machine, all rounds take longer than the ttl.
+        let alive = MetaRequest::KeepAlive(KeepAlive { session, handles: Vec::new() });
+        Raw::connect(&cluster.nodes[0].address).await.unwrap().ask(&alive).await.unwrap();
     }
 }
 
