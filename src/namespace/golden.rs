@@ -81,6 +81,12 @@ fn restores() -> Vec<Sample> {
 }
 
 fn samples() -> Vec<Sample> {
+    let dumps = super::retained::Dumps {
+        last: Timestamp(9),
+        before: Timestamp(8),
+        next_session: SessionId(7),
+        next_indexes: [(SessionId(5), 6)].into(),
+    };
     let upkeep = vec![
         of("", &golden::rights::signing()),
         of("", &super::ops::rights::Revoked { at: Timestamp(300) }),
@@ -90,7 +96,8 @@ fn samples() -> Vec<Sample> {
         of("", &golden::policies::policy()),
         of("", &golden::policies::BLOCK),
         of("", &super::ops::rewrite::CloneCount(300)),
-        of("", &super::retained::Dumps { last: Timestamp(9), before: Timestamp(8) }),
+        of("", &dumps),
+        of("", &super::retained::RetainedAt(Timestamp(9))),
     ];
     [of_files_and_servers(), upkeep].concat()
 }
@@ -360,6 +367,10 @@ fn golden_keys() {
     let tags: BTreeSet<u8> = keys.iter().map(|(_, key)| key[0]).collect();
     assert_eq!(tags.len(), keys.len(), "each table has a tag of its own");
     assert_eq!(tags, tables(), "each table has a frozen key");
-    let more = [("dumps", keys::DUMPS.to_vec()), ("clone count", keys::clone_count(InodeId(4096 + 22)))];
+    let more = [
+        ("dumps", keys::DUMPS.to_vec()),
+        ("clone count", keys::clone_count(InodeId(4096 + 22))),
+        ("time of a retained block", keys::retained_at(id)),
+    ];
     golden::check("keys", keys.into_iter().chain(more).map(|(name, key)| (name.to_owned(), key)).collect());
 }

@@ -30,6 +30,7 @@
 //! 1c 00                             when the last dumps began
 //! 1c 01 inode%4096:2                number of clones
 //! 1c 02 time:8 session:8 index:8    block that was rewritten, and is retained for a dump
+//! 1c 03 session:8 index:8           the time under which that block is listed
 //! ```
 //!
 //! Numbers are big-endian, so that keys sort in the order of their numbers. Tags from 0x80 on are free for
@@ -181,6 +182,7 @@ pub(super) const REWRITES: u8 = 28;
 pub(super) const DUMPS: &[u8; 2] = &[REWRITES, 0];
 pub(super) const CLONE_COUNTS: &[u8; 2] = &[REWRITES, 1];
 pub(super) const RETAINED: &[u8; 2] = &[REWRITES, 2];
+pub(super) const RETAINED_AT: &[u8; 2] = &[REWRITES, 3];
 
 pub(super) fn policy(dir: InodeId) -> [u8; 9] {
     one(POLICY, dir.0)
@@ -196,6 +198,10 @@ pub(super) fn clone_count(file: InodeId) -> Vec<u8> {
 
 pub(super) fn retained(at: Timestamp, id: BlockId) -> Vec<u8> {
     [&retained_before(at).to, &block(id)[1..]].concat()
+}
+
+pub(super) fn retained_at(id: BlockId) -> Vec<u8> {
+    [&RETAINED_AT[..], &block(id)[1..]].concat()
 }
 
 pub(super) fn retained_before(at: Timestamp) -> Range {

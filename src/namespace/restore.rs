@@ -24,7 +24,7 @@ use super::ops::level;
 use super::ops::rewrite::CloneCount;
 use super::ops::rights::Revoked;
 use super::records::{Block, Inode, Label, Orphan, Reclaim, Record, Slot, Superblock, read};
-use super::retained::Dumps;
+use super::retained::{Dumps, RetainedAt};
 use super::routes::Route;
 use super::view::corrupt;
 use super::{View, ViewError, extents, keys};
@@ -223,6 +223,7 @@ impl Fate {
             _ if key == keys::DUMPS => Dumps::decode(value).map(|_| Self::Kept),
             _ if key.starts_with(keys::CLONE_COUNTS) => CloneCount::decode(value).map(|_| Self::Kept),
             _ if key.starts_with(keys::RETAINED) => BlockRef::decode(value).map(|_| Self::Kept),
+            _ if key.starts_with(keys::RETAINED_AT) => RetainedAt::decode(value).map(|_| Self::Kept),
             Some(keys::ROUTE) if key.len() == 5 => Route::decode(value).map(|_| Self::Kept),
             _ if key == keys::ORDERS => Orders::decode(value).map(|_| Self::Kept),
             _ if key == keys::LABEL => Label::decode(value).map(|_| Self::Kept),

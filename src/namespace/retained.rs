@@ -1,28 +1,34 @@
 //! Blocks that a rewrite has replaced, and that a dump still needs.
 //!
-//! A dump has the extents of its time. If a rewrite freed their blocks, a restore would lose files that
-//! nobody has changed. So such a block keeps one reference here, and data servers treat it like any other.
-//! Holds: the last two dumps that were begun keep their blocks, each for [`RETAINED_MS`].
+//! A dump has the extents of its time. If a rewrite freed their blocks, a restore would lose bytes that
+//! nobody has overwritten. So such a block gets one more reference here, and data servers treat it like any
+//! other. Holds: the last two dumps that were begun keep their blocks, each for [`RETAINED_MS`].
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use serde::{Deserialize, Serialize};
 
-use super::ops::level;
-use super::records::{Block, Inode, Reclaim, Record, read};
+use super::records::{Block, Inode, Record, read};
 use super::txn::Overlay;
 use super::view::scan;
-use super::{View, ViewError, keys};
-use crate::types::{BlockRef, RewriteStep, Timestamp};
+use super::{Txn, View, ViewError, extents, keys};
+use crate::types::{BlockId, BlockRef, RewriteStep, SessionId, Timestamp};
 
 /// Eight days: enough for weekly dumps.
 const RETAINED_MS: u64 = 8 * 24 * 3_600_000;
+/// Most open sessions that a dump notes. Each costs up to 65 scans in `apply`.
+const SESSIONS_MAX: usize = 1024;
 
-/// When the last two dumps began. Two, because the last one may have failed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// When the last two dumps began, and which blocks there were. Two, because the last one may have failed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Dumps {
     pub(super) last: Timestamp,
     pub(super) before: Timestamp,
+    /// The sessions before this one had ended at the last dump, or are in `next_indexes`.
+    pub(super) next_session: SessionId,
+    /// For each session that was open at the last dump, the index after its last published block.
+    pub(super) next_indexes: BTreeMap<SessionId, u64>,
 }
 
 impl Record for Dumps {
@@ -33,31 +39,83 @@ impl Record for BlockRef {
     const NAME: &'static str = "retained block";
 }
 
-/// Dumps were not noted before the upgrade to this level, so the upgrade counts as one.
-fn dumps(view: &dyn View) -> Result<Dumps, ViewError> {
-    let upgraded = level::level(view)?.1.unwrap_or_default();
-    Ok(read(view, keys::DUMPS)?.unwrap_or(Dumps { last: upgraded, before: upgraded }))
+/// When a rewrite last retained a block.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct RetainedAt(pub(super) Timestamp);
+
+impl Record for RetainedAt {
+    const NAME: &'static str = "time of a retained block";
 }
 
-pub(super) fn note_dump(records: &Overlay<'_>, at: Timestamp) -> Result<(), ViewError> {
-    records.put(keys::DUMPS, &Dumps { last: at, before: dumps(records)?.last })
+impl Dumps {
+    pub(super) fn read(view: &dyn View) -> Result<Self, ViewError> {
+        Ok(read(view, keys::DUMPS)?.unwrap_or_default())
+    }
+
+    /// True if a dump that is recent at `now` may refer to the block `id` of `file`.
+    pub(super) fn need(&self, file: &Inode, id: BlockId, now: Timestamp) -> bool {
+        let is_older = id.session < self.next_session
+            && self.next_indexes.get(&id.session).is_none_or(|next| id.index < *next);
+        // The state is copied a moment after the note, so a dump may also have a newer block of this file.
+        let is_unchanged = file.mtime.min(file.ctime).max(file.btime) <= self.last;
+        (is_older || is_unchanged) && now < self.last.plus_millis(RETAINED_MS)
+    }
 }
 
-/// True if a recent dump has the contents that `file` has at `now`.
-pub(super) fn is_dumped(view: &dyn View, file: &Inode, now: Timestamp) -> Result<bool, ViewError> {
-    let last = dumps(view)?.last;
-    Ok(file.mtime.min(file.ctime).max(file.btime) <= last && now < last.plus_millis(RETAINED_MS))
-}
-
-/// Takes `block` back from the reclaim queue, if this command has put it there.
-pub(super) fn retain(records: &Overlay<'_>, block: &BlockRef, at: Timestamp) -> Result<(), ViewError> {
-    if records.get(&keys::block(block.id))?.is_some() {
+/// Notes that a dump begins.
+pub(super) fn note_dump(txn: &mut Txn<'_>, at: Timestamp) -> Result<(), ViewError> {
+    // An unused cluster stays empty, so that a dump can be restored into it.
+    if txn.founded()?.inode_count <= 1 {
         return Ok(());
     }
-    let BlockRef { id, group, len, checksum } = *block;
-    records.delete(&keys::reclaim(id))?;
-    records.put(&keys::block(id), &Block { refs: 1, len, checksum, group })?;
-    records.put(&keys::retained(at, id), block)
+    let (mut next_session, mut open) = (txn.founded()?.next_session, Vec::new());
+    scan(&txn.records, &keys::all_sessions(), |key, _| {
+        open.extend(keys::first(key).map(SessionId));
+        Ok(if open.len() <= SESSIONS_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+    })?;
+    if let Some(left_out) = open.get(SESSIONS_MAX) {
+        next_session = *left_out;
+    }
+    let noted = open.into_iter().take(SESSIONS_MAX).map(|id| Ok((id, next_index(&txn.records, id)?)));
+    let next_indexes = noted.collect::<Result<_, ViewError>>()?;
+    let before = Dumps::read(&txn.records)?.last;
+    txn.records.put(keys::DUMPS, &Dumps { last: at, before, next_session, next_indexes })
+}
+
+/// The index after the last published block of `session`. A view scans only forward, so this bisects.
+fn next_index(view: &dyn View, session: SessionId) -> Result<u64, ViewError> {
+    let key = |index| keys::block(BlockId { session, index });
+    let (mut low, mut high, mut probe) = (0, u64::MAX, 0);
+    while low < high {
+        let mut found = None;
+        scan(view, &keys::all_blocks().starting(&key(probe)).until(&key(high)), |key, _| {
+            found = keys::second(key);
+            Ok(ControlFlow::Break(()))
+        })?;
+        match found {
+            Some(index) => low = index + 1,
+            None => high = probe,
+        }
+        probe = low.midpoint(high);
+    }
+    Ok(low)
+}
+
+/// Gives `block` the reference for dumps, or renews that reference. Files may go on using a part of the
+/// block, and may be removed later.
+pub(super) fn retain(records: &Overlay<'_>, block: &BlockRef, at: Timestamp) -> Result<(), ViewError> {
+    match read(records, &keys::retained_at(block.id))? {
+        Some(RetainedAt(earlier)) => records.delete(&keys::retained(earlier, block.id))?,
+        None => extents::count_references(records, *block, 1, 0)?,
+    }
+    records.put(&keys::retained_at(block.id), &RetainedAt(at))?;
+    records.put(&keys::retained(at, block.id), block)
+}
+
+/// The number of extents that refer to a block.
+pub(super) fn extent_count(view: &dyn View, id: BlockId) -> Result<u64, ViewError> {
+    let refs = read::<Block>(view, &keys::block(id))?.map_or(0, |block| block.refs);
+    Ok(refs.saturating_sub(view.get(&keys::retained_at(id))?.is_some().into()))
 }
 
 /// The first `limit` blocks that were retained before `until`, with their keys.
@@ -74,15 +132,12 @@ pub(super) fn oldest(
     Ok(found)
 }
 
+/// Takes the reference for dumps from some of the blocks that were retained before `until`.
 pub(super) fn release(records: &Overlay<'_>, until: Timestamp) -> Result<(), ViewError> {
-    for (key, BlockRef { id, group, .. }) in oldest(records, until, RewriteStep::ITEMS_MAX)? {
+    for (key, block) in oldest(records, until, RewriteStep::ITEMS_MAX)? {
         records.delete(&key)?;
-        if let Some(block) = read::<Block>(records, &keys::block(id))?.filter(|block| block.refs > 1) {
-            records.put(&keys::block(id), &Block { refs: block.refs - 1, ..block })?;
-        } else {
-            records.delete(&keys::block(id))?;
-            records.put(&keys::reclaim(id), &Reclaim { group })?;
-        }
+        records.delete(&keys::retained_at(block.id))?;
+        extents::count_references(records, block, 0, 1)?;
     }
     Ok(())
 }
@@ -100,7 +155,7 @@ pub fn retains_blocks(view: &dyn View) -> Result<bool, ViewError> {
 /// # Errors
 /// When the view cannot be read.
 pub fn release_due(view: &dyn View, now: Timestamp) -> Result<Option<RewriteStep>, ViewError> {
-    let Dumps { last, before } = dumps(view)?;
+    let Dumps { last, before, .. } = Dumps::read(view)?;
     let until = [before, last].into_iter().find(|dump| now < dump.plus_millis(RETAINED_MS)).unwrap_or(now);
     Ok((!oldest(view, until, 1)?.is_empty()).then_some(RewriteStep::Release(until)))
 }

@@ -85,6 +85,16 @@ impl World {
         self
     }
 
+    /// Appends `count` blocks of 8 KiB.
+    fn append(&mut self, inode: InodeId, count: u8) -> &mut Self {
+        for byte in 0..count {
+            let source = ExtentSource::Block { block: self.block(&[byte; 8 << 10]), block_offset: 0 };
+            let extents = vec![Extent { offset: 0, len: 8 * K, source }];
+            self.must(Update::Publish(Publish { inode, extents, grow_to: None, append: true, mtime: None }));
+        }
+        self
+    }
+
     fn punch(&mut self, inode: InodeId, offset: u64, len: u64) -> &mut Self {
         self.must(Update::Range(RangeChange { inode, offset, len, mode: FallocateMode::Punch }));
         self
@@ -101,6 +111,22 @@ impl World {
         let old = namespace::policy_of(&self.view, dir).unwrap().own;
         self.command(Op::Rewrite(RewriteStep::Order(FilesOrder::Policy { dir, old, new }))).unwrap();
         self
+    }
+
+    /// Notes a dump, and returns the blocks that it refers to.
+    fn dump(&mut self) -> Vec<BlockId> {
+        self.command(Op::Rewrite(RewriteStep::Order(FilesOrder::Dumping))).unwrap();
+        self.block_ids()
+    }
+
+    fn block_ids(&self) -> Vec<BlockId> {
+        namespace::blocks(&self.view, None, usize::MAX).unwrap().iter().map(|block| block.id).collect()
+    }
+
+    fn release(&mut self) {
+        let due = rewrite::release_due(&self.view, Timestamp(self.now)).unwrap();
+        due.into_iter().for_each(|step| drop(self.command(Op::Rewrite(step)).unwrap()));
+        assert_eq!(check(&self.view), Vec::<String>::new());
     }
 
     fn files(&self) -> Vec<InodeId> {
@@ -293,19 +319,46 @@ fn a_move_out_of_a_directory_that_is_gone_may_have_changed_the_policy() {
 #[test]
 fn replaced_blocks_stay_for_the_last_two_dumps_but_not_for_ever() {
     let (mut world, dir, file) = World::with_file();
-    let dump =
-        |world: &mut World| world.command(Op::Rewrite(RewriteStep::Order(FilesOrder::Dumping))).unwrap();
     let due = |world: &World, days: u64| {
         rewrite::release_due(&world.view, Timestamp(world.now).plus_millis(days * 86_400_000)).unwrap()
     };
-    dump(world.fill(file, 1, 8 * K, 0));
+    world.fill(file, 1, 8 * K, 0).dump();
     assert_eq!(world.set(dir, replicas(2)).settle(), "Class 8K 2 replicas; => 1 in 16K");
     assert!(due(&world, 7).is_none() && due(&world, 8).is_some());
-    dump(&mut world);
+    world.dump();
     assert_eq!(due(&world, 0), None);
-    dump(&mut world);
-    world.command(Op::Rewrite(due(&world, 0).unwrap())).unwrap();
-    assert_eq!((world.settle(), check(&world.view)), ("=> 1 in 8K".into(), Vec::new()));
+    world.dump();
+    world.release();
+    assert_eq!(world.settle(), "=> 1 in 8K");
+}
+
+/// An append overwrites nothing, so a restore must bring back the log as it was. Later blocks are freed.
+#[test]
+fn a_log_that_grows_after_a_dump_or_after_the_upgrade_keeps_its_earlier_blocks() {
+    for is_upgrade in [false, true] {
+        let mut world = World::new(63);
+        let log = world.add(ROOT_INODE, "log", FileKind::File);
+        world.fill(log, 5, 8 * K, 8 * K).upgrade();
+        let dumped = if is_upgrade { world.block_ids() } else { world.append(log, 6).dump() };
+        world.append(log, 20).settle();
+        let kept = world.block_ids();
+        assert_eq!(kept[..kept.len() - 1], dumped);
+    }
+}
+
+#[test]
+fn a_block_that_was_replaced_in_part_outlasts_its_other_files() {
+    let (mut world, dir, file) = World::with_file();
+    let other = world.add(ROOT_INODE, "other", FileKind::Dir);
+    let dumped = world.fill(file, 1, M, 0).copy(file, M / 2, 0, other).punch(file, M / 2, M).dump();
+    let plans = world.set(other, replicas(2)).plans(9);
+    world.carry_out(&plans);
+    assert_eq!(world.set(dir, replicas(1)).plans(9).len(), 1, "the rest of the block can be rewritten");
+    assert!(world.punch(file, 0, M).block_ids().contains(&dumped[0]));
+    world.dump();
+    world.dump();
+    world.release();
+    assert!(!world.block_ids().contains(&dumped[0]));
 }
 
 #[test]
@@ -320,6 +373,10 @@ fn rewrites_among_random_commands_change_no_file() {
         let dirs: Vec<InodeId> = model.nodes.keys().copied().filter(is_dir).collect();
         for dir in [ROOT_INODE, *dice.pick(&dirs)] {
             world.set(dir, *dice.pick(&[Policy::default(), replicas(1), replicas(2), replicas(3)]));
+        }
+        if *dice.pick(&[true, false, false, false]) {
+            world.dump();
+            world.release();
         }
         let plans = world.plans(1000);
         for _ in 0..20 {

@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 use super::super::txn::Step;
 use super::super::view::corrupt;
-use super::super::{Txn, View, ViewError, keys};
+use super::super::{Txn, View, ViewError, keys, retained};
 use crate::types::{FsError, Level, Timestamp, UpdateReply};
 
 const VERSION: u8 = 1;
@@ -51,8 +51,13 @@ pub(crate) fn raise(txn: &mut Txn<'_>, at: Timestamp, to: Level) -> Step<UpdateR
     if to <= Level::FIRST {
         return Err(FsError::Invalid.into());
     }
-    if level(&txn.records)?.0 < to {
+    let from = level(&txn.records)?.0;
+    if from < to {
         txn.records.put_bytes(keys::LEVEL, encode(to, at))?;
+    }
+    // Lower levels do not note dumps, so the upgrade counts as one.
+    if from < Level::POLICIES && to >= Level::POLICIES {
+        retained::note_dump(txn, at)?;
     }
     Ok(UpdateReply::Done)
 }

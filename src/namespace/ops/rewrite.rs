@@ -31,9 +31,7 @@ impl Record for CloneCount {
 pub(crate) fn rewrite(txn: &mut Txn<'_>, at: Timestamp, step: &RewriteStep) -> Step<UpdateReply> {
     match step {
         RewriteStep::Order(FilesOrder::Policy { dir, old, new }) => set_policy(txn, *dir, *old, *new)?,
-        // An unused cluster stays empty, so that a dump can be restored into it.
-        RewriteStep::Order(FilesOrder::Dumping) if txn.founded()?.inode_count <= 1 => {}
-        RewriteStep::Order(FilesOrder::Dumping) => retained::note_dump(&txn.records, at)?,
+        RewriteStep::Order(FilesOrder::Dumping) => retained::note_dump(txn, at)?,
         RewriteStep::Swap { block, pieces } => swap(txn, at, *block, pieces)?,
         RewriteStep::Adopt(dentries) => {
             dentries.iter().try_for_each(|(dir, cookie)| adopt(txn, *dir, *cookie))?;
@@ -64,8 +62,9 @@ fn swap(txn: &mut Txn<'_>, at: Timestamp, named: BlockRef, pieces: &[SwapPiece])
     // Data servers delete the unpublished blocks of a session that has ended.
     txn.records.get(&keys::session(block.id.session))?.ok_or(FsError::SessionExpired)?;
     extents::admit(&txn.records, block.id.session, &block, named.group)?;
-    let (mut runs, mut replaced) = (Vec::<(InodeId, Extent)>::new(), BTreeMap::new());
-    let (mut before, mut is_void, mut is_dumped) = ((NO_DIR, 0), false, false);
+    let (mut runs, mut dumped) = (Vec::<(InodeId, Extent)>::new(), BTreeMap::new());
+    let (mut before, mut is_void) = ((NO_DIR, 0), false);
+    let dumps = retained::Dumps::read(&txn.records)?;
     for &SwapPiece { inode, clone_count: counted, offset, len, was, block_offset } in pieces {
         let new = extents::checked(
             &Extent { offset, len, source: ExtentSource::Block { block, block_offset } },
@@ -79,9 +78,10 @@ fn swap(txn: &mut Txn<'_>, at: Timestamp, named: BlockRef, pieces: &[SwapPiece])
         let Some(old) = range_now(&txn.records, inode, &new)?.filter(|old| copied(old) == Some(was)) else {
             continue;
         };
-        if let ExtentSource::Block { block, .. } = old.source {
-            is_dumped |= retained::is_dumped(&txn.records, &file, at)?;
-            replaced.insert(block.id, block);
+        if let ExtentSource::Block { block, .. } = old.source
+            && dumps.need(&file, block.id, at)
+        {
+            dumped.insert(block.id, block);
         }
         match runs.last_mut() {
             Some((last, run)) if *last == inode && continues(run, &new) => run.len += len,
@@ -97,6 +97,7 @@ fn swap(txn: &mut Txn<'_>, at: Timestamp, named: BlockRef, pieces: &[SwapPiece])
         }
         return Ok(());
     }
+    dumped.values().try_for_each(|block| retained::retain(&txn.records, block, at))?;
     for (inode, mut run) in runs {
         // An earlier step may have swapped in the bytes before these.
         let (near, _) = extents::touching(&txn.records, inode, run.offset.saturating_sub(1), run.offset, 1)?;
@@ -108,9 +109,6 @@ fn swap(txn: &mut Txn<'_>, at: Timestamp, named: BlockRef, pieces: &[SwapPiece])
         edit.insert(run)?;
         edit.settle()?;
         txn.with_inode(inode, |file| file.home = file.home.filter(|_| !is_first).or(Some(named.group)))?;
-    }
-    if is_dumped {
-        replaced.values().try_for_each(|block| retained::retain(&txn.records, block, at))?;
     }
     Ok(())
 }

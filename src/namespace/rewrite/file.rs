@@ -1,4 +1,5 @@
-//! Plans the rewrites of one file, in two passes: count what it uses of each block, then judge each window.
+//! Plans the rewrites of one file. A first pass counts the bytes that the file uses of each block, and a
+//! second pass judges each window.
 //!
 //! Holds: each call reads a bounded number of extents. Memory grows only with the extents whose blocks have
 //! several references.
@@ -9,8 +10,7 @@ use std::collections::btree_map::Entry;
 use super::super::lookup::inode_of;
 use super::super::ops::rewrite::clone_count;
 use super::super::policies::Policies;
-use super::super::records::{Block, read};
-use super::super::{View, ViewError, extents, keys};
+use super::super::{View, ViewError, extents, retained};
 use super::plan::{Part, Rewrite, short_len};
 use super::rules::{Target, block_of, choose};
 use super::search::has_data;
@@ -112,10 +112,8 @@ impl FileScan {
             let ExtentSource::Block { block, block_offset } = extent.source else { continue };
             let uses = match self.blocks.entry(block.id) {
                 Entry::Occupied(known) => known.into_mut(),
-                Entry::Vacant(free) => match read::<Block>(view, &keys::block(block.id))? {
-                    Some(Block { refs: refs @ 2.., .. }) => {
-                        free.insert(Uses { refs, live: 0, ranges: Vec::new(), is_private: false })
-                    }
+                Entry::Vacant(free) => match retained::extent_count(view, block.id)? {
+                    refs @ 2.. => free.insert(Uses { refs, live: 0, ranges: Vec::new(), is_private: false }),
                     _ => continue,
                 },
             };
@@ -146,7 +144,7 @@ impl FileScan {
         let (mut private, mut shared) = (Vec::new(), Vec::new());
         for extent in there.into_iter().filter(|extent| extent.source != ExtentSource::Zero) {
             match block_of(&extent).and_then(|block| Some((*block, self.blocks.get(&block.id)?))) {
-                // The window before has reported it.
+                // The window before has reported this extent.
                 Some((_, uses)) if !uses.is_private && extent.offset < start => {}
                 Some((block, uses)) if !uses.is_private => {
                     let is_suspect = target.flaw(&block, uses.live).is_some();

@@ -1,9 +1,8 @@
 //! The plan for one new block: which ranges of files it holds, and the steps that swap it in.
 
 use super::super::ops::rewrite::{clone_count, copied, range_now};
-use super::super::records::{Block, read};
 use super::super::routes::Routes;
-use super::super::{View, ViewError, keys};
+use super::super::{View, ViewError, retained};
 use super::rules::Reason;
 use crate::types::{BlockId, BlockRef, Extent, InodeId, RewriteStep, StorageClass, SwapPiece};
 
@@ -35,14 +34,14 @@ pub struct Rewrite {
 }
 
 impl Rewrite {
-    /// Call this once, right before the copy: it looks up the groups of the old blocks. None if a clone has
-    /// made the plan useless.
+    /// The plan with the present groups of its old blocks; none if a clone has made the plan useless. Call
+    /// this once, right before the copy.
     ///
     /// # Errors
     /// When the view cannot be read.
     pub fn confirm(mut self, view: &dyn View) -> Result<Option<Self>, ViewError> {
         if let Some((id, refs)) = self.shared
-            && read::<Block>(view, &keys::block(id))?.is_none_or(|block| block.refs > refs)
+            && retained::extent_count(view, id)? > refs
         {
             return Ok(None);
         }
@@ -51,8 +50,7 @@ impl Rewrite {
         }
         let mut routes = Routes::new(view);
         for part in &mut self.parts {
-            // A survey may be old, and other files move the same counter. So for a shared block its
-            // references tell of clones until now.
+            // The plan for a shared block has no counts yet: its references have shown that no clone came.
             let count = clone_count(view, part.inode)?;
             if std::mem::replace(&mut part.clone_count, count) != count && self.shared.is_none() {
                 return Ok(None);
