@@ -72,6 +72,8 @@ pub fn owned_records(
 pub struct Owned {
     session: SessionId,
     grant: Grant,
+    /// The first id that was reserved for the grant. The servers may not know the inodes from this one on.
+    first_id: u64,
     inodes: BTreeSet<InodeId>,
     records: BTreeMap<Key, Bytes>,
     len: usize,
@@ -82,7 +84,7 @@ impl Owned {
     #[must_use]
     pub const fn new(session: SessionId, number: u64) -> Self {
         let grant = Grant { number, ids: 0..0 };
-        Self { session, grant, inodes: BTreeSet::new(), records: BTreeMap::new(), len: 0 }
+        Self { session, grant, first_id: u64::MAX, inodes: BTreeSet::new(), records: BTreeMap::new(), len: 0 }
     }
 
     /// Runs an update. `None`: the update needs more than is owned, and nothing has changed. An inode that
@@ -178,7 +180,21 @@ impl Owned {
 
     /// Takes new ids that the cluster has reserved.
     pub fn set_ids(&mut self, ids: Range<u64>) {
+        self.first_id = ids.clone().take(1).fold(self.first_id, u64::min);
         self.grant.ids = ids;
+    }
+
+    /// The inode whose policy holds for `inode`, and that the servers know. An inode that was made under the
+    /// grant has no policy of its own, because a new policy ends the grant.
+    #[must_use]
+    pub fn policy_source(&self, mut inode: InodeId) -> InodeId {
+        while inode.0 >= self.first_id
+            && let Ok(Some(made)) = super::lookup::inode_of(self, inode)
+            && made.parent != super::policies::NO_DIR
+        {
+            inode = made.parent;
+        }
+        inode
     }
 
     /// The number of owned inodes.

@@ -118,6 +118,13 @@ async fn new_files_follow_at_once_and_moved_ones_later() {
     client.put(&content_of("", LEN)[..], "/a/b/put", PutOptions::default()).await.unwrap();
     becomes(&client, "/a/b/written", "2", 4).await;
     becomes(&client, "/a/b/put", "2", 4).await;
+    // In the write-back mode, the first blocks are stored before the servers know the file.
+    let owner = cluster.client().await;
+    assert!(owner.start_write_back());
+    owner.mkdir_all("/a/b/c/d", 0o755).await.unwrap();
+    write(&owner, "/a/b/c/d/owned").await;
+    becomes(&client, "/a/b/c/d/owned", "2", 4).await;
+    owner.close().await;
     run(&cluster, "workers resume rewrite").unwrap();
     run(&cluster, "fs mv /file /a/b/file").unwrap();
     becomes(&client, "/a/b/file", "2", 4).await;
