@@ -1,5 +1,5 @@
-//! What the leader knows beside the map when it plans moves, and what follows from it without a choice: the
-//! job that a group needs, and how much the servers can hold.
+//! The facts that the leader plans moves from, beside the map. They tell which job a group needs, and how
+//! much the servers can hold.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use crate::types::{
 };
 
 /// The fullness of a server without free space.
-const FULL: u64 = 1_000_000;
+pub(super) const FULL: u64 = 1_000_000;
 /// Servers whose fullness differs by more than this, 4 %, are rebalanced.
 pub(super) const GAP_MAX: u64 = FULL / 25;
 

@@ -45,11 +45,22 @@ pub fn form_groups_in(
         group.members.len() >= replica_count && group.members.iter().all(|m| is_up.contains(m))
     };
     let whole = map.groups_of(class).filter(is_whole).filter(counts);
-    let mut groups: Vec<BTreeSet<NodeId>> = whole.map(|g| map.stayers(g).iter().copied().collect()).collect();
-    let mut group_counts: BTreeMap<NodeId, usize> = BTreeMap::new();
-    groups.iter().flatten().for_each(|node| *group_counts.entry(*node).or_default() += 1);
-
     let wanted = wanted_per_node(up.len(), replica_count);
+    let (mut groups, mut served_count) = (Vec::<BTreeSet<NodeId>>::new(), 0);
+    let mut group_counts: BTreeMap<NodeId, usize> = BTreeMap::new();
+    for stayers in whole.map(|group| map.stayers(group)) {
+        for node in stayers {
+            let count = group_counts.entry(*node).or_default();
+            *count += 1;
+            served_count += usize::from(*count == wanted);
+        }
+        // The leader asks at every tick, and a large cluster has far more groups than it needs here.
+        if served_count == up.len() {
+            return Vec::new();
+        }
+        groups.push(stayers.iter().copied().collect());
+    }
+
     let mut id =
         map.groups_of(class).next_back().map_or(*class.group_ids().start(), |last| last.group).next();
     let mut new = Vec::new();

@@ -7,17 +7,23 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::facts::{Facts, GAP_MAX, Size, domain_count};
-use crate::types::{BLOCK_LEN_MAX, ClusterMap, Group, GroupId, Job, NodeId, StorageClass, UpkeepStep};
+use super::facts::{FULL, Facts, GAP_MAX, Size, domain_count};
+use crate::types::{
+    BLOCK_LEN_MAX, ClusterMap, DomainLabel, Group, GroupId, Job, NodeId, StorageClass, UpkeepStep,
+};
 
 /// Most moves in one plan, so that its command stays small.
 const MOVES_MAX: usize = 256;
+/// A plan ends after this many groups that wait for a busy server, because each costs a look at all servers.
+const WAITING_MAX: usize = 256;
 /// Most splits in one plan: each is a command that reads all groups.
 const SPLITS_MAX: usize = 16;
-/// Most groups that one server fetches at a time. More endangered groups wait for no more than these.
+/// Most groups that one server fetches at a time. So an urgent repair waits for at most this many groups.
 const INCOMING_MAX: usize = 8;
 /// The same for a rebalance, which leaves places free for repairs.
 const INCOMING_REBALANCED_MAX: usize = 4;
+/// While the emptiest server is busy, a repair uses other servers up to this fullness: 90 %.
+const SPARE_FULLNESS_MAX: u64 = FULL / 10 * 9;
 /// A move takes at most a fiftieth of a member's space: half of the gap that a rebalance leaves.
 const STEPS_PER_SERVER: u64 = 50;
 /// Most bytes of a move away from a full server, for which writers wait: half a second at the default rate.
@@ -33,7 +39,7 @@ pub struct Plan {
     pub splits: Vec<(GroupId, u8)>,
     /// Groups that need another stayer, for which no server has room.
     pub homeless: BTreeSet<GroupId>,
-    /// Bytes that had to move, before this plan, for all servers to be equally full.
+    /// Bytes that must move until all servers are equally full, the moves of this plan included.
     pub uneven_len: u64,
 }
 
@@ -59,8 +65,8 @@ pub fn plan(map: &ClusterMap, facts: &Facts) -> Plan {
     planner.plan
 }
 
-/// The groups that `node` is leaving, with it as a stayer again in place of the newest one. Coded groups
-/// complete their moves, because the map does not say which shard a leaver has.
+/// Makes `node` a stayer again in the groups that it is leaving; their newest stayer leaves instead. Coded
+/// groups complete their moves, because the map does not say which shard a leaver has.
 #[must_use]
 pub fn call_back(map: &ClusterMap, node: NodeId) -> Vec<Group> {
     let back = |group: &Group| {
@@ -71,8 +77,8 @@ pub fn call_back(map: &ClusterMap, node: NodeId) -> Vec<Group> {
     map.groups.values().filter_map(back).collect()
 }
 
-/// The groups with their best `replica_count` stayers first: to be committed before the number of replicas
-/// is lowered. Otherwise the same servers would leave all their groups.
+/// Puts the best `replica_count` stayers of each group first, and returns the groups that change. The leader
+/// commits them before it lowers the number of replicas: otherwise the same servers would leave all groups.
 #[must_use]
 pub fn thin_out(map: &ClusterMap, facts: &Facts, replica_count: u8) -> Vec<Group> {
     let mut planner = Planner::new(map, facts);
@@ -107,7 +113,7 @@ pub fn newcomers<'g>(map: &ClusterMap, group: &'g Group) -> &'g [NodeId] {
     if is_coded(group) { stayers } else { &stayers[stayers.len().saturating_sub(1)..] }
 }
 
-/// `group` with `old` as a leaver, and `new` as its last stayer; in a coded group, in the place of `old`.
+/// Makes `old` a leaver and `new` the last stayer. In a coded group, `new` takes the place of `old`.
 fn with_stayer(map: &ClusterMap, group: &Group, new: NodeId, old: Option<NodeId>) -> Group {
     let (stayers, leavers) = group.members.split_at(map.stayers(group).len());
     let place = stayers.iter().position(|node| Some(*node) == old).filter(|_| is_coded(group));
@@ -124,6 +130,10 @@ struct Planner<'a> {
     kept: BTreeMap<NodeId, u64>,
     /// Number of groups that each server fetches.
     incoming: BTreeMap<NodeId, usize>,
+    /// The servers that had room at the start of the plan, by failure domain.
+    roomy: BTreeMap<Option<&'a DomainLabel>, Vec<NodeId>>,
+    /// Number of groups that have found their server busy.
+    waiting_count: usize,
     /// Groups that the plan moves or splits.
     planned: BTreeSet<GroupId>,
     plan: Plan,
@@ -143,11 +153,20 @@ impl<'a> Planner<'a> {
                 *incoming.entry(*node).or_default() += 1;
             }
         }
-        Self { map, facts, kept, incoming, planned: BTreeSet::new(), plan: Plan::default() }
+        let (roomy, planned, plan) = Default::default();
+        let mut planner = Self { map, facts, kept, incoming, roomy, waiting_count: 0, planned, plan };
+        for &node in facts.takers.keys() {
+            if planner.has_room(node, 1) {
+                planner.roomy.entry(planner.domain(node)).or_default().push(node);
+            }
+        }
+        planner
     }
 
     fn is_complete(&self) -> bool {
-        self.plan.moves.len() >= MOVES_MAX || self.plan.splits.len() >= SPLITS_MAX
+        self.plan.moves.len() >= MOVES_MAX
+            || self.plan.splits.len() >= SPLITS_MAX
+            || self.waiting_count >= WAITING_MAX
     }
 
     fn kept(&self, node: NodeId) -> u64 {
@@ -172,13 +191,17 @@ impl<'a> Planner<'a> {
         self.facts.takers.get(&node).is_some_and(|space| space.free == 0)
     }
 
+    fn domain(&self, node: NodeId) -> Option<&'a DomainLabel> {
+        self.map.data.get(&node).map(|server| &server.domain)
+    }
+
     /// The number of stayers of `group` in the failure domain of `node`, without `except`.
     fn neighbours(&self, group: &Group, node: NodeId, except: Option<NodeId>) -> usize {
-        let domain = |node: &NodeId| self.map.data.get(node).map(|server| &server.domain);
+        let domain = self.domain(node);
         self.map
             .stayers(group)
             .iter()
-            .filter(|other| Some(**other) != except && domain(other) == domain(&node))
+            .filter(|other| Some(**other) != except && self.domain(**other) == domain)
             .count()
     }
 
@@ -204,7 +227,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Takes evicted members out of an empty group whose class is too wide for the cluster. Otherwise a class
-    /// that was used once would keep servers from being removed. False if the group is not such a one.
+    /// that was used once would keep servers from being removed. False if the group does not shrink.
     fn shrink(&mut self, group: &Group) -> bool {
         let class = group.group.class();
         let stays = |node: &NodeId| {
@@ -221,38 +244,53 @@ impl<'a> Planner<'a> {
         shrinks
     }
 
+    /// The servers that may take the place of `old` in `group`.
+    fn candidates(&self, group: &Group, job: Job, old: Option<NodeId>) -> Vec<NodeId> {
+        // A replica in a shared domain is better than none, so only a rebalance insists on another domain.
+        let is_in_good_domain = |node: &NodeId| {
+            job != Job::Rebalance
+                || old.is_some_and(|from| {
+                    self.neighbours(group, *node, old) < self.neighbours(group, from, old)
+                })
+        };
+        let mut nodes: Vec<NodeId> = if self.facts.size(group.group).len == 0 {
+            self.facts.takers.keys().copied().filter(is_in_good_domain).collect()
+        } else {
+            self.roomy.values().filter(|domain| is_in_good_domain(&domain[0])).flatten().copied().collect()
+        };
+        nodes.retain(|node| !group.members.contains(node) && group.members.len() < Group::MEMBERS_MAX);
+        let leavers = group.members[self.map.stayers(group).len()..].iter().copied();
+        nodes.extend(leavers.filter(|node| self.facts.takers.contains_key(node) && is_in_good_domain(node)));
+        nodes
+    }
+
     /// Gives a group one of the stayers that it needs.
     fn mend(&mut self, group: &Group) {
         let Some((job, old)) = self.vacancy(group) else { return };
         let len = self.facts.size(group.group).len;
         let is_leaver = |node: NodeId| group.members.contains(&node);
-        // A replica in a shared domain is better than none, so only a rebalance insists on another domain.
-        let may_join = |node: &NodeId| {
-            !self.map.stayers(group).contains(node)
-                && (is_leaver(*node) || group.members.len() < Group::MEMBERS_MAX)
-                && (job != Job::Rebalance
-                    || old.is_some_and(|from| {
-                        self.neighbours(group, *node, old) < self.neighbours(group, from, old)
-                    }))
-        };
-        let candidates: Vec<NodeId> = self.facts.takers.keys().copied().filter(may_join).collect();
+        let candidates = self.candidates(group, job, old);
         let step = self.step(group);
         if candidates.iter().any(|node| self.has_room(*node, step)) && self.split(group, step) {
             return;
         }
-        // A leaver has the replicas already, but perhaps another shard. Two full servers must not take turns.
+        // A leaver needs no room, because it has the replicas. But it may have another shard; and if `old` is
+        // full too, the two servers would replace each other for ever.
         let needs_room =
             |node: NodeId| !is_leaver(node) || is_coded(group) || old.is_some_and(|old| self.is_full(old));
         let successor = old.and_then(|old| self.facts.orders.drains.get(&old)?.successor);
         let fitting =
             candidates.iter().copied().filter(|node| !needs_room(*node) || self.has_room(*node, len));
+        let is_busy = |node: NodeId| len > 0 && self.incoming(node) >= INCOMING_MAX;
         let best = fitting.min_by_key(|&node| {
-            let shares = self.neighbours(group, node, old);
-            (shares, !is_leaver(node), Some(node) != successor, self.fullness(node, len), self.kept(node))
+            let (shares, fullness) = (self.neighbours(group, node, old), self.fullness(node, len));
+            // Only a repair is so urgent that its bytes may have to move a second time.
+            let is_spare = job == Job::Repair && !is_busy(node) && fullness <= SPARE_FULLNESS_MAX;
+            (shares, !is_leaver(node), Some(node) != successor, !is_spare, fullness, self.kept(node), node)
         });
         match best {
-            Some(new) if len == 0 || self.incoming(new) < INCOMING_MAX => self.assign(group, new, old),
-            Some(_) => {}
+            Some(new) if is_busy(new) => self.waiting_count += 1,
+            Some(new) => self.assign(group, new, old),
             None => {
                 // Smaller parts may fit where the whole group does not.
                 let half = (len / 2).max(BLOCK);
@@ -321,10 +359,16 @@ impl<'a> Planner<'a> {
             if self.fullness(from, 0) <= self.fullness(targets[0], 0).saturating_add(GAP_MAX) {
                 return;
             }
-            // The emptiest server may be in all groups of this one: then a server in between takes a group.
+            // The emptiest server may be in all groups of `from`: then a server in between takes a group.
             let emptier =
                 targets.iter().take_while(|to| self.fullness(**to, 0) + GAP_MAX / 2 < self.fullness(from, 0));
-            let mut offers = emptier.filter_map(|&to| Some((self.offer(&movable[&from], from, to)?, to)));
+            // A rack with larger disks stays emptier for good, so each domain is judged only once.
+            let (groups, mut judged) = (&movable[&from], BTreeMap::new());
+            let welcome = emptier.filter(|&&to| {
+                let takes_any = || groups.iter().any(|group| self.keeps_apart(group, from, to));
+                *judged.entry(self.domain(to)).or_insert_with(takes_any)
+            });
+            let mut offers = welcome.filter_map(|&to| Some((self.offer(groups, from, to)?, to)));
             let Some(((group, step), to)) = offers.next() else {
                 movable.remove(&from);
                 continue;
@@ -338,6 +382,11 @@ impl<'a> Planner<'a> {
                 targets = self.emptiest_first();
             }
         }
+    }
+
+    /// True if the move puts no more stayers into one failure domain than there are now.
+    fn keeps_apart(&self, group: &Group, from: NodeId, to: NodeId) -> bool {
+        self.neighbours(group, to, Some(from)) <= self.neighbours(group, from, Some(from))
     }
 
     fn emptiest_first(&self) -> Vec<NodeId> {
@@ -364,7 +413,7 @@ impl<'a> Planner<'a> {
                 && !group.members.contains(&to)
                 && self.has_room(to, moved)
                 && self.fullness(to, moved).saturating_add(margin) <= self.fullness(from, 0)
-                && self.neighbours(group, to, Some(from)) <= self.neighbours(group, from, Some(from))
+                && self.keeps_apart(group, from, to)
         };
         let best = groups.iter().copied().filter(helps).min_by_key(|g| (len(g).max(step), Reverse(len(g))));
         best.map(|group| (group, step))

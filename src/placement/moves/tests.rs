@@ -202,6 +202,24 @@ fn the_most_endangered_group_is_repaired_first() {
     assert_eq!(plan(&world.map, &world.facts).moves, []);
 }
 
+/// An empty server is the best place for every group, but one server alone would repair slowly.
+#[test]
+fn a_repair_uses_all_servers_with_room_to_spare_and_a_drain_only_the_emptiest() {
+    for (is_lost, percent, fetchers) in [(true, 50, 3), (true, 95, 1), (false, 50, 1)] {
+        let groups =
+            (1..=100).flat_map(|id| [group(id, &[101, 102, 103]), group(100 + id, &[104, 105, 107])]);
+        let map = map_of(&["a", "b", "c", "d", "e", "f", "g"]);
+        let mut world = World::of(map, groups.collect(), TOTAL / 10_000 * percent);
+        set_state(&mut world.map, NodeId(107), NodeState::Suspect);
+        if is_lost {
+            world.lose(101)
+        } else {
+            world.drain(101, None)
+        }
+        assert_eq!(plan(&world.map, &world.facts).moves.len(), fetchers * INCOMING_MAX, "{percent} %");
+    }
+}
+
 #[test]
 fn without_room_a_lost_server_stays_in_its_groups() {
     let mut world = World::new(&["a", "b", "c"], 3, 50);
@@ -269,11 +287,14 @@ fn a_thousand_servers() {
         codec::encode(&world.map).unwrap().len(),
         world.stored(101) >> 20
     );
-    let measure = |what: &str, world: &mut World| {
+    let time = |what: &str, world: &mut World| {
         world.report();
         let began = std::time::Instant::now();
         let count = plan(&world.map, &world.facts).moves.len();
         println!("{what}: a plan of {count} moves takes {:?}", began.elapsed());
+    };
+    let measure = |what: &str, world: &mut World| {
+        time(what, world);
         world.settle();
         println!("{what}: {} MiB moved, gap {}", std::mem::take(&mut world.moved) >> 20, world.gap());
         assert!(world.gap() <= GAP_MAX);
@@ -286,4 +307,20 @@ fn a_thousand_servers() {
     let began = std::time::Instant::now();
     assert!(super::super::choose(&world.map, 1, 7, &[]).is_some());
     println!("the choice of a group takes {:?}", began.elapsed());
+    let began = std::time::Instant::now();
+    let count = form_groups(&world.map).len();
+    println!("finding {count} missing groups takes {:?}", began.elapsed());
+
+    // In these cases no group can move, so nothing ends the search early.
+    world.map.layout.replica_count = 4;
+    world.facts.copying = world.map.groups.keys().copied().collect();
+    time("a fourth replica while all servers are busy", &mut world);
+    let mut map = map_of(&Vec::from_iter((0..1000).map(|i| ["a", "b", "c"][i % 3])));
+    for server in map.data.values_mut() {
+        server.capacity.total = if server.domain.0 == "c" { 400 << 30 } else { 200 << 30 };
+    }
+    map.data.pop_last();
+    let members = |i: u64| [0, 1, 2].map(|rack| 101 + (i + i / 333 * rack) % 333 * 3 + rack);
+    let groups = (0..100_000).map(|i| group(i + 1, &members(i.into())));
+    time("one of three racks has larger disks", &mut World::of(map, groups.collect(), 100 * BLOCK));
 }
