@@ -2,6 +2,8 @@
 
 use std::time::Instant;
 
+use pohmelfs::client::Client;
+
 use super::*;
 use crate::common::rounds;
 use crate::common::small_disk::SmallDisk;
@@ -20,55 +22,79 @@ async fn on_small_disks(mib: usize) -> Option<(Vec<SmallDisk>, Cluster, usize)> 
     Some((disks, cluster, new))
 }
 
-/// Prints what writers notice. `POHMELFS_ROUNDS` multiplies the size of the disks.
+/// Writes files of 1 MiB until the cluster is full.
+async fn fill_up(client: &Client) -> Files {
+    for count in 0.. {
+        let name = format!("/{count}");
+        if let Err(error) = client.write(&name, content_of(&name, 1 << 20)).await {
+            assert_eq!(error.fs(), Some(pohmelfs::types::FsError::NoSpace));
+            return Files(count, 1 << 20);
+        }
+    }
+    unreachable!("the disks are small")
+}
+
+/// Writes the same small file without a rest until `end`, so that the disks hardly fill. Prints the rate.
+async fn write_until(client: &Client, what: &str, end: impl Future<Output = ()>) {
+    let (began, mut count, mut longest) = (Instant::now(), 0, Duration::ZERO);
+    let writes = async {
+        loop {
+            let call = Instant::now();
+            client.write("/again", [7; 6000]).await.unwrap();
+            (count, longest) = (count + 1, longest.max(call.elapsed()));
+        }
+    };
+    tokio::select! { () = end => {} () = writes => {} }
+    let time = began.elapsed();
+    let rate = f64::from(count) / time.as_secs_f64();
+    println!("{what}: {rate:.0} writes/s for {time:.1?}, the longest {longest:.2?}");
+}
+
+/// Prints the figures of `docs/data-servers.md`. `POHMELFS_ROUNDS` multiplies the size of the disks.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "measures: run it with --no-capture"]
 async fn writers_go_on_during_a_rebalance() {
-    let mib = 100 * rounds(1);
-    let Some((_disks, mut cluster, new)) = on_small_disks(mib).await else { return };
-    let files = Files(mib * 8 / 10, 1 << 20).write(&cluster).await;
-    let client = cluster.client().await;
-    // Writes the same small file without a rest, so that the disks hardly fill.
-    let write_until = async |what: &str, end: &mut (dyn Future<Output = ()> + Unpin)| {
-        let (began, mut count, mut longest) = (Instant::now(), 0, Duration::ZERO);
-        let writes = async {
-            loop {
-                let call = Instant::now();
-                client.write("/again", [7; 6000]).await.unwrap();
-                (count, longest) = (count + 1, longest.max(call.elapsed()));
-            }
+    let (mib, a_while) = (100 * rounds(1), || tokio::time::sleep(Duration::from_secs(4)));
+    for percent in [80, 100] {
+        let Some((_disks, mut cluster, new)) = on_small_disks(mib).await else { return };
+        let client = cluster.client().await;
+        let files = if percent < 100 {
+            let files = Files(mib * percent / 100, 1 << 20).write(&cluster).await;
+            write_until(&client, "before", a_while()).await;
+            files
+        } else {
+            fill_up(&client).await
         };
-        tokio::select! { () = end => {} () = writes => {} }
-        let time = began.elapsed();
+        let began = Instant::now();
+        cluster.nodes[new].start();
+        until("room", async || client.write("/first", vec![7; 1 << 20]).await.map_err(|e| e.to_string()))
+            .await;
+        println!("{percent} % of {mib} MiB: a write succeeds {:.1?} after the start", began.elapsed());
+        work(&cluster, "rebalance", |work| work.state == "running").await;
+        write_until(&client, "during", work(&cluster, "rebalance", |work| work.state == "idle")).await;
+        let took = began.elapsed();
+        work(&cluster, "hand_over", |work| work.state == "idle").await;
+        write_until(&client, "after", a_while()).await;
+        let (mut stored, mut moved) = (Vec::new(), 0);
+        for node in cluster.data() {
+            let lens = block_files(&node.dir).into_iter().flat_map(|path| path.metadata());
+            stored.push(lens.filter(|file| file.len() > 1 << 20).count());
+            moved += node.status().await.unwrap().data.unwrap().counters.mended;
+        }
         println!(
-            "{what}: {:.0} writes/s for {time:.1?}, the longest {longest:.2?}",
-            f64::from(count) / time.as_secs_f64()
+            "{stored:?} MiB after {took:.1?}; {moved} blocks moved, {} for equal shares",
+            files.0 * 3 / 4
         );
-    };
-    write_until("before", &mut Box::pin(tokio::time::sleep(Duration::from_secs(4)))).await;
-    cluster.nodes[new].start();
-    work(&cluster, "rebalance", |work| work.state == "running").await;
-    write_until(
-        "during the rebalance",
-        &mut Box::pin(work(&cluster, "rebalance", |work| work.state == "idle")),
-    )
-    .await;
-    files.compare(&client).await;
+        files.compare(&client).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_cluster_takes_writes_again_when_a_server_joins() {
     let Some((_disks, mut cluster, new)) = on_small_disks(40 * rounds(1)).await else { return };
     let client = cluster.client().await;
+    let Files(count, _) = fill_up(&client).await;
     let write = async |name: String| client.write(&name, content_of(&name, 1 << 20)).await;
-    let mut count = 0;
-    let error = loop {
-        match write(format!("/{count}")).await {
-            Ok(()) => count += 1,
-            Err(error) => break error,
-        }
-    };
-    assert_eq!(error.fs(), Some(pohmelfs::types::FsError::NoSpace));
     let began = Instant::now();
     cluster.nodes[new].start();
     until("room", async || write(format!("/{count}")).await.map_err(|error| error.to_string())).await;

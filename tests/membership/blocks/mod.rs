@@ -5,6 +5,7 @@ mod classes;
 mod compaction;
 mod directories;
 mod drain;
+mod older;
 mod policies;
 mod repair;
 

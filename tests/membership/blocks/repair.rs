@@ -11,7 +11,8 @@ async fn servers_are_lost_one_after_the_other_under_load() {
     let mut cluster = start(3, 5).await;
     let round_count = rounds(2).min(5);
     let files = Files(4 * round_count * round_count, 1 << 20).write(&cluster).await;
-    let load = steady_load(&cluster).await;
+    let (load, names) = (steady_load(&cluster).await, Load::creators(&cluster, "/names", 1).await);
+    names.set_rest(Duration::from_millis(50));
     for victim in cluster.data_indexes().take(round_count) {
         let len: u64 =
             block_files(&cluster.nodes[victim].dir).iter().flat_map(|f| f.metadata()).map(|m| m.len()).sum();
@@ -38,6 +39,7 @@ async fn servers_are_lost_one_after_the_other_under_load() {
         join(&mut cluster).await;
     }
     load.finish(&cluster).await.assert_clean("load while servers were lost");
+    names.finish(&cluster).await.assert_clean("small files while servers were lost");
     whole(&cluster, 3).await;
     cluster.same_state().await;
 }
@@ -106,6 +108,11 @@ async fn the_number_of_replicas_changes_under_load() {
     refused(&cluster, "policy set --replicas 4", "4 replicas need 4 data servers");
     refused(&cluster, "policy set --replicas 2 --write-rule 3", "choose 1 to 2");
     run(&cluster, "policy set --replicas 1").unwrap();
+    until("a note about the configuration", async || {
+        let notes = cluster.cluster_status().await?.notes.concat();
+        if notes.contains("the configuration says replicas = 3") { Ok(()) } else { Err(notes) }
+    })
+    .await;
     assert!(run(&cluster, "policy get").unwrap().contains("\nwrite rule  1 "));
     stored(&cluster, whole(&cluster, 1).await).await;
     let load = steady_load(&cluster).await;
