@@ -37,7 +37,7 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 const BATCH: usize = 8;
 /// Time between two passes if nothing calls for one earlier.
 const PERIOD: Duration = Duration::from_secs(600);
-/// The same while blocks wait for their stayers.
+/// Time between two passes while blocks wait for their stayers.
 const RETRY_PERIOD: Duration = Duration::from_secs(20);
 
 /// Runs this task until the server stops.
@@ -55,7 +55,7 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
         };
         pause = match outcome {
             Ok(left) => {
-                worker.say(format!("waits; {left} blocks that belong elsewhere are not whole there yet"));
+                worker.say(format!("waits; {left} blocks stay until their new servers have them"));
                 if left > 0 { RETRY_PERIOD } else { PERIOD }
             }
             Err(RpcError::Refused { .. }) => {
@@ -138,8 +138,8 @@ impl Pass<'_> {
         core.hand_over.say("gives up blocks that belong elsewhere");
         core.marked.lock().extend(blocks.iter().map(|block| block.id));
         let mut proven = blocks.to_vec();
-        // The first question spares the reads while a stayer lacks a block. The last one finds replicas that
-        // could be read, but lie in a directory that has failed.
+        // Only the second question reads the replicas. The first one saves that while a stayer lacks a block.
+        // The third one finds replicas that could be read, but lie in a directory that has failed.
         for deep in [false, true, false] {
             if proven.is_empty() {
                 break;

@@ -58,7 +58,7 @@ pub(super) async fn read(core: &Core, block: BlockRef, offset: u32, len: u32) ->
 /// Computes the bytes of `shard` from the other shards of `block`.
 pub(super) async fn rebuild(core: &Core, block: BlockRef, shard: BlockRef) -> Result<Bytes, RpcError> {
     let bytes = match read(core, block, 0, block.len).await {
-        // Shards are seldom damaged in the same place.
+        // Too many shards are damaged, but seldom in the same place: try each sector by itself.
         Err(RpcError::BlockCorrupt { .. }) => {
             let mut sectors = Vec::new();
             for (start, len) in block.cut(0, block.len) {
@@ -172,7 +172,7 @@ async fn read_shard(
     if searches && let Some(bytes) = search::relay(core, shard, offset, len).await? {
         return Ok(bytes);
     }
-    // After a search too, because the shard may have moved to this server meanwhile.
+    // This server is tried after a search too, because the shard may have moved here meanwhile.
     let here = read_here(core, shard, range).await;
     let map = core.map();
     match map.keeper(&shard).filter(|keeper| keeper.node != core.node && keeper.state.answers()) {

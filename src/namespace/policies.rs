@@ -3,7 +3,7 @@
 //! A directory inherits each value from the nearest directory above that sets it. A file follows the
 //! directory in its field `parent`. That field is [`NO_DIR`] in files from before level 3, and after a change
 //! of the names of a file with several names; the rewriter then finds a directory that adopts the file.
-//! Holds: a file with names follows no directory in which it has none.
+//! Holds: a file that has names follows only a directory that contains one of them.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -16,7 +16,7 @@ use crate::types::{Erasure, InodeId, Layout, Policy, PolicyOf, ROOT_INODE, Stora
 
 /// The `parent` of a file whose directory is not known.
 pub(super) const NO_DIR: InodeId = InodeId(0);
-/// A longer way to the root is a circle in a damaged state.
+/// Only a damaged state, in which directories form a circle, has a longer way to the root.
 const DEPTH_MAX: usize = 1 << 24;
 
 impl Record for Policy {
@@ -63,7 +63,7 @@ pub(super) fn losses_max(class: StorageClass, cluster: Layout) -> usize {
     usize::from(class.width().unwrap_or(cluster.replica_count)).saturating_sub(class.needed())
 }
 
-/// Orders policies by the servers that their files may lose: at worst, and while they are not cold.
+/// Ranks a policy: how many servers its files may lose at any age, and how many before they are cold.
 pub(super) fn safety(policy: Policy, cluster: Layout) -> (usize, usize) {
     let warm = losses_max(policy.class(), cluster);
     match policy.erasure {

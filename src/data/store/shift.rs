@@ -90,7 +90,7 @@ impl BlockStore {
         self.is_drained(index) && named.all(|m| m.directory != own.directory)
     }
 
-    /// Begins the drain of a directory, or calls it off. Either outlasts a restart, if the directory can be
+    /// Begins the drain of a directory, or calls it off. The order outlasts a restart if the directory can be
     /// written.
     ///
     /// # Errors
@@ -124,13 +124,13 @@ impl BlockStore {
     fn may_leave(&self, index: usize) -> Result<(), String> {
         if !self.is_listed(index) {
             return Err(
-                "it cannot be read. Mount it, or start the server once without it and with --set forget_missing=true".into()
+                "the directory cannot be read. Mount it; or, if it is lost, take it out of `directories` and \
+                 start the server once with --set forget_missing=true".into()
             );
         }
         let (mut filesystems, len) = (BTreeMap::<u64, Storage>::new(), self.index.lock().block_bytes());
         for (other, directory) in self.directories.iter().enumerate() {
             let held = if directory.is_trusted() { self.held_in(other).1 } else { 0 };
-
             if let Ok((space, room)) = directory.space() {
                 let place = filesystems.entry(space.device).or_insert(Storage { room, each_max: 0 });
                 place.room += held;
@@ -175,7 +175,7 @@ impl BlockStore {
     /// No identity could be written.
     pub fn retire(&self, index: usize) -> Result<(), StoreError> {
         let _ordering = self.ordering.lock();
-        // These puts may have chosen the directory before it was leaving.
+        // Waits for running puts: they may have chosen the directory before its drain began.
         let busy = Vec::from_iter(self.busy.blocks.lock().iter().copied());
         busy.into_iter().for_each(|id| drop(self.busy.enter(id)));
         if self.is_drained(index) { self.set_member(index, false) } else { Ok(()) }
@@ -192,8 +192,8 @@ impl BlockStore {
         })
     }
 
-    /// What should move now: all copies of leaving directories, or else the ways to even out the others,
-    /// best first. With mirrors the best one may move nothing, because its target has the same blocks.
+    /// What should move now: all copies in leaving directories. Without a drain, the shifts that even out the
+    /// directories, best first. With mirrors a shift may move nothing, if its target has the same blocks.
     #[must_use]
     pub fn shifts(&self) -> Vec<Shift> {
         let leaving =
@@ -246,7 +246,8 @@ impl BlockStore {
         }
         let entry = || self.index.lock().get(id).ok_or(StoreError::NotFound(id));
         let from: DirectorySet = 1 << shift.from;
-        // Other copies count only if they were read just now: a copy that had to be written is read again.
+        // Other copies count only if they were read just now. If the first check rewrites a copy, a second
+        // check reads that copy.
         let had_to_write = || Ok::<_, StoreError>(self.mend_locked(id, entry()?)?.mended_count > 0);
         if entry()?.copies != from && had_to_write()? && had_to_write()? {
             return Err(StoreError::BlockCorrupt { block: id, fault: CopyFault::Io });

@@ -25,7 +25,7 @@ use crate::wire::RpcError;
 const RESERVE_MAX: u64 = 10 << 30;
 /// A block counts as this long at least, because a small one costs a few fsyncs too.
 const CHARGED_MIN: u64 = 64 << 10;
-/// Looks at the files that an owner is asked to release, and the pause between them.
+/// How often the copier looks whether an owner has released its files, and the pause between two looks.
 const LOOKS_MAX: u32 = 20;
 const LOOK_PAUSE: Duration = Duration::from_millis(50);
 /// Attempts to store a block before its class is left to a later survey, and the pause between them.
@@ -48,7 +48,7 @@ pub(super) enum Outcome {
     Done,
     /// The files, a policy or the orders have changed since it was planned.
     Outdated,
-    /// It needs what the text names.
+    /// It cannot be done now; the text says what it waits for.
     Waits(String),
     Failed(String),
 }
@@ -61,7 +61,7 @@ pub(super) struct Copier<'a> {
     pub(super) map: ClusterMap,
     /// When the limit of the rate allows the next block.
     pub(super) next_at: &'a Mutex<Instant>,
-    /// What the classes wait for that have failed to take a block.
+    /// The classes that have failed to take a block, each with what it waits for.
     pub(super) refusing: &'a Mutex<BTreeMap<StorageClass, String>>,
 }
 
@@ -105,7 +105,7 @@ impl Copier<'_> {
             let turn = recalls.recall_touched(touched, None).await?;
             match proposer.submit_in_turn(Op::Rewrite(step), turn).await? {
                 Ok(_) => {}
-                // All ranges of the steps before were overwritten, so the block is being deleted.
+                // No file uses what the earlier steps have swapped in, so the new block is being deleted.
                 Err(FsError::BadExtent) => return Ok(Outcome::Outdated),
                 Err(error) => return Ok(Outcome::Failed(format!("block {} was refused: {error}", block.id))),
             }
@@ -134,7 +134,7 @@ impl Copier<'_> {
         let mut attempts = 1;
         loop {
             match Box::pin(self.client.copy_block(rewrite)).await {
-                // A busy server may be late once. If a server is away, the map says so soon.
+                // A busy server may answer the next attempt. A newer map may mean that a server is away.
                 Err(ClientError::NotDurable { .. })
                     if attempts < ATTEMPTS_MAX && self.client.map().epoch <= self.map.epoch =>
                 {

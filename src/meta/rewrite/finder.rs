@@ -23,9 +23,9 @@ const PAUSE_FACTOR: u32 = 4;
 const QUEUED_MAX: usize = 100_000;
 /// Most references to shared blocks that a survey keeps: about 100 MiB.
 const SHARED_MAX: usize = 250_000;
-/// A batch ends at this many blocks, so that a large file does not hold up the others;
+/// Most blocks of a batch, so that a large file does not hold up the others.
 const BATCH_BLOCKS: usize = 256;
-/// or at this many ranges, which may hold 64 MiB of inline bytes.
+/// Most ranges of a batch: they may hold 64 MiB of inline bytes.
 const BATCH_PARTS: usize = 16_384;
 /// Pages of a survey between two batches.
 const SURVEY_PAGES: usize = 64;
@@ -46,11 +46,11 @@ impl Amount {
 
 /// A pass over all files.
 struct Survey {
-    /// The pass over all dentries that comes first, if files may need a directory.
+    /// If files may need a directory, all dentries are read first: this is the position among them.
     after_dentry: Option<(InodeId, Cookie)>,
     after_inode: InodeId,
     shared: SharedBlocks,
-    /// An operator waits for it, so it includes files that are still changing.
+    /// A policy has changed, so the survey includes files that are still changing.
     is_urgent: bool,
     busy: Duration,
 }
@@ -62,13 +62,13 @@ pub(super) struct Finder {
     survey: Option<Survey>,
     /// Surveys that have begun.
     pub(super) survey_count: u64,
-    /// Where the next survey begins with shared blocks.
+    /// The first shared block that the next survey gathers.
     shared_from: Option<BlockId>,
     /// Some file waits for a directory to adopt it.
     has_unadopted: bool,
-    /// Files with several names that may follow the wrong one; none: all may.
+    /// Files with several names that may follow the wrong directory. `None`: all such files may.
     doubtful: Option<BTreeSet<InodeId>>,
-    /// Files with work: where it goes on, and how much is left.
+    /// Files with work: the offset at which the work goes on, and how much is left.
     files: BTreeMap<InodeId, (u64, Amount)>,
     /// Files take turns: the next batch begins with this one.
     turn: InodeId,
@@ -240,7 +240,7 @@ impl Finder {
                 }
                 return Ok(Some(scan));
             }
-            // A survey that is adopting comes to the file later.
+            // If a survey is adopting files now, that survey scans this file afterwards.
             Looked::File(_) | Looked::Unadopted if !is_adopting => {
                 self.has_unadopted = true;
                 self.agenda.want_survey(runtime::now());

@@ -40,11 +40,12 @@ pub(super) struct Rewriter {
     tools: Tools,
     own: MetaNode,
     finder: Finder,
-    /// Only while there is work.
+    /// Connected only while there is work.
     client: Option<Client>,
+    /// This and `refusing` are lent to each [`Copier`].
     next_at: Mutex<Instant>,
     refusing: Mutex<BTreeMap<StorageClass, String>>,
-    /// The survey and the map under which `refusing` was found.
+    /// The number of surveys and the epoch of the last round. When either changes, `refusing` is cleared.
     seen: (u64, Epoch),
     progress: Progress,
 }
@@ -194,7 +195,7 @@ impl Rewriter {
                 Outcome::Waits(needed) => Some(needed),
                 Outcome::Failed(error) => {
                     progress.failed(error);
-                    Some("another attempt: see its last error".into())
+                    Some("another attempt, because a rewrite has failed: see the last error".into())
                 }
             };
             if let Some(waits_for) = waits_for {

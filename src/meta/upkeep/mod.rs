@@ -37,7 +37,7 @@ const ROUND_PAUSE: Duration = Duration::from_millis(300);
 const ROUND_REST: u32 = 10;
 /// Blocks that are counted in one read of the state.
 const PAGE: usize = 1024;
-/// A census is used this many times as long as it took, and at least for [`CENSUS_TTL_MIN`].
+/// A census stays valid for this multiple of the time that it took, and at least for [`CENSUS_TTL_MIN`].
 const CENSUS_REST: u32 = 50;
 const CENSUS_TTL_MIN: Duration = Duration::from_secs(1);
 /// Most groups in one command: some ten KiB.
@@ -166,7 +166,7 @@ impl Upkeep {
             return Ok(Duration::ZERO);
         }
         let (map, facts) = self.facts()?;
-        // Whether such a group is a problem depends on whether it has blocks.
+        // A group with too few running members is a problem only if it has blocks, so it needs a census.
         let is_short = |group: &GroupId| {
             group
                 .class()
@@ -196,7 +196,7 @@ impl Upkeep {
             table.expect(&plan.moves);
             (table.ended(&map), table.drained(&map, &facts))
         };
-        // `leader` forms the default groups, which data servers of older releases may join too.
+        // The default groups are formed in `leader`, because data servers of older releases may join them.
         let classes = map.classes().into_iter().filter(|class| knows_all && *class != StorageClass::DEFAULT);
         let formed = classes.flat_map(|class| orders::new_groups(&map, &facts, class)).collect();
         let took = began.elapsed();

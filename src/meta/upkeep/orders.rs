@@ -80,7 +80,7 @@ fn server(map: &ClusterMap, node: NodeId) -> Result<&DataNode, String> {
         .ok_or_else(|| format!("node {node} is no data server: see `pohmelfs cluster members`"))
 }
 
-/// `facts` no longer has `node` among its takers.
+/// An error if the other servers cannot take the blocks of `node`. The takers in `facts` exclude `node`.
 fn may_drain(map: &ClusterMap, facts: &Facts, node: NodeId, drain: Drain) -> Result<(), String> {
     if let Some(successor) = drain.successor.filter(|successor| !facts.takers.contains_key(successor)) {
         let name = &server(map, successor)?.name;
@@ -89,7 +89,7 @@ fn may_drain(map: &ClusterMap, facts: &Facts, node: NodeId, drain: Drain) -> Res
     if map.grouped().contains(&node) { require_room(map, facts, map.layout.replica_count) } else { Ok(()) }
 }
 
-/// What each block of a class is stored as.
+/// The replicas or shards of a block, in words.
 fn copies(class: StorageClass, width: u8) -> String {
     if class.code().is_some() {
         format!("the {width} shards of {class}")
@@ -105,8 +105,8 @@ fn require_servers(map: &ClusterMap, facts: &Facts, class: StorageClass, width: 
     }
     let all = map.data.values().filter(|server| server.state != NodeState::Removed).count();
     Err(format!(
-        "{} need {width} data servers that are up, run this release and stay, but there are {count} (of {all}). \
-         Add a data server, or choose fewer replicas or shards with `pohmelfs policy set`",
+        "{} need {width} data servers that are up, run this release and are not drained, but there are \
+         {count} (of {all}). Add a data server, or choose fewer replicas or shards with `pohmelfs policy set`",
         copies(class, width)
     ))
 }
@@ -119,7 +119,8 @@ fn require_room(map: &ClusterMap, facts: &Facts, replica_count: u8) -> Result<()
             return Ok(());
         }
         Err(format!(
-            "{what} have {}, but {} data servers have room for only {}. Add a data server, or remove {} of them",
+            "{what} take {}, but {} data servers have room for only {}. Add a data server, or free {} by \
+             removing files",
             HumanBytes(len),
             facts.takers.len(),
             HumanBytes(room),

@@ -17,7 +17,7 @@ use crate::types::{
 use crate::wire::RpcError;
 use crate::wire::upkeep::{Order, Ordered};
 
-/// Longest walk that sums up a directory. If it misses a lack of room, the rewriter waits for room later.
+/// Longest time to sum up the files below a directory. If the sum is too low, the rewriter waits for room.
 const WALK_MAX: Duration = Duration::from_millis(500);
 /// Entries that are read under one lock.
 const PAGE: u32 = 128;

@@ -78,7 +78,7 @@ pub(super) fn of_workers(map: &ClusterMap, table: &Table) -> [WorkStatus; 5] {
     WORKERS.map(|name| {
         let all = map.data.values().filter_map(|server| Some((server, worker(table, server.node, name)?)));
         let busy = all.clone().map(|(_, progress)| progress).filter(|progress| progress.left_count > 0);
-        // The blocks that are left count like those that are done.
+        // Assumes that the blocks that are left are as large, and as slow, as those that are done.
         let scaled = |progress: &Progress, of_done: u64| {
             of_done.saturating_mul(progress.left_count).checked_div(progress.done_count)
         };

@@ -1,8 +1,8 @@
 //! What data servers have reported to this leader, and the reports that it waits for.
 //!
 //! Holds: a move ends only when each stayer is up and has made a complete comparison under a map that had the
-//! present members. A new leader knows of no such map but the one that it finds. Not here: timers; every
-//! method takes the time.
+//! present members. A new leader knows no earlier maps, so it asks for new comparisons. Not here: timers;
+//! every method takes the time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -90,7 +90,7 @@ impl Table {
         &self.reports
     }
 
-    /// The oldest map under which a comparison of `node` helps all its moves.
+    /// The moves and drains that wait for `node` need a comparison under this map, or under a newer one.
     pub(super) fn compare_at(&self, node: NodeId) -> Epoch {
         self.compare_at.get(&node).copied().unwrap_or_default()
     }
@@ -113,7 +113,7 @@ impl Table {
         self.moves.contains_key(&group)
     }
 
-    /// Notes that these groups are about to get a stayer. The map does not show that if no member leaves.
+    /// Notes that these groups are about to get a stayer. The map shows a move only if a member leaves.
     pub(super) fn expect(&mut self, groups: &[Group]) {
         for group in groups {
             self.moves.entry(group.group).or_default();
@@ -162,7 +162,7 @@ impl Table {
         }
     }
 
-    /// Updates the moves, and the comparisons that they and the drains need.
+    /// Updates `moves` and `compare_at` from the map.
     fn follow_moves(&mut self, map: &ClusterMap) {
         let is_down =
             |node: &NodeId| map.data.get(node).is_some_and(|server| server.state == NodeState::Down);
@@ -219,7 +219,7 @@ impl Table {
         self.reports.get(&node)?.compared.as_ref().filter(|compared| compared.epoch >= since)
     }
 
-    /// Why `server` has no comparison since the map `since` that `is_good`; none if it has one.
+    /// None if `server` has made a good comparison since the map `since`; otherwise the reason to wait.
     fn wait_for(
         &self,
         server: &DataNode,

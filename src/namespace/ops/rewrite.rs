@@ -89,8 +89,8 @@ fn swap(txn: &mut Txn<'_>, at: Timestamp, named: BlockRef, pieces: &[SwapPiece])
         }
     }
 
-    // A new clone would keep the old blocks, and the same bytes would be stored twice. The owner of a file
-    // has a copy of its extents, and would go on reading the old blocks.
+    // A clone voids the swap: the clone keeps the old blocks, so the bytes would be stored twice. An owner
+    // voids it too: the owner has a copy of the extents, and would go on reading the old blocks.
     if is_void || runs.is_empty() {
         if txn.records.get(&keys::block(block.id))?.is_none() {
             txn.records.put(&keys::reclaim(block.id), &Reclaim { group: block.group })?;
@@ -99,7 +99,7 @@ fn swap(txn: &mut Txn<'_>, at: Timestamp, named: BlockRef, pieces: &[SwapPiece])
     }
     dumped.values().try_for_each(|block| retained::retain(&txn.records, block, at))?;
     for (inode, mut run) in runs {
-        // An earlier step may have swapped in the bytes before these.
+        // An earlier step may have put the preceding bytes into the same block: then the extents are joined.
         let (near, _) = extents::touching(&txn.records, inode, run.offset.saturating_sub(1), run.offset, 1)?;
         if let Some(near) = near.into_iter().find(|near| continues(near, &run)) {
             run = Extent { len: near.len + run.len, ..near };
@@ -113,7 +113,7 @@ fn swap(txn: &mut Txn<'_>, at: Timestamp, named: BlockRef, pieces: &[SwapPiece])
     Ok(())
 }
 
-/// What a file has in the range of `extent`, if that lies within one extent.
+/// What the file has now in the range of `extent`; none unless one extent covers the whole range.
 pub(crate) fn range_now(
     view: &dyn View,
     inode: InodeId,
@@ -168,6 +168,7 @@ pub(super) fn parent_after_move(txn: &Txn<'_>, inode: &Inode, dir: InodeId) -> R
     if has_one_name || inode.parent == dir { parent_in(txn, inode.kind, dir) } else { Ok(NO_DIR) }
 }
 
+/// Lets the file under a dentry follow the policy of `dir`, if that is safer than the one it follows.
 fn adopt(txn: &mut Txn<'_>, dir: InodeId, cookie: Cookie) -> Result<(), ViewError> {
     let entry = read::<Slot>(&txn.records, &keys::dentry(dir, cookie))?.and_then(|slot| slot.entry);
     let Some(entry) = entry.filter(|entry| entry.kind == FileKind::File) else { return Ok(()) };

@@ -7,11 +7,11 @@ use super::super::policies::losses_max;
 use super::super::records::Inode;
 use crate::types::{BlockRef, Erasure, Extent, ExtentSource, Layout, Policy, StorageClass, Timestamp};
 
-/// Folding must save at least this many extents,
+/// Folding must save at least this many extents.
 const SAVED_MIN: u64 = 8;
-/// and one extent for each so many bytes that it copies. Longer extents are read nearly as fast as blocks.
+/// Most bytes that folding copies for each saved extent. Longer extents are read nearly as fast as blocks.
 const COPIED_PER_SAVED_MAX: u64 = 128 << 10;
-/// So many inline bytes in a window leave the metadata, even if holes keep their extents apart.
+/// From this many inline bytes on, a window moves them into a block, even if holes lie between them.
 const INLINE_MIN: u64 = 64 << 10;
 /// Smaller files are not coded: each shard is a file, and takes whole pages of a disk.
 const CODED_LEN_MIN: u64 = 64 << 10;
@@ -39,7 +39,7 @@ pub(super) struct Target {
     pub(super) block_len: u32,
     /// An operator has chosen the length of blocks.
     is_len_chosen: bool,
-    /// When the file becomes cold, if that is still to come and changes its class.
+    /// When the file will be coded; none if it is cold already, or is never coded.
     pub(super) cold_at: Option<Timestamp>,
     pub(super) cluster: Layout,
 }
@@ -79,8 +79,8 @@ impl Target {
     }
 }
 
-/// Chooses the extents of one window that go into a new block. Each comes with the live bytes of its block.
-/// Extents of zeros and of shared blocks are not among them.
+/// Chooses the extents of one window that go into a new block. The caller gives each extent with the live
+/// bytes of its block, and leaves out zeros and shared blocks.
 pub(super) fn choose(extents: Vec<(Extent, u64)>, target: &Target) -> Option<(Reason, Vec<Extent>)> {
     let flaw = |(extent, live): &(Extent, u64)| {
         let block = block_of(extent)?;

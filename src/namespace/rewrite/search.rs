@@ -33,7 +33,7 @@ pub struct Changed {
     pub is_thinned: bool,
     /// A policy has changed.
     pub has_new_policy: bool,
-    /// The sets lack some changes.
+    /// The sets were full, or a record was unreadable, so some changes are missing.
     pub is_incomplete: bool,
 }
 
@@ -46,7 +46,7 @@ impl Changed {
             match (key.first(), old, new) {
                 (Some(&keys::POLICY), ..) => self.has_new_policy = true,
                 _ if self.is_incomplete => {}
-                // Most files are so small that they lie in the metadata.
+                // Extents within the first 4 KiB are skipped: most files are that small, and have no block.
                 (Some(&keys::EXTENT), ..) if keys::second(key) > Some(INLINE_LEN_MAX as u64) => {
                     self.files.insert(id);
                 }
@@ -81,7 +81,7 @@ impl Changed {
     }
 }
 
-/// True if a move between two directories changes no policy. Of a directory that is gone, nobody can tell.
+/// True if two directories have the same policy; false if one of them is gone.
 ///
 /// # Errors
 /// When the view cannot be read.
@@ -111,8 +111,8 @@ pub fn files_after(view: &dyn View, after: InodeId) -> Result<(Vec<InodeId>, Opt
     Ok((files, (count == PAGE).then_some(last)))
 }
 
-/// The step that gives directories to the files in one page of dentries, if any needs one or a safer one;
-/// and the dentry after which the next page begins.
+/// Looks in one page of dentries for files that follow no directory, or a less safe one. Returns the step
+/// that adopts these files, and the dentry after which the next page begins.
 ///
 /// # Errors
 /// When the view cannot be read.

@@ -24,9 +24,11 @@ pub struct SharedUse {
 /// The references that a survey has found so far.
 #[derive(Debug)]
 pub struct SharedBlocks {
+    /// The blocks of which some references are still to be found.
     open: BTreeMap<BlockId, Vec<SharedUse>>,
     /// How many more references may be kept.
     room: usize,
+    /// Blocks before this one are skipped.
     from: Option<BlockId>,
     /// There was no room for the blocks from this one on: another survey must begin there.
     pub rest: Option<BlockId>,
