@@ -144,7 +144,7 @@ impl World {
         let mut next = Some((InodeId(0), Cookie(0)));
         while let Some(after) = next {
             let page = rewrite::adoptions(&self.view, after).unwrap();
-            for step in page.0 {
+            if let Some(step) = page.0 {
                 self.command(Op::Rewrite(step)).unwrap();
             }
             next = page.1;
