@@ -247,13 +247,14 @@ fn listing(bench: &Bench, plan: &Plan, root: &str) {
 fn small_files(bench: &Bench, plan: &Plan, root: &str) {
     let bytes = noise(4096, 1);
     for workers in WORKERS {
-        let name = format!("{root}/small-{workers}");
+        // The kernel lets creates in one directory run only one after the other.
+        let place = |dir: &Path, worker: usize| dir.join(format!("{root}/small-{workers}/{worker}"));
         for side in &bench.sides {
-            fs::create_dir(side.join(&name)).unwrap();
+            (0..workers).for_each(|worker| fs::create_dir_all(place(side, worker)).unwrap());
         }
         bench.figure("create + 4 KiB + fsync", workers, "1/s", |dir| {
             rate(workers, plan.time, |worker, call| {
-                let path = dir.join(&name).join(format!("{worker}-{call}"));
+                let path = place(dir, worker).join(call.to_string());
                 let mut file = File::create_new(path).unwrap();
                 file.write_all(&bytes).unwrap();
                 file.sync_all().unwrap();
