@@ -7,8 +7,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use quick_cache::Weighter;
-use quick_cache::sync::Cache;
+use quick_cache::sync::{Cache, DefaultLifecycle};
+use quick_cache::{OptionsBuilder, Weighter};
 
 use crate::types::{BlockId, SECTOR_LEN};
 
@@ -34,8 +34,15 @@ pub(in crate::client) struct SectorCache {
 impl SectorCache {
     /// Keeps at most `len_max` bytes.
     pub(in crate::client) fn new(len_max: usize) -> Self {
-        let items = (len_max / SECTOR_LEN as usize).max(16);
-        let kept = Cache::with_weighter(items, len_max as u64, ByLength);
+        // The crate gives new entries 3 % of the room by default. A tree of small files would be gone from
+        // there before its second reading, and would never displace what an earlier program has read.
+        let options = OptionsBuilder::new()
+            .estimated_items_capacity((len_max / SECTOR_LEN as usize).max(16))
+            .weight_capacity(len_max as u64)
+            .hot_allocation(0.5)
+            .build()
+            .expect("both capacities are given");
+        let kept = Cache::with_options(options, ByLength, Default::default(), DefaultLifecycle::default());
         Self { kept, hits: AtomicU64::new(0), misses: AtomicU64::new(0) }
     }
 
@@ -55,5 +62,21 @@ impl SectorCache {
     /// Bytes in the cache, reads that it served, and reads that it could not serve.
     pub(in crate::client) fn usage(&self) -> (u64, u64, u64) {
         (self.kept.weight(), self.hits.load(Ordering::Relaxed), self.misses.load(Ordering::Relaxed))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::SessionId;
+
+    #[test]
+    fn small_files_find_room_in_a_full_cache() {
+        let cache = SectorCache::new(32 << 20);
+        let key = |index| (BlockId { session: SessionId(1), index }, SECTOR_LEN, 0);
+        let (sector, small) = (Bytes::from(vec![0; 64 << 10]), Bytes::from(vec![0; 6 << 10]));
+        (0..2_000).for_each(|index| cache.put(key(index), sector.clone()));
+        (2_000..3_000).for_each(|index| cache.put(key(index), small.clone()));
+        assert_eq!((2_000..3_000).filter(|index| cache.get(key(*index)).is_none()).count(), 0);
     }
 }
