@@ -15,6 +15,7 @@ pub mod footprint;
 pub mod history;
 pub mod identities;
 pub mod invariants;
+pub mod keys;
 pub mod linearizability;
 pub mod model;
 pub mod overwrites;

@@ -12,16 +12,17 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use pohmelfs::client::{Client, ClientError, ClientOptions};
+use pohmelfs::net::Key;
 use pohmelfs::types as fs;
-use pohmelfs::types::{FileKind, FsError, InodeId, NodeAddress, RenameMode, SetAttr, XattrMode};
+use pohmelfs::types::{FileKind, FsError, InodeId, KeyRole, NodeAddress, RenameMode, SetAttr, XattrMode};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use super::Clock;
 use super::content::Content;
 use super::files::Files;
 use super::history::{Attr, Errno, History, Identity, Kind, Name, Op, Outcome, Path, RenameFlag, Value};
 use super::records::RecordId;
+use super::{Clock, keys};
 
 /// Names in each directory: few, so that calls conflict.
 const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
@@ -259,8 +260,13 @@ pub async fn run(number: u32, seed: u64, work: Work) {
     work.ended.lock().insert(number);
 }
 
-/// Connects, with as many tries as it takes.
+/// Connects as an admin, with as many tries as it takes.
 pub async fn connect(label: &str, addresses: &[NodeAddress]) -> Client {
+    connect_with(keys::of(KeyRole::Admin), label, addresses).await
+}
+
+/// The same with this key, or without one.
+pub async fn connect_with(key: Option<Key>, label: &str, addresses: &[NodeAddress]) -> Client {
     loop {
         let options = ClientOptions {
             label: label.to_owned(),
@@ -268,7 +274,7 @@ pub async fn connect(label: &str, addresses: &[NodeAddress]) -> Client {
             call_timeout: CALL_TIMEOUT,
             ..ClientOptions::default()
         };
-        match Client::connect(addresses, options).await {
+        match Client::connect_with_key(addresses, options, key.clone()).await {
             Ok(client) => return client,
             Err(_) => pohmelfs::runtime::sleep(Duration::from_millis(500)).await,
         }
@@ -285,7 +291,8 @@ struct Worker {
 
 impl Worker {
     async fn run(mut self) {
-        let client = connect(&format!("client-{}", self.number), &self.work.addresses).await;
+        let label = format!("client-{}", self.number);
+        let client = connect_with(keys::of(KeyRole::Client), &label, &self.work.addresses).await;
         if self.number == 0 {
             self.make_files(&client).await;
         }

@@ -12,15 +12,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pohmelfs::cli::Operator;
 use pohmelfs::config::{DataConfig, MetaConfig, MetaLimits, Peer};
 use pohmelfs::data::DataServer;
 use pohmelfs::meta::MetaServer;
 use pohmelfs::net::simulated::{HostId, Network};
-use pohmelfs::types::{NodeAddress, NodeId};
+use pohmelfs::types::{KeyRole, NodeAddress, NodeId};
 use pohmelfs::wire::status::{MetaStatus, StatusSource};
 use tokio::sync::Notify;
 
 use super::host::{Host, Program, TICK};
+use super::judges::keys;
 use super::roll::Roll;
 
 /// Metadata servers that found the cluster.
@@ -288,6 +290,11 @@ pub fn meta_addresses() -> Vec<NodeAddress> {
     (0..META).map(|i| address_of(node_of(i))).collect()
 }
 
+/// An operator who knows these addresses.
+pub fn operator_at(addresses: &[NodeAddress]) -> Operator {
+    Operator::with_key(addresses, keys::of(KeyRole::Admin))
+}
+
 fn ip_of(host: usize) -> String {
     format!("10.0.0.{}", host + 1)
 }
@@ -324,7 +331,7 @@ fn meta_program(host: HostId, node: NodeId, shared: Shared) -> Program {
         let (config, shared) = (config.clone(), shared.clone());
         Box::pin(async move {
             let (name, stop) = (config.name.clone(), shared.stop_of(host));
-            let error = match MetaServer::start_on(disk, config).await {
+            let error = match MetaServer::start_with_key(disk, config, keys::of(KeyRole::Server)).await {
                 Ok(server) => {
                     shared.sources.lock().insert(host, server.status_source());
                     tokio::select! {
@@ -359,7 +366,7 @@ fn data_program(i: usize, host: HostId, shared: Shared) -> Program {
         let (config, shared) = (config.clone(), shared.clone());
         Box::pin(async move {
             let (name, stop) = (config.name.clone(), shared.stop_of(host));
-            match DataServer::start_on(disk, config).await {
+            match DataServer::start_with_key(disk, config, keys::of(KeyRole::Server)).await {
                 Ok(server) => {
                     stop.notified().await;
                     server.stop().await;

@@ -21,6 +21,7 @@ mod moves;
 mod owners;
 mod random_histories;
 mod rewrites;
+mod rights;
 mod roll;
 mod run;
 mod seeded;
@@ -154,7 +155,7 @@ fn a_run() {
         plan.disturbances =
             all.into_iter().enumerate().filter(|(at, _)| keep.contains(at)).map(|(_, d)| d).collect();
     }
-    println!("seed {seed}: {} clients, {} calls", plan.clients, plan.calls);
+    println!("seed {seed}: {} clients, {} calls, keys: {}", plan.clients, plan.calls, run::has_keys(seed));
     for timed in plan.disturbances.iter().flatten() {
         println!("{timed}");
     }
@@ -209,8 +210,8 @@ fn make_smaller(seed: u64) {
 
 #[test]
 fn the_same_seed_gives_the_same_trace() {
-    // One seed of each kind of run.
-    for seed in [18, run::FULL_FROM + 1] {
+    // One seed of each kind of run. The last one has keys and owners.
+    for seed in [18, run::FULL_FROM + 1, run::FULL_FROM + 7] {
         let [first, second] = [(); 2].map(|()| child(seed, None));
         assert!(first.status.success(), "seed {seed}:\n{}", printed(&first));
         let [first, second] = [first, second].map(|output| line(&printed(&output), "RUN ").to_owned());

@@ -6,14 +6,13 @@
 
 use std::time::Duration;
 
-use pohmelfs::cli::Operator;
 use pohmelfs::net::simulated::HostId;
 use pohmelfs::types::{Drain, NodeId, NodeState};
 use pohmelfs::wire::upkeep::Order;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use super::cluster::{Cluster, DATA, META, meta_addresses};
+use super::cluster::{Cluster, DATA, META, meta_addresses, operator_at};
 use super::workload;
 
 /// Separates the draws for moves from the others.
@@ -62,7 +61,7 @@ pub fn strike(cluster: &mut Cluster, event: Event) {
         Event::Lose(host) => cluster.lose(host),
         Event::Order(order) => {
             // The files must be whole, whether or not the order is accepted.
-            let give = move || async move { drop(Operator::new(&meta_addresses()).order(order).await) };
+            let give = move || async move { drop(operator_at(&meta_addresses()).order(order).await) };
             cluster.add("operator", Box::new(move |_disk| Box::pin(give())));
         }
     }

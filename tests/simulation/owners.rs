@@ -12,12 +12,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use pohmelfs::client::{Client, ClientError};
 use pohmelfs::runtime;
-use pohmelfs::types::{Cred, FileKind, FsError, InodeId, MakeNode, Name, ROOT_INODE, SessionId};
+use pohmelfs::types::{Cred, FileKind, FsError, InodeId, KeyRole, MakeNode, Name, ROOT_INODE, SessionId};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::cluster::{DATA, META, meta_addresses};
 use super::faults::{Disturbance, Fault, Timed};
+use super::judges::keys;
 use super::workload;
 
 /// Calls of each client.
@@ -71,7 +72,8 @@ impl Owners {
     /// Makes the calls of client `number`, within about `time`.
     pub async fn run(&self, number: u32, seed: u64, time: Duration) {
         let mut dice = StdRng::seed_from_u64(seed ^ (u64::from(number) << 32));
-        let client = workload::connect(&format!("owner-{number}"), &meta_addresses()).await;
+        let key = keys::of(KeyRole::Client);
+        let client = workload::connect_with(key, &format!("owner-{number}"), &meta_addresses()).await;
         client.start_write_back();
         let (first_session, mut unsynced) = (client.session_id(), Vec::new());
         for call in 0..CALLS {

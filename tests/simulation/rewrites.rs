@@ -3,19 +3,18 @@
 
 use std::time::Duration;
 
-use pohmelfs::cli::Operator;
 use pohmelfs::runtime;
 use pohmelfs::types::{Erasure, FilesOrder, Policy, ROOT_INODE, StorageClass};
 use pohmelfs::wire::upkeep::Order;
 
-use super::cluster::meta_addresses;
+use super::cluster::{meta_addresses, operator_at};
 use super::workload;
 
 /// Changes the policy of all files about once a second, for the time `span`.
 pub async fn change_policies(span: Duration) {
     let began = runtime::now();
     let client = workload::connect("operator", &meta_addresses()).await;
-    let mut operator = Operator::new(&meta_addresses());
+    let mut operator = operator_at(&meta_addresses());
     while began.elapsed() < span {
         if let Ok(old) = client.policy(ROOT_INODE).await {
             let code = StorageClass::coded(2, 1).filter(|_| runtime::random_below(2) == 0);

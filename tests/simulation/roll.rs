@@ -17,7 +17,7 @@ use pohmelfs::net::simulated::HostId;
 use pohmelfs::types::{NodeAddress, NodeId};
 use pohmelfs::wire::members::Refusal;
 
-use super::cluster::{Look, META, address_of};
+use super::cluster::{Look, META, address_of, operator_at};
 use super::host::Program;
 
 /// Time between two tries of an operator.
@@ -259,7 +259,7 @@ impl Roll {
         Box::new(move |_disk| {
             let (roll, addresses) = (roll.clone(), addresses.clone());
             Box::pin(async move {
-                let mut operator = Operator::new(&addresses);
+                let mut operator = operator_at(&addresses);
                 let order = roll.0.lock().orders[number].order;
                 while !roll.answered(number, &order.give(&mut operator).await.map_err(|e| e.to_string())) {
                     pohmelfs::runtime::sleep(TRY_AGAIN).await;

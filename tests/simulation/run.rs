@@ -22,11 +22,11 @@ use super::host::Program;
 use super::judges::invariants::{
     Watch, map_names_the_voters, removed_serve_nobody, whole_namespace, whole_replicas, whole_roll,
 };
-use super::judges::{Clock, judge};
+use super::judges::{Clock, judge, keys};
 use super::owners::{self, Owners};
 use super::roll::Standing;
 use super::workload::{self, Work};
-use super::{members, moves, rewrites};
+use super::{members, moves, rewrites, rights};
 
 /// Time between two looks at the servers.
 const LOOK_EVERY: Duration = Duration::from_millis(25);
@@ -47,6 +47,11 @@ pub const FULL_FROM: u64 = 1 << 32;
 /// True for the runs whose clients write back, and make the calls of `owners`.
 fn has_owners(seed: u64) -> bool {
     seed >= FULL_FROM && seed % 6 == 5
+}
+
+/// True for the runs in which all servers and clients have keys.
+pub fn has_keys(seed: u64) -> bool {
+    seed >= FULL_FROM && seed % 4 >= 2
 }
 
 /// The plan of a run.
@@ -114,6 +119,7 @@ pub struct Verdict {
 pub fn run(plan: &Plan) -> Verdict {
     super::seeded::hold(plan.seed);
     pohmelfs::runtime::simulated::simulate(plan.seed);
+    has_keys(plan.seed).then(keys::begin);
     let has_moves = plan.disturbances.iter().flatten().any(|timed| matches!(timed.fault, Fault::Moves(_)));
     let has_rewrites = plan.seed >= FULL_FROM && plan.seed % 2 == 1;
     let mut running = Running {
@@ -145,6 +151,7 @@ pub fn run(plan: &Plan) -> Verdict {
         let program = move || rewrites::change_policies(FAULTS_UNTIL);
         running.cluster.add("operator", Box::new(move |_disk| Box::pin(program())));
     }
+    let of_bounds = running.start_rights(plan.seed);
     let mut faults: Vec<Timed> = plan.disturbances.iter().flatten().cloned().collect();
     faults.sort_by_key(|timed| timed.at);
     for Timed { at, fault } in faults {
@@ -172,6 +179,7 @@ pub fn run(plan: &Plan) -> Verdict {
     if has_moves {
         running.end_moves();
     }
+    of_bounds.iter().for_each(|found| running.collect("confined client", found));
     running.judge_owners(plan.seed, owners);
     running.judge(&work);
     if plan.has_newcomers {
@@ -200,6 +208,9 @@ fn client(number: u32, seed: u64, work: &Work, owners: &Owners) -> Program {
 fn all_ended(work: &Work, plan: &Plan) -> bool {
     work.ended.lock().len() == plan.clients as usize
 }
+
+/// The rules that a program has found broken; none while it runs.
+type Found = Arc<Mutex<Option<Vec<String>>>>;
 
 struct Running {
     cluster: Cluster,
@@ -242,7 +253,16 @@ impl Running {
     where
         P: Future<Output = Vec<String>> + Send + 'static,
     {
-        let found: Arc<Mutex<Option<Vec<String>>>> = Arc::default();
+        let found = self.begin(name, program);
+        self.collect(name, &found);
+    }
+
+    /// Starts `program` on a host of its own.
+    fn begin<P>(&mut self, name: &str, program: impl Fn() -> P + 'static) -> Found
+    where
+        P: Future<Output = Vec<String>> + Send + 'static,
+    {
+        let found = Found::default();
         let told = found.clone();
         self.cluster.add(
             name,
@@ -254,10 +274,27 @@ impl Running {
                 })
             }),
         );
+        found
+    }
+
+    /// Waits for the end of a program, and adds the rules that it has found broken.
+    fn collect(&mut self, name: &str, found: &Found) {
         if !self.go_on(QUIET_WITHIN, || found.lock().is_some()) {
             self.verdict.broken.push(format!("the servers do not answer the {name}"));
         }
         self.verdict.broken.extend(found.lock().take().unwrap_or_default());
+    }
+
+    /// Starts the programs of `rights` in a run with keys. The confined client changes names that the history
+    /// does not know, so it runs only beside owners. There one replacement leaves its tokens valid.
+    fn start_rights(&mut self, seed: u64) -> Option<Found> {
+        if !has_keys(seed) {
+            return None;
+        }
+        let count = if has_owners(seed) { 1 } else { 5 };
+        let program = move || rights::replace_signing_keys(count, FAULTS_UNTIL);
+        self.cluster.add("operator", Box::new(move |_disk| Box::pin(program())));
+        has_owners(seed).then(|| self.begin("confined client", || rights::use_bounds(FAULTS_UNTIL)))
     }
 
     /// Waits for the end of all moves, and then destroys the data servers that were removed.

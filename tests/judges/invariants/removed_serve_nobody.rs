@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use pohmelfs::net::{Channel, ChannelOptions};
-use pohmelfs::types::{Cred, Epoch, NodeAddress, NodeId, Query, codec};
+use pohmelfs::types::{Cred, Epoch, KeyRole, NodeAddress, NodeId, Query, codec};
 use pohmelfs::wire::message::{MetaReply, MetaRequest, Reading, kind};
 use pohmelfs::wire::{Class, Hello, Role, RpcError};
+
+use super::super::keys;
 
 const PATIENCE: Duration = Duration::from_secs(5);
 
@@ -31,7 +33,8 @@ pub async fn broken(removed: &[(NodeId, NodeAddress)]) -> Vec<String> {
     let mut broken = Vec::new();
     for (node, address) in removed {
         let hello = Hello::new(Role::Client, "judge");
-        let options = ChannelOptions { node: Some(*node), ..ChannelOptions::default() };
+        let options =
+            ChannelOptions { node: Some(*node), key: keys::of(KeyRole::Admin), ..ChannelOptions::default() };
         let channel = Channel::new(address.clone(), hello, Class::Metadata, options);
         for question in &questions {
             let told = match codec::encode(question) {

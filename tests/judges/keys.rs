@@ -1,0 +1,34 @@
+//! The keys of a simulated cluster. All its hosts run in one thread, so the authority belongs to that thread.
+//!
+//! Holds: until [`begin`] is called, nobody gets a key.
+
+use std::cell::OnceCell;
+
+use pohmelfs::net::{Authority, Key};
+use pohmelfs::runtime::random_u64;
+use pohmelfs::types::{KeyInfo, KeyRole, KeySerial};
+
+thread_local! {
+    static AUTHORITY: OnceCell<Authority> = const { OnceCell::new() };
+}
+
+/// From now on, all servers and clients that start in this thread have keys.
+pub fn begin() {
+    AUTHORITY.with(|authority| {
+        authority.get_or_init(|| Authority::for_simulation().unwrap());
+    });
+}
+
+/// A new key of this role, if the cluster has keys.
+pub fn of(role: KeyRole) -> Option<Key> {
+    bound_to(role, None)
+}
+
+/// The same, with the directory to which the key is bound.
+pub fn bound_to(role: KeyRole, path: Option<&str>) -> Option<Key> {
+    AUTHORITY.with(|authority| {
+        let authority = authority.get()?;
+        let info = KeyInfo::new(KeySerial(random_u64()), role.to_string(), role);
+        Some(authority.key(&KeyInfo { path: path.map(str::to_owned), ..info }).unwrap())
+    })
+}

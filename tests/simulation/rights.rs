@@ -1,0 +1,64 @@
+//! What happens only in runs with keys: the signing key of tokens is replaced, and a confined client reads
+//! what an owner has just written.
+//!
+//! Holds: whatever faults strike, the confined client is refused nothing in its directory, and gets nothing
+//! outside it.
+
+use std::time::Duration;
+
+use pohmelfs::runtime;
+use pohmelfs::types::KeyRole;
+
+use super::cluster::meta_addresses;
+use super::judges::keys;
+use super::workload;
+
+const DIR: &str = "/home/photos";
+const SECRET: &str = "/home/secret";
+/// Too long to be stored in the metadata.
+const CONTENT: &[u8] = &[7; 5000];
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// Replaces the signing key `count` times within about `span`. Each token ends with the second replacement.
+pub async fn replace_signing_keys(count: u32, span: Duration) {
+    let client = workload::connect("operator", &meta_addresses()).await;
+    for _ in 0..count {
+        runtime::sleep(span / (count + 1)).await;
+        // The clients must go on, whether or not the key is replaced.
+        drop(client.replace_signing_key().await);
+    }
+    client.close().await;
+}
+
+/// Makes calls with a confined key for the time `span`, and returns the rules that were broken.
+pub async fn use_bounds(span: Duration) -> Vec<String> {
+    let began = runtime::now();
+    let owner = workload::connect_with(keys::of(KeyRole::Client), "owner", &meta_addresses()).await;
+    while owner.mkdir_all(DIR, 0o755).await.is_err() {
+        runtime::sleep(PAUSE).await;
+    }
+    owner.start_write_back();
+    let key = keys::bound_to(KeyRole::Client, Some(DIR));
+    let confined = workload::connect_with(key, "confined", &meta_addresses()).await;
+    let (mut broken, mut rounds) = (Vec::new(), 0);
+    while began.elapsed() < span {
+        runtime::sleep(PAUSE).await;
+        let (theirs, ours) = (format!("{DIR}/theirs-{rounds}"), format!("{DIR}/ours-{rounds}"));
+        if owner.write(SECRET, CONTENT).await.is_err() || owner.write(&theirs, CONTENT).await.is_err() {
+            continue;
+        }
+        let outcomes = [confined.read(&theirs).await.err(), confined.write(&ours, CONTENT).await.err()];
+        let refusals = outcomes.into_iter().flatten().filter(|error| error.is_about_key());
+        broken.extend(refusals.map(|error| format!("a key was refused within its bounds: {error}")));
+        if let Ok(secret) = owner.stat(SECRET).await
+            && (confined.stat(SECRET).await.is_ok() || confined.getattr(secret.inode).await.is_ok())
+        {
+            broken.push(format!("a key for {DIR} has seen {SECRET}"));
+        }
+        rounds += 1;
+    }
+    println!("BOUNDS {rounds} rounds");
+    confined.close().await;
+    owner.close().await;
+    broken
+}
