@@ -58,11 +58,14 @@ fn mutated(seeds: &[Vec<u8>], rng: &mut StdRng) -> Vec<u8> {
     input
 }
 
-/// Rounds for a target. The slowest ones copy and check a whole namespace: 600 rounds take a second or two
-/// without optimisation.
+/// Rounds for a target. The slowest ones copy and check a whole namespace, or compute signatures: 600 rounds
+/// take a second or two without optimisation.
 fn rounds(target: &Target) -> u64 {
-    let usual =
-        if matches!(target.name, "updates" | "namespace_records" | "meta_request") { 600 } else { 4000 };
+    let usual = if matches!(target.name, "updates" | "namespace_records" | "meta_request" | "handshake") {
+        600
+    } else {
+        4000
+    };
     number("POHMELFS_FUZZ_ROUNDS").unwrap_or(usual)
 }
 
@@ -103,7 +106,7 @@ macro_rules! decoders {
 }
 
 decoders! {
-    frame hello key_file login rpc_error meta_request meta_reply data_message tokens
+    frame hello key_file handshake login rpc_error meta_request meta_reply data_message tokens
     consensus commands updates namespace_records
     log_record log_segment snapshot dump view_record block_file identity config
 }

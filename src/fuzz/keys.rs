@@ -1,8 +1,8 @@
-//! Key files, the certificates in them, and the tokens of HTTP.
+//! Key files, the certificates in them, handshakes, and the tokens of HTTP.
 
 use std::sync::LazyLock;
 
-use crate::net::{Authority, Key};
+use crate::net::{Authority, Key, handshake_fuzz};
 use crate::types::{KeyInfo, KeyRole, KeySerial, Timestamp};
 
 static AUTHORITY: LazyLock<Authority> =
@@ -26,6 +26,14 @@ pub(super) fn key_file(input: &[u8]) {
 
 pub(super) fn key_file_seeds() -> Vec<Vec<u8>> {
     vec![AUTHORITY.issue(&client()).expect("the key is valid").into(), AUTHORITY.to_text().into()]
+}
+
+pub(super) fn handshake(input: &[u8]) {
+    handshake_fuzz::both_ends(&SERVER, input);
+}
+
+pub(super) fn handshake_seeds() -> Vec<Vec<u8>> {
+    handshake_fuzz::recorded(&SERVER)
 }
 
 pub(super) fn login(input: &[u8]) {

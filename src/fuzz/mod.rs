@@ -31,6 +31,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "frame", run: wire::frame, seeds: wire::frame_seeds },
     Target { name: "hello", run: wire::hello, seeds: wire::hello_seeds },
     Target { name: "key_file", run: keys::key_file, seeds: keys::key_file_seeds },
+    Target { name: "handshake", run: keys::handshake, seeds: keys::handshake_seeds },
     Target { name: "login", run: keys::login, seeds: keys::login_seeds },
     Target { name: "rpc_error", run: wire::rpc_error, seeds: wire::rpc_error_seeds },
     Target { name: "meta_request", run: world::request, seeds: world::request_seeds },

@@ -9,6 +9,8 @@ mod calls;
 mod channel;
 mod connector;
 mod handshake;
+#[cfg(feature = "server")]
+pub(crate) mod handshake_fuzz;
 mod keys;
 mod link;
 mod lobby;
