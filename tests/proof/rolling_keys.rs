@@ -99,4 +99,12 @@ async fn keys_come_are_renewed_and_change_their_authority_without_a_failed_call(
     run(&cluster, "keys --dir @/keys revoke load").unwrap();
     is_refused(&cluster, "fs ls / --key @/load.key", "revoked").await;
     is_refused(&cluster, "keys --dir @/keys renew load", "was revoked").await;
+
+    let shown = ["status --json --key @/keys/admin.key", "keys --dir @/keys list --json"];
+    let shown = shown.map(|line| run(&cluster, line).unwrap()).concat();
+    for node in &cluster.nodes {
+        let key = std::fs::read_to_string(cluster.root().join(format!("{}.key", node.name))).unwrap();
+        let secret = key.split_once("BEGIN PRIVATE KEY").unwrap().1.lines().nth(2).unwrap();
+        assert!(!node.log_text().contains(secret) && !shown.contains(secret), "the key of {}", node.name);
+    }
 }

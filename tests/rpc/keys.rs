@@ -260,6 +260,7 @@ fn a_bad_file_is_refused_and_nothing_shows_a_secret() {
     let secret = good[private(&good)..].lines().nth(2).unwrap();
     for (text, mode, words) in [
         (format!("\u{feff}{}", good.replace('\n', "\r\n")), 0o400, "Ok(Some(Key"),
+        (format!("\u{feff}{}", good.split_once('\n').unwrap().1.trim_end()), 0o600, "Ok(Some(Key"),
         (good.clone(), 0o640, "chmod 600"),
         (good[..good.len() - 40].to_owned(), 0o600, "not a whole key"),
         (good.replace('\n', " "), 0o600, "not a whole key"),

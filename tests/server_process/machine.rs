@@ -243,6 +243,12 @@ fn keys_say_what_was_asked_for_and_only_their_owner_reads_them() {
         before.begins.plus_millis(86_400_000) < pohmelfs::runtime::wall_clock(),
         "a clock may be a day late"
     );
+    // As an editor on Windows saves them.
+    for name in ["authority.secret", "keys.json"] {
+        let file = folder.0.path().join("pohmelfs-keys").join(name);
+        let text = fs::read_to_string(&file).unwrap().replace('\n', "\r\n");
+        fs::write(file, format!("\u{feff}{text}")).unwrap();
+    }
     folder.done("keys renew FRAME --days 4");
     assert!(info().serial == before.serial && info().path == before.path && info().expires > before.expires);
     for (line, why) in [

@@ -106,9 +106,12 @@ impl Folder {
     fn read(path: &Path, lock: File) -> Result<Self, Failure> {
         let (secret, list) = (path.join(AUTHORITY), path.join(LIST));
         let authority = Authority::from_text(&read_secret(&secret)?).map_err(|e| e.at(&secret))?;
-        let entries = match fs::read(&list) {
+        let entries = match fs::read_to_string(&list) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-            read => read.and_then(|json| Ok(serde_json::from_slice(&json)?)).map_err(at(&list))?,
+            // Some editors begin a file with a byte order mark.
+            read => read
+                .and_then(|json| Ok(serde_json::from_str(json.trim_start_matches('\u{feff}'))?))
+                .map_err(at(&list))?,
         };
         Ok(Self { path: path.to_owned(), authority, entries, _lock: lock })
     }

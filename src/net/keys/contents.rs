@@ -50,7 +50,9 @@ pub(in crate::net) struct Contents {
 impl Contents {
     /// Reads a key file, and checks that its parts belong together. The key may have expired.
     pub(super) fn parse(text: &[u8]) -> Result<Self, KeyError> {
-        // The errors of the parser may quote the text.
+        // Some editors begin a file with a byte order mark.
+        let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
+        // The errors of the parser are dropped, because they may quote the private key.
         let broken =
             || KeyError::new("it is not a whole key: copy the file again that `pohmelfs keys` has made");
         let all: Vec<_> =
