@@ -105,11 +105,11 @@ impl Tokens {
             }
             (Some(key), DataRequest::Get { block, offset, len }) if key.is_confined() => {
                 let kept = self.kept.lock();
-                let edge = |from, to| Grant::Bytes { block: block.id, from, to };
+                let edge = |from, to| Grant::Bytes { block: block.id, group: block.group, from, to };
                 let told =
                     kept.told.range(edge(0, 0)..=edge(*offset, u32::MAX)).map(|(_, (token, _))| *token);
                 let own = kept.sessions.get(&block.id.session).copied().flatten();
-                let fitting = told.chain(own).filter(|token| token.grant.lets_read(block.id, *offset, *len));
+                let fitting = told.chain(own).filter(|token| token.grant.lets_read(block, *offset, *len));
                 let lacking = || Denial::NoToken.of(key, format!("has no token for block {}", block.id));
                 Some(fitting.max_by_key(|token| token.generation).ok_or_else(lacking)?)
             }

@@ -123,7 +123,7 @@ fn judge(trust: &Trust, key: &KeyInfo, request: &DataRequest, token: Option<&Tok
         // This key could ask for the token of any file's block.
         DataRequest::Get { .. } if !key.is_confined() => None,
         DataRequest::Get { block, offset, len } => {
-            grant().is_none_or(|grant| !grant.lets_read(block.id, *offset, *len)).then_some(block.id)
+            grant().is_none_or(|grant| !grant.lets_read(block, *offset, *len)).then_some(block.id)
         }
         DataRequest::Stat { .. }
         | DataRequest::Verify { .. }

@@ -16,12 +16,13 @@ use crate::net::Proof;
 use crate::runtime::Instant;
 use crate::types::{
     ExtentSource, FsError, Grant, InodeId, KeyInfo, KeyRole, KeySerial, KeyUsers, Level, Query, SessionId,
-    Signing, Token, Update, Use,
+    Signing, Token, Update,
 };
 use crate::wire::RpcError;
 use crate::wire::claims::ClaimsRequest;
 use crate::wire::message::{ChangeRequest, MetaReply, MetaRequest, Reading, UpdateRequest};
 use crate::wire::needs::{Need, sessions_of, uses_of};
+use crate::wire::owners::OwnerReply;
 use crate::wire::rights::{Denial, RightsRequest};
 
 /// Decides about the requests of callers with keys.
@@ -170,7 +171,11 @@ impl Guard {
         };
         let mut pass =
             Pass { key: key.clone(), reached: reached(&signing, key, tokens), signing, query: None };
-        let verdict = self.judge(&pass, &uses)?;
+        let (verdict, grants) = self.reader.read(|view, _| {
+            let verdict = namespace::judge(view, key, &uses, &pass.reached)?;
+            let is_missing = verdict == Verdict::NoDirectory;
+            Ok((verdict, if is_missing { namespace::grants_on_the_way(view, key)? } else { Vec::new() }))
+        })?;
         if verdict != Verdict::Allowed && !self.is_answered(request)? {
             let epoch = self.reader.map()?.epoch;
             return match (verdict, request) {
@@ -178,6 +183,12 @@ impl Guard {
                     Ok(Admitted::answered(MetaReply::Updated { result: Err(FsError::Stale), epoch }))
                 }
                 (Verdict::Gone, MetaRequest::Query { .. }) => self.stale().map(Admitted::answered),
+                // The client recalls the grants and asks again.
+                (_, MetaRequest::Query { .. }) if !grants.is_empty() => {
+                    let met =
+                        OwnerReply::Met { result: Err(FsError::Denied), claims: grants, epoch, as_of: None };
+                    Ok(Admitted::answered(MetaReply::Owner(met)))
+                }
                 _ => Err(objection(key, verdict)),
             };
         }
@@ -186,10 +197,6 @@ impl Guard {
             (*reading, pass.query) = (Reading::Stale, Some(query.clone()));
         }
         Ok(Admitted::Confined(Box::new(pass)))
-    }
-
-    fn judge(&self, pass: &Pass, uses: &[(InodeId, Use<'_>)]) -> Result<Verdict, RpcError> {
-        self.reader.read(|view, _| namespace::judge(view, &pass.key, uses, &pass.reached))
     }
 
     /// True for an update that was sent before. The log repeats its answer and does nothing else.
@@ -207,16 +214,16 @@ impl Guard {
     pub(super) fn sign(&self, pass: &Pass, reply: MetaReply) -> Result<(MetaReply, Vec<Token>), RpcError> {
         // The answer may come from a later state than the verdict, in which a directory has moved.
         if let Some(used) = pass.query.as_ref().and_then(Query::uses) {
-            match self.judge(pass, &[used])? {
+            match self.reader.read(|view, _| namespace::judge(view, &pass.key, &[used], &pass.reached))? {
                 Verdict::Allowed => {}
                 Verdict::Gone => return Ok((self.stale()?, Vec::new())),
                 verdict => return Err(objection(&pass.key, verdict)),
             }
         }
         let grants = match &reply {
-            MetaReply::Answered { result: Ok(reply), .. } | MetaReply::Claimed { reply, .. } => {
-                namespace::told_by_answer(reply)
-            }
+            MetaReply::Answered { result: Ok(reply), .. }
+            | MetaReply::Claimed { reply, .. }
+            | MetaReply::Owner(OwnerReply::Met { result: Ok(reply), .. }) => namespace::told_by_answer(reply),
             MetaReply::Updated { result: Ok(reply), .. } => Vec::from_iter(namespace::told_by_update(reply)),
             _ => Vec::new(),
         };

@@ -14,10 +14,10 @@ use std::collections::BTreeSet;
 use super::lookup::{hash_rule, usable};
 use super::records::Inode;
 use super::txn::{Step, Stop};
-use super::{View, ViewError, access, dentry};
+use super::{View, ViewError, access, dentry, grant_on};
 use crate::types::{
-    Access, Attr, Cred, Extent, ExtentSource, FileKind, Grant, InodeId, KeyInfo, KeyUsers, Name, QueryReply,
-    ROOT_INODE, UpdateReply, Use,
+    Access, Attr, Claim, Cred, Extent, ExtentSource, FileKind, Grant, InodeId, KeyInfo, KeyUsers, Name,
+    QueryReply, ROOT_INODE, UpdateReply, Use,
 };
 
 /// Most directories that are read for one request: twice as many as fit into a path of Linux.
@@ -53,7 +53,8 @@ pub fn judge(
         if matches!(uses, [] | [(ROOT_INODE, Use::Walk([]))]) {
             return Ok(Verdict::Allowed);
         }
-        let Some(mut bounds) = Bounds::of(view, key)? else { return Ok(Verdict::NoDirectory) };
+        let (way, Some(top)) = follow(view, key)? else { return Ok(Verdict::NoDirectory) };
+        let mut bounds = Bounds { view, users: key.users, way, top, climbed: 0 };
         for (id, used) in uses {
             match bounds.judge(*id, *used, reached.contains(id))? {
                 Verdict::Allowed => {}
@@ -69,31 +70,47 @@ pub fn judge(
     }
 }
 
+/// The grants on the directories above the key's own. Their owners may have made the key's directory
+/// without having sent that change yet.
+///
+/// # Errors
+/// When the view cannot be read.
+pub fn grants_on_the_way(view: &dyn View, key: &KeyInfo) -> Result<Vec<Claim>, ViewError> {
+    match follow(view, key) {
+        Ok((way, _)) => way.iter().filter_map(|(dir, _)| grant_on(view, *dir).transpose()).collect(),
+        Err(Stop::Fs(_)) => Ok(Vec::new()),
+        Err(Stop::View(error)) => Err(error),
+    }
+}
+
+/// The directories above the key's own, each with the next name of the key's path.
+type Way = Vec<(InodeId, Name)>;
+
+/// Follows the key's path as far as it leads through directories. Also returns the key's directory, if that
+/// exists.
+fn follow(view: &dyn View, key: &KeyInfo) -> Step<(Way, Option<InodeId>)> {
+    let (mut way, mut top, rule) = (Vec::new(), ROOT_INODE, hash_rule(view)?);
+    for name in key.path.iter().flat_map(|path| path.split('/')).filter(|name| !name.is_empty()) {
+        let Ok(name) = Name::new(name) else { return Ok((way, None)) };
+        let entry = dentry::find(view, rule, top, &name)?.map(|(_, entry)| entry);
+        way.push((top, name));
+        let Some(entry) = entry.filter(|entry| entry.kind == FileKind::Dir) else { return Ok((way, None)) };
+        top = entry.inode;
+    }
+    Ok((way, Some(top)))
+}
+
 struct Bounds<'v> {
     view: &'v dyn View,
     users: KeyUsers,
-    /// The directories above the key's own, each with the name that leads on.
-    way: Vec<(InodeId, Name)>,
+    way: Way,
     /// The key's directory.
     top: InodeId,
     /// Parents that were read so far.
     climbed: usize,
 }
 
-impl<'v> Bounds<'v> {
-    /// Follows the key's path, but no symlink.
-    fn of(view: &'v dyn View, key: &KeyInfo) -> Step<Option<Self>> {
-        let (mut way, mut top, rule) = (Vec::new(), ROOT_INODE, hash_rule(view)?);
-        for name in key.path.iter().flat_map(|path| path.split('/')).filter(|name| !name.is_empty()) {
-            let Ok(name) = Name::new(name) else { return Ok(None) };
-            let entry = dentry::find(view, rule, top, &name)?.map(|(_, entry)| entry);
-            let Some(entry) = entry.filter(|entry| entry.kind == FileKind::Dir) else { return Ok(None) };
-            way.push((top, name));
-            top = entry.inode;
-        }
-        Ok(Some(Self { view, users: key.users, way, top, climbed: 0 }))
-    }
-
+impl Bounds<'_> {
     fn judge(&mut self, id: InodeId, used: Use<'_>, has_token: bool) -> Step<Verdict> {
         if let Some(depth) = self.way.iter().position(|(dir, _)| *dir == id) {
             let follows = |names: &[Name]| names.iter().zip(&self.way[depth..]).all(|(a, (_, b))| a == b);
@@ -179,5 +196,5 @@ fn file_of(attr: &Attr) -> Option<Grant> {
 fn bytes_of(extent: &Extent) -> Option<Grant> {
     let ExtentSource::Block { block, block_offset } = &extent.source else { return None };
     let to = block_offset.checked_add(u32::try_from(extent.len).ok()?)?;
-    Some(Grant::Bytes { block: block.id, from: *block_offset, to })
+    Some(Grant::Bytes { block: block.id, group: block.group, from: *block_offset, to })
 }

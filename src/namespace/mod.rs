@@ -39,7 +39,7 @@ mod usable;
 mod view;
 
 pub use apply::apply;
-pub use bounds::{Verdict, judge, told_by_answer, told_by_update};
+pub use bounds::{Verdict, grants_on_the_way, judge, told_by_answer, told_by_update};
 pub use check::check;
 pub use command::{Command, Op, Reply};
 pub use grants::{GrantFinder, grant_on, needed_by};

@@ -9,7 +9,7 @@ use std::fmt;
 use ring::hmac;
 use serde::{Deserialize, Serialize};
 
-use super::{BlockId, InodeId, KeySerial, SessionId};
+use super::{BlockId, BlockRef, GroupId, InodeId, KeySerial, SessionId};
 
 /// What a token allows. New variants go to the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -22,6 +22,9 @@ pub enum Grant {
     Bytes {
         /// The block.
         block: BlockId,
+        /// Its group, which says how the block is coded. Under another code, a server would compute the range
+        /// from shards that hold other bytes.
+        group: GroupId,
         /// The first byte.
         from: u32,
         /// The first byte after the range.
@@ -32,23 +35,25 @@ pub enum Grant {
 impl Grant {
     /// True if it allows to read `len` bytes at `offset` of a block.
     #[must_use]
-    pub fn lets_read(self, id: BlockId, offset: u32, len: u32) -> bool {
+    pub fn lets_read(self, wanted: &BlockRef, offset: u32, len: u32) -> bool {
         match self {
             Self::File(_) => false,
-            Self::Session(session) => session == id.session,
-            Self::Bytes { block, from, to } => {
-                block == id && from <= offset && offset.checked_add(len).is_some_and(|end| end <= to)
+            Self::Session(session) => session == wanted.id.session,
+            Self::Bytes { block, group, from, to } => {
+                (block, group) == (wanted.id, wanted.group)
+                    && from <= offset
+                    && offset.checked_add(len).is_some_and(|end| end <= to)
             }
         }
     }
 
     /// The bytes that are signed.
-    fn text(self, key: KeySerial) -> [[u8; 8]; 6] {
+    fn text(self, key: KeySerial) -> [[u8; 8]; 7] {
         let numbers = match self {
-            Self::File(inode) => [key.0, 0, inode.0, 0, 0, 0],
-            Self::Session(session) => [key.0, 1, session.0, 0, 0, 0],
-            Self::Bytes { block, from, to } => {
-                [key.0, 2, block.session.0, block.index, from.into(), to.into()]
+            Self::File(inode) => [key.0, 0, inode.0, 0, 0, 0, 0],
+            Self::Session(session) => [key.0, 1, session.0, 0, 0, 0, 0],
+            Self::Bytes { block, group, from, to } => {
+                [key.0, 2, block.session.0, block.index, group.0.into(), from.into(), to.into()]
             }
         };
         numbers.map(u64::to_be_bytes)

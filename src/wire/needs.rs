@@ -238,9 +238,13 @@ pub fn uses_of(request: &MetaRequest) -> Option<Vec<(InodeId, Use<'_>)>> {
     match request {
         MetaRequest::Update(request) => Some(request.update.uses()),
         MetaRequest::Query { query, .. } => Some(Vec::from_iter(query.uses())),
-        MetaRequest::Policy(inode) => Some(vec![(*inode, Use::Checked)]),
+        // Like attributes, the policies of the directories above the key's own may be read.
+        MetaRequest::Policy(inode) => Some(vec![(*inode, Use::Walk(&[]))]),
         MetaRequest::Claims(ClaimsRequest::Recall(claims)) => {
-            Some(claims.iter().map(|claim| (claim.inode, Use::Checked)).collect())
+            // An answer may name grants on inodes that the key cannot use, such as the directories above its
+            // own. The recall of a grant only makes its owner send its changes.
+            let of_files = claims.iter().filter(|claim| !claim.is_grant());
+            Some(of_files.map(|claim| (claim.inode, Use::Checked)).collect())
         }
         MetaRequest::KeepAlive(_)
         | MetaRequest::Status

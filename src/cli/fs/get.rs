@@ -94,12 +94,12 @@ async fn copy(client: &Client, args: &GetArgs) -> Result<ExitCode, Failure> {
             continue;
         }
         first_of.insert(entry.attr.inode, local.clone());
-        files.push((local, entry.attr));
+        files.push((local, entry));
     }
-    let bars = &CopyBars::of(files.iter().map(|(_, attr)| attr.size));
+    let bars = &CopyBars::of(files.iter().map(|(_, entry)| entry.attr.size));
     let mut copying = stream::iter(files)
-        .map(|(local, attr)| async move {
-            get_one(client, &attr, &local, &bars.bytes).await.map_err(|e| e.at(&local))
+        .map(|(local, entry)| async move {
+            get_listed(client, &entry, &local, &bars.bytes).await.map_err(|e| e.at(&local))
         })
         .buffer_unordered(FILES_IN_FLIGHT);
     while let Some(result) = copying.next().await {
@@ -115,6 +115,23 @@ async fn copy(client: &Client, args: &GetArgs) -> Result<ExitCode, Failure> {
         failures.note(finish(local, &dir.attr).map_err(|e| format!("{}: {e}", local.display())));
     }
     failures.end()
+}
+
+/// A confined key needs a token for each file. The token from the listing may be gone if the tree is large,
+/// and a lookup earns a new one.
+async fn get_listed(
+    client: &Client,
+    entry: &Entry,
+    local: &Path,
+    bar: &ProgressBar,
+) -> Result<(), ClientError> {
+    match get_one(client, &entry.attr, local, bar).await {
+        Err(error) if error.is_about_key() => {
+            client.lstat(&entry.path).await?;
+            get_one(client, &entry.attr, local, bar).await
+        }
+        done => done,
+    }
 }
 
 async fn get_one(client: &Client, attr: &Attr, local: &Path, bar: &ProgressBar) -> Result<(), ClientError> {

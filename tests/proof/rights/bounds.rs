@@ -11,6 +11,7 @@ use rustix::io::Errno;
 use super::caller::{Caller, assert_denied, query, update};
 use crate::common::keyed::{Keyed, key, key_for};
 use crate::common::node::program_at;
+use crate::common::until;
 
 const CONTENT: &[u8] = &[7; 20_000];
 
@@ -147,6 +148,7 @@ async fn guessed_inodes(keyed: &Keyed, admin: &Client, photos: &Client, key: &Ke
             assert_denied(caller.meta(&request, &[tokens[0], altered]).await, Denial::Forbidden);
         }
     }
+    fails(photos.policy(inode(admin, "/home/secret").await).await, Errno::ACCESS);
     fails(photos.getattr(InodeId(1 << 40)).await, Errno::STALE);
     let extents = admin.extents_page(inode(admin, "/home/secret/a").await, 0, 9).await.unwrap().extents;
     let foreign = Publish { inode: own, extents, grow_to: None, append: false, mtime: None };
@@ -209,6 +211,46 @@ async fn users(keyed: &Keyed, admin: &Client) {
     }
 }
 
+/// Lets a client that writes back change `dir` until it owns the directory.
+async fn take(owner: &Client, dir: &str) {
+    let logged = owner.write_back_use().changes;
+    until("a logged change", async || {
+        owner.write(format!("{dir}/busy"), "x").await.unwrap();
+        owner.unlink(format!("{dir}/busy")).await.unwrap();
+        (owner.write_back_use().changes > logged).then_some(()).ok_or_else(String::new)
+    })
+    .await;
+}
+
+/// A confined client must recall what an owner has not sent yet, like every other client.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_confined_key_sees_the_changes_of_an_owner_at_once() {
+    let (keyed, admin) = Keyed::start(1, 1).await;
+    let owner = keyed.client(&key(KeyRole::Client)).await;
+    assert!(owner.start_write_back());
+    for (home, is_made_before) in [("/above", true), ("/missing", false)] {
+        let dir = format!("{home}/photos");
+        admin.mkdir_all(if is_made_before { &dir } else { home }, 0o755).await.unwrap();
+        let photos = keyed.client(&key_for(&dir)).await;
+        take(&owner, home).await;
+        owner.mkdir_all(&dir, 0o755).await.unwrap();
+        photos.stat(&dir).await.unwrap();
+    }
+    admin.mkdir("/photos", 0o755).await.unwrap();
+    let photos = keyed.client(&key_for("/photos")).await;
+    take(&owner, "/photos").await;
+    for name in ["/photos/a", "/photos/b"] {
+        owner.write(name, CONTENT).await.unwrap();
+    }
+    assert_eq!(photos.read("/photos/a").await.unwrap(), CONTENT);
+
+    // An answer that names grants earns tokens too: a listing does not recall the files in it.
+    let (caller, dir) =
+        (Caller::new(&keyed, 0, &key_for("/photos"), Role::Client), inode(&admin, "/photos").await);
+    let (_, tokens) = caller.meta(&query(Query::Lookup { parent: dir, name: name("b") }), &[]).await.unwrap();
+    assert_eq!(tokens.len(), 1);
+}
+
 fn commands(keyed: &Keyed, key: &KeyInfo) {
     let run = |line: &str| {
         let mut command = program_at(&keyed.place(key));
@@ -222,6 +264,8 @@ fn commands(keyed: &Keyed, key: &KeyInfo) {
         "fs du /home/photos",
         "fs rm -r /home/photos/copy",
         "fs df",
+        "locate /home/photos/a",
+        "policy get /home/photos",
     ] {
         let (is_done, said) = run(line);
         assert!(is_done, "{line}: {said}");

@@ -1,5 +1,7 @@
 //! A token counts for its bytes, its key and its time only; a revoked key counts nowhere.
 
+use std::process::Stdio;
+
 use pohmelfs::types::*;
 use pohmelfs::wire::Role;
 use pohmelfs::wire::message::{DataRequest, MetaReply, MetaRequest};
@@ -8,6 +10,7 @@ use pohmelfs::{Client, OpenOptions};
 
 use super::caller::{Caller, STORED, assert_denied, query};
 use crate::common::keyed::{Keyed, key, key_for};
+use crate::common::node::program_at;
 use crate::common::until;
 
 const CONTENT: &[u8] = &[7; 20_000];
@@ -45,11 +48,15 @@ async fn a_token_counts_for_its_bytes_its_key_and_its_time() {
     let of_block = meta.meta(&extents, &of_file).await.unwrap().1;
     assert_eq!(data.data(&get(block, 9000), &of_block).await.unwrap(), CONTENT[..9000]);
 
-    let altered = Token { grant: Grant::Bytes { block: secret.id, from: 0, to: 9000 }, ..of_block[0] };
+    let altered = Token {
+        grant: Grant::Bytes { block: secret.id, group: secret.group, from: 0, to: 9000 },
+        ..of_block[0]
+    };
     let put = DataRequest::Put { id: block.id, checksum: Checksum::of(STORED) };
     assert_denied(data.data(&get(block, 9), &[]).await, Denial::NoToken);
     assert_denied(data.data(&get(secret, 9), &[altered]).await, Denial::NoToken);
-    for request in [get(block, 9001), get(secret, 9), put] {
+    let regrouped = BlockRef { group: GroupId(block.group.0 + 1), ..block };
+    for request in [get(block, 9001), get(secret, 9), get(regrouped, 9), put] {
         assert_denied(data.data(&request, &of_block).await, Denial::NoToken);
     }
     let [other_meta, other_data] = callers(&keyed, &key_for("/photos"));
@@ -103,6 +110,29 @@ async fn only_servers_learn_the_signing_key(keyed: &Keyed) {
     assert_eq!(signing(KeyRole::Admin, RightsRequest::Revoked).await, None);
     let signing = signing(KeyRole::Server, RightsRequest::Signing).await.unwrap();
     assert_eq!(format!("{:?}", signing.current), "(secret)");
+}
+
+/// `fs get -r` lists the whole tree first. A client keeps only so many tokens, and only for so long.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tree_is_copied_although_the_tokens_of_its_listing_are_gone() {
+    let (mut keyed, admin) = Keyed::start(1, 1).await;
+    admin.mkdir("/photos", 0o755).await.unwrap();
+    // More files than the command copies at a time.
+    for number in 0..40 {
+        admin.write(format!("/photos/{number}"), CONTENT).await.unwrap();
+    }
+    let copy = keyed.cluster.root().join("copy");
+    keyed.cluster.nodes[DATA].pause();
+    let mut command = program_at(&keyed.place(&key_for("/photos")));
+    let get = command.args(["fs", "get", "-r", "/photos"]).arg(&copy).stderr(Stdio::piped()).spawn().unwrap();
+    until("the listing", async || copy.metadata().map_err(|e| e.to_string())).await;
+    for _ in 0..2 {
+        admin.replace_signing_key().await.unwrap();
+    }
+    keyed.cluster.nodes[DATA].resume();
+    let output = get.wait_with_output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!((0..40).all(|number| std::fs::read(copy.join(number.to_string())).unwrap() == CONTENT));
 }
 
 #[tokio::test(flavor = "multi_thread")]
