@@ -1,7 +1,7 @@
 //! The tokens that metadata servers gave this client, and which of them go with a request.
 //!
-//! `metadata/retry` and `blocks/data_servers` call it for every request. Holds: without a client's key it
-//! keeps and sends nothing; its memory is bounded. Not here: asking for tokens (`rights`).
+//! `metadata/retry` and `blocks/data_servers` call it for every request. Holds: only a client's key
+//! keeps and sends tokens; their number is bounded. Not here: asking for tokens (`rights`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,10 +14,10 @@ use crate::wire::message::{DataRequest, MetaRequest};
 use crate::wire::needs::{Need, uses_of};
 use crate::wire::rights::{Denial, RightsRequest, attach};
 
-/// So many tokens of files and blocks are kept, about 30 MB. Beyond that the older half goes, but for those
-/// of open files. A lookup or a read brings a token back.
+/// Most tokens of files and blocks that are kept: about 30 MB. Beyond that the older half is dropped, except
+/// for the tokens of open files. A lookup or a read earns a dropped token again.
 const KEPT_MAX: usize = 131_072;
-/// Sessions whose tokens are kept. Files may still read unpublished blocks of the last but one.
+/// Sessions whose tokens are kept. An open file may still read unpublished blocks of an earlier session.
 const SESSIONS_MAX: usize = 4;
 
 /// The tokens of one client.
@@ -58,12 +58,12 @@ impl Tokens {
         self.key.as_ref()?.path.as_deref()
     }
 
-    /// The refusal that a server would give.
+    /// Fails as a server would if the key does not meet `need`.
     pub(super) fn check(&self, need: Need) -> Result<(), RpcError> {
         self.key.as_ref().map_or(Ok(()), |key| need.check(key))
     }
 
-    /// Adds its tokens to an encoded request for a metadata server.
+    /// Appends the tokens that an encoded request for a metadata server needs.
     pub(super) fn attach(&self, encoded: Vec<u8>) -> Result<Vec<u8>, codec::CodecError> {
         if !self.is_confined() {
             return Ok(encoded);

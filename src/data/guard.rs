@@ -1,7 +1,7 @@
 //! Decides whether the caller's key may make a request, and follows which keys and tokens count.
 //!
-//! Holds: a client stores blocks only under the ids of its own sessions; a confined key reads only bytes that
-//! a metadata server has told it of. A server that demands keys serves no block to clients and admins until
+//! Holds: a client stores blocks only under the ids of its own sessions; a confined key reads only bytes for
+//! which it has a token. A server that demands keys serves no block to clients and admins until
 //! it has heard which keys are revoked. The signing keys stay in memory. (Decision 0030.)
 
 use std::sync::Arc;
@@ -18,9 +18,9 @@ use crate::wire::message::{DataRequest, MetaReply, MetaRequest};
 use crate::wire::needs::Need;
 use crate::wire::rights::{Denial, RightsRequest, Trust};
 
-/// Time between two questions to the metadata servers: so long a revoked key may still be served.
+/// Time between two questions to the metadata servers. A revoked key may still be served for this long.
 const ASK_PERIOD: Duration = Duration::from_secs(1);
-/// Least time between two questions that requests cause, so that forged tokens make little work.
+/// A request with an unknown signing key causes a question. This pause keeps forged tokens from causing many.
 const ASK_PAUSE: Duration = Duration::from_millis(50);
 
 /// Which keys and tokens count, as the metadata servers last said.
@@ -58,7 +58,7 @@ impl Guard {
         if known().is_none() {
             Box::pin(self.ask(meta)).await;
         }
-        let reason = "it has not heard from the metadata servers which keys and tokens count";
+        let reason = "it has not heard from the metadata servers which keys and tokens are valid";
         let trust = known().ok_or_else(|| RpcError::NotReady { reason: reason.into() })?;
         judge(&trust, key, request, token)
     }
@@ -120,7 +120,7 @@ fn judge(trust: &Trust, key: &KeyInfo, request: &DataRequest, token: Option<&Tok
         // Below format level 3 there are no tokens.
         DataRequest::Put { .. } if trust.generation == 0 && !key.is_confined() => None,
         DataRequest::Put { id, .. } => (grant() != Some(Grant::Session(id.session))).then_some(*id),
-        // This key could ask for the token of any file's block.
+        // This key may read every file, so a token would protect nothing.
         DataRequest::Get { .. } if !key.is_confined() => None,
         DataRequest::Get { block, offset, len } => {
             grant().is_none_or(|grant| !grant.lets_read(block, *offset, *len)).then_some(block.id)

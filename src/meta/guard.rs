@@ -32,15 +32,15 @@ pub(super) struct Guard {
     membership: Arc<Membership>,
 }
 
-/// What becomes of a request that its key may make.
+/// How the server goes on with a request that the guard has admitted.
 pub(super) enum Admitted {
-    /// It is carried out as it came.
+    /// The request is carried out unchanged.
     AsItIs,
-    /// The guard has changed it.
+    /// The guard has changed the request.
     Changed,
-    /// The guard has changed it, and its answer goes through [`Guard::sign`].
+    /// The guard has changed the request, and the answer must go through [`Guard::sign`].
     Confined(Box<Pass>),
-    /// The guard has answered it.
+    /// The guard has answered the request itself.
     Answered(Box<MetaReply>, Vec<Token>),
 }
 
@@ -50,7 +50,7 @@ impl Admitted {
     }
 }
 
-/// What is known of a request of a confined key until it is answered.
+/// What the guard needs to check and sign the answer to a confined key.
 pub(super) struct Pass {
     key: Arc<KeyInfo>,
     signing: Signing,
@@ -88,7 +88,7 @@ impl Guard {
             // This server may lag. A session that does not exist is not passed on, because its number may be
             // given to another key a moment later.
             self.linearizer.linearize(deadline).await?;
-            // A claim of a session that has ended is worth nothing to anybody.
+            // Anybody may end the claims of a session that has ended.
             if !self.are_own(key, &sessions)?
                 && !matches!(request, MetaRequest::Claims(ClaimsRequest::End(_)))
             {
@@ -193,7 +193,7 @@ impl Guard {
             };
         }
         if let MetaRequest::Query { query, reading, .. } = request {
-            // The state has just been proved new enough.
+            // `signing_for` has just made sure that the state is up to date, so the query need not do so.
             (*reading, pass.query) = (Reading::Stale, Some(query.clone()));
         }
         Ok(Admitted::Confined(Box::new(pass)))
@@ -248,7 +248,8 @@ fn reached(signing: &Signing, key: &KeyInfo, tokens: &[Token]) -> BTreeSet<Inode
     tokens.iter().filter(|token| signing.verifies(key.serial, token)).filter_map(file).collect()
 }
 
-/// A foreign block in a file of the caller would earn it a token for that block.
+/// Refuses to publish a block of another session: the caller could then read its own file, and would get a
+/// token for that block.
 fn require_own_blocks(key: &KeyInfo, request: &UpdateRequest) -> Result<(), RpcError> {
     let Update::Publish(publish) = &request.update else { return Ok(()) };
     for extent in &publish.extents {
@@ -271,9 +272,11 @@ fn objection(key: &KeyInfo, verdict: Verdict) -> RpcError {
         KeyUsers::Only { uid, .. } => format!(" for user {uid}"),
     };
     let why = match verdict {
-        Verdict::NoDirectory => "but there is no such directory: make it with another key",
+        Verdict::NoDirectory => "but there is no such directory: make the directory with another key",
         Verdict::NoPermission => "and the permissions of this file forbid it",
-        Verdict::Outside | Verdict::Gone | Verdict::Allowed => "and has not reached this from there",
+        Verdict::Outside | Verdict::Gone | Verdict::Allowed => {
+            "and has not reached this file or directory from there"
+        }
     };
     Denial::Forbidden.of(key, format!("is bound to {path}{users}, {why} (EACCES)"))
 }

@@ -1,4 +1,4 @@
-//! Revokes keys and replaces the signing key through the log, and tells who may know of them.
+//! Revokes keys and replaces the signing key through the log, and answers questions about both.
 //!
 //! Holds: the signing keys go only to a server's key and to root of this machine. A clock decides only when
 //! the leader proposes a new signing key, never whether a token counts.
@@ -20,8 +20,8 @@ use crate::wire::rights::{RightsRequest, Trust};
 
 /// Time between two looks at the revoked keys and the signing key.
 const LOOK_PERIOD: Duration = Duration::from_millis(250);
-/// Time between two signing keys: no shorter than the longest transfer of a block, whose token is verified at
-/// its end.
+/// Time between two signing keys. A data server verifies a token after the block has arrived, so this must
+/// be longer than the slowest upload.
 const SIGNING_PERIOD: Duration = Duration::from_secs(3600);
 
 /// Reads and changes which keys and tokens count.

@@ -26,7 +26,7 @@ const DEPTH_MAX: usize = 4096;
 /// Whether a key may use inodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It may.
+    /// The key may use all of them.
     Allowed,
     /// An inode does not exist.
     Gone,
@@ -49,7 +49,8 @@ pub fn judge(
     reached: &BTreeSet<InodeId>,
 ) -> Result<Verdict, ViewError> {
     let first_objection = || {
-        // Clients settle their updates at the root, even if the key's directory is gone.
+        // A client learns the outcome of an update from an empty change of the root. That must work even
+        // if the key's directory is gone.
         if matches!(uses, [] | [(ROOT_INODE, Use::Walk([]))]) {
             return Ok(Verdict::Allowed);
         }
@@ -118,7 +119,8 @@ impl Bounds<'_> {
             return Ok(if is_on_the_way { Verdict::Allowed } else { Verdict::Outside });
         }
         let inode = match usable(self.view, id) {
-            // The inode did exist, so its number is not given out again. The namespace answers for it.
+            // The token proves that the inode did exist, so its number is not given out again. The request
+            // may pass, and gets its error from the namespace.
             Err(Stop::Fs(_)) if has_token => return Ok(Verdict::Allowed),
             found => found?,
         };
@@ -160,7 +162,7 @@ fn may(users: KeyUsers, inode: &Inode, access: Access) -> bool {
         let cred = users.map(&Cred { uid, gid, groups: Vec::new() });
         access::owns(inode, &cred) || access::may(inode, &cred, access)
     };
-    // The client may state any caller, so these are all the cases that the inode tells apart.
+    // The client may state any caller. So try one of each kind that the inode's permissions tell apart.
     permits(0, 0)
         || permits(inode.uid, inode.gid)
         || inode.acl.as_ref().is_some_and(|acl| {
@@ -169,7 +171,7 @@ fn may(users: KeyUsers, inode: &Inode, access: Access) -> bool {
         })
 }
 
-/// What a confined key is told of by the answer to a query.
+/// The tokens that a confined key earns with the answer to a query.
 #[must_use]
 pub fn told_by_answer(reply: &QueryReply) -> Vec<Grant> {
     match reply {
@@ -183,7 +185,7 @@ pub fn told_by_answer(reply: &QueryReply) -> Vec<Grant> {
     }
 }
 
-/// The same for the answer to an update.
+/// The token that a confined key earns with the answer to an update.
 #[must_use]
 pub fn told_by_update(reply: &UpdateReply) -> Option<Grant> {
     if let UpdateReply::Made { attr, .. } = reply { file_of(attr) } else { None }

@@ -3,11 +3,12 @@
 //! ```text
 //!   caller                                server
 //!     | ---- TLS 1.3, both certificates --- |
-//!     | <--- one byte: 0, or a TLS alert -- |    In TLS alone, a caller does not learn that it was let in.
-//!     | ---- frames ----------------------- |    encrypted; over a Unix socket as they are
+//!     | <--- one byte: 0, or a TLS alert -- |    TLS itself does not tell a caller that it was let in.
+//!     | ---- frames ----------------------- |    encrypted, except over a Unix socket
 //! ```
 //!
-//! Holds: a peer that has proved nothing can send only a bounded number of bytes; the caller limits the time.
+//! Holds: a peer can send only a bounded number of bytes before it has proved its key.
+//! Not here: the time limit, which `connector` and `serve` set.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -25,7 +26,7 @@ use super::pipe::Pipe;
 pub const TLS_FIRST_BYTE: u8 = 22;
 /// Type, version and length of a TLS record.
 const RECORD_HEADER_LEN: usize = 5;
-/// Most bytes that a peer may send during the handshake. It needs about 2 KB; with the longest key 12 KB.
+/// Most bytes that a peer may send during the handshake. A usual key needs 2 KB, the longest 12 KB.
 const HANDSHAKE_LEN_MAX: usize = 16 << 10;
 const WELCOME: u8 = 0;
 
@@ -36,7 +37,8 @@ pub(super) struct Shown {
     since: Arc<Contents>,
 }
 
-/// Returns, with the reason, when the keys of a connection no longer hold. Never without keys.
+/// Waits until a key of a connection was replaced or revoked, or has expired, and returns the reason. Without
+/// keys, it waits for ever.
 pub(super) async fn outlived(shown: Option<&Shown>) -> String {
     match shown {
         Some(shown) => shown.own.outlived(&shown.since, &shown.info).await,
@@ -51,7 +53,7 @@ pub(super) enum Failed {
     Io(#[from] io::Error),
     #[error("{}", refusal(.0).unwrap_or_else(|| format!("TLS failed: {}", .0)))]
     Tls(#[from] Error),
-    #[error("it has no key, and this program has one: give it a key, or connect without one")]
+    #[error("the server has no key, and this program has one: give the server a key, or connect without one")]
     Keyless,
     #[error("it speaks HTTP")]
     Http,
@@ -59,7 +61,7 @@ pub(super) enum Failed {
     TooLong,
 }
 
-/// What one end has against the key of the other; none if the error is not about keys.
+/// Why one end refuses the key of the other; none if the error is not about keys.
 fn refusal(error: &Error) -> Option<String> {
     use AlertDescription as Alert;
     match error {
@@ -71,7 +73,7 @@ fn refusal(error: &Error) -> Option<String> {
             | Alert::CertificateUnknown
             | Alert::UnknownCA
             | Alert::UnsupportedCertificate,
-        ) => Some(format!("it refuses the key of this program, which {}", explain(error))),
+        ) => Some(format!("the peer refuses the key of this program, which {}", explain(error))),
         _ => None,
     }
 }
@@ -167,14 +169,14 @@ impl Handshake<'_> {
         while !record.is_empty() && self.tls.read_tls(&mut record)? > 0 {}
         self.pipe.skip(len);
         if let Err(error) = self.tls.process_new_packets() {
-            // An alert tells the peer why. If it cannot be sent, the first error still says more.
+            // This sends an alert with the reason. If that fails, `error` is still the one to report.
             let _ = self.pipe.send(&mut self.tls).await;
             return Err(error.into());
         }
         Ok(())
     }
 
-    /// Only root can open a Unix socket of a server, and nobody can listen in, so it needs no cipher.
+    /// Only root can open a Unix socket of a server, and nobody can listen in: the frames need no cipher.
     fn finish(self) {
         if !self.pipe.is_local {
             self.pipe.encrypt(self.tls);

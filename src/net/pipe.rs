@@ -1,7 +1,7 @@
-//! [`Pipe`]: the bytes of one connection, as they are or through TLS.
+//! [`Pipe`]: the bytes of one connection, plain or through TLS.
 //!
-//! `handshake` prepares it, and `link` moves frames through it. Holds: a byte counts as written only when the
-//! socket has taken it, so nothing waits here for a flush; one system call moves many TLS records.
+//! `handshake` prepares a pipe, and `link` moves frames through it. Holds: a byte is reported as written
+//! only after the socket has taken it, so nobody has to flush; one system call moves many TLS records.
 
 use std::io::{self, BufRead, IoSlice, Write};
 use std::pin::{Pin, pin};
@@ -29,7 +29,7 @@ pub(super) struct Pipe {
     read_len: usize,
     /// Bytes that are encrypted, but not yet reported as written.
     owed: usize,
-    /// It is a Unix socket.
+    /// True for a Unix socket.
     pub(super) is_local: bool,
 }
 
@@ -55,7 +55,7 @@ impl Pipe {
         self.ahead.advance(len);
     }
 
-    /// Sends what `tls` has to say during its handshake.
+    /// Sends the handshake messages that wait in `tls`.
     pub(super) async fn send(&mut self, tls: &mut Connection) -> io::Result<()> {
         while tls.wants_write() {
             std::future::poll_fn(|cx| poll_send(tls, &mut self.write, cx)).await?;
@@ -83,7 +83,8 @@ impl Pipe {
                 self.owed = tls.writer().write_vectored(parts)?;
             }
             let sent = ready!(poll_send(tls, &mut self.write, cx))?;
-            // Records are longer than their contents. One byte stays owed until they have left.
+            // Records are longer than their contents, so `sent` is only an estimate of the progress. The last
+            // byte is reported when all records have left, so the caller keeps calling until then.
             let done = if tls.wants_write() { sent.min(self.owed.saturating_sub(1)) } else { self.owed };
             if done > 0 {
                 self.owed -= done;
@@ -135,7 +136,8 @@ impl AsyncRead for Pipe {
                 }
                 ahead.reserve(*read_len);
                 match ready!(pin!(read.read_buf(ahead)).poll(cx))? {
-                    // Frames have lengths, so an end without the notice of TLS cuts nothing off unseen.
+                    // The peer has closed the socket without `close_notify`. That hides no cut, because
+                    // each frame states its length.
                     0 => break,
                     len if len >= *read_len => *read_len = (*read_len * 2).min(BATCH_LEN),
                     _ => {}
@@ -157,7 +159,7 @@ fn poll_send(tls: &mut Connection, socket: &mut WriteHalf, cx: &mut Context<'_>)
     }
 }
 
-/// A socket as rustls wants it: it says `WouldBlock` instead of `Pending`.
+/// Adapts a socket to rustls, which expects `WouldBlock` instead of `Pending`.
 struct Polled<'a, 'b> {
     socket: &'a mut WriteHalf,
     cx: &'a mut Context<'b>,

@@ -65,7 +65,7 @@ async fn turn_away(pipe: Pipe, error: RpcError) {
     farewell(&mut link, &Outbox::default(), PROTOCOL_VERSION, 0, &error).await;
 }
 
-/// Serves one accepted connection of a server that has a key. It gets a seat only after it was let in.
+/// Serves one accepted connection of a server that has a key. The caller gets a seat after the handshake.
 pub(super) async fn guarded<H: Handler>(
     pipe: Pipe,
     remote: SocketAddr,
@@ -89,7 +89,7 @@ pub(super) async fn guarded<H: Handler>(
     }
 }
 
-/// Asks the caller for its key. `None`: it has left, or was refused and told why.
+/// Asks the caller for its key. `None`: the caller has left, or was refused and told why.
 async fn let_in(
     mut pipe: Pipe,
     remote: SocketAddr,
@@ -103,9 +103,9 @@ async fn let_in(
     };
     match handshake::answer(&mut pipe, key).await {
         Ok(None) if !pipe.is_local && !key.allows_keyless() => {
-            log("it has no key");
-            let text = "this cluster needs a key: name its file with --key, -o key= or POHMELFS_KEY, for a \
-                        server with `key_file`";
+            log("the caller has no key");
+            let text = "this cluster needs a key: name the key file with --key, -o key= or POHMELFS_KEY, or \
+                        with `key_file` in the configuration of a server";
             turn_away(pipe, RpcError::bad_key(text.to_owned())).await;
         }
         Ok(shown) => return Some((pipe, shown)),

@@ -1,6 +1,6 @@
-//! The callers of a server, and what an operator should know about their keys and about its own.
+//! The callers of a server, and notes for an operator about their keys and the server's own key.
 //!
-//! The status of each server shows these notes. Holds: their number is bounded.
+//! The status of each server shows these notes. Holds: the number of notes is bounded.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -22,7 +22,7 @@ const NAMED_MAX: usize = 10;
 pub enum Proof {
     /// Not at all: this server has no key, or still lets in peers without one.
     Keyless,
-    /// It has no key, but came over the Unix socket, which only root of this machine can open.
+    /// The peer has no key, but came over the Unix socket, which only root of this machine can open.
     LocalRoot,
     /// With this key.
     Key(Arc<KeyInfo>),
@@ -47,7 +47,7 @@ pub struct PeerInfo {
     pub program: Program,
     /// The protocol version agreed with the peer. It is sent nothing that later versions added.
     pub version: u16,
-    /// What it has proved. All that its hello says is only a claim.
+    /// What the peer has proved. The fields above, except `remote`, are only what the peer states.
     pub proof: Proof,
 }
 

@@ -60,7 +60,7 @@ impl Grant {
     }
 }
 
-/// A signed grant. It is no secret: it is useless without the key that it was made for.
+/// A signed grant. A token is no secret, because it works only with the key that it was made for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Token {
     /// What it allows.
@@ -93,7 +93,7 @@ pub struct Signing {
     pub generation: u64,
     /// Signs new tokens.
     pub current: SigningKey,
-    /// Its tokens still count, so that clients have time to renew them.
+    /// The key before `current`. Its tokens still count, so that clients have time to renew them.
     pub previous: Option<SigningKey>,
 }
 

@@ -8,20 +8,20 @@ use super::{Cred, InodeId, KeyInfo, KeyUsers, Name, Query, SetAttr, Update};
 /// What a request does with an inode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Use<'r> {
-    /// It reads the attributes, and follows these names from there.
+    /// The request reads the attributes, and follows these names from there.
     Walk(&'r [Name]),
-    /// It needs no permission, or the namespace checks the permission.
+    /// The request needs no permission, or the namespace checks the permission.
     Checked,
-    /// It reads contents. The namespace takes it that the caller has opened the inode.
+    /// The request reads contents. The namespace checks nothing, because the client did so at `open`.
     Read,
-    /// It changes contents, under the same assumption.
+    /// The request changes contents. The namespace checks nothing here either.
     Write,
-    /// It takes a lock, for which the inode may be open in either way.
+    /// The request takes a lock, which needs the permission to read or to write.
     Lock,
 }
 
 impl Update {
-    /// The inodes that it names.
+    /// The inodes that the update names.
     #[must_use]
     pub fn uses(&self) -> Vec<(InodeId, Use<'_>)> {
         match self {
@@ -50,7 +50,7 @@ impl Update {
 }
 
 impl Query {
-    /// The inode that it names.
+    /// The inode that the query names.
     #[must_use]
     pub fn uses(&self) -> Option<(InodeId, Use<'_>)> {
         let used = match self {
@@ -74,7 +74,7 @@ impl Query {
 }
 
 impl KeyInfo {
-    /// True if there may be files that its holder must not read.
+    /// True if the key is bound to a directory or to users, so that it may not read every file.
     #[must_use]
     pub fn is_confined(&self) -> bool {
         self.path.is_some() || self.users != KeyUsers::Any

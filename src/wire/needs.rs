@@ -18,7 +18,7 @@ pub enum Need {
     Read,
     /// A key that is not read-only.
     Write,
-    /// A key that is not confined: the request is not judged inode by inode.
+    /// A key that is not confined, because servers do not check which inodes the request uses.
     WholeRead,
     /// A key that is neither confined nor read-only.
     WholeWrite,
@@ -54,7 +54,7 @@ impl Need {
         }
     }
 
-    /// The need of the same request if it is not judged inode by inode.
+    /// The same need, for a key that is not confined.
     const fn whole(self) -> Self {
         match self {
             Self::Read => Self::WholeRead,
@@ -63,7 +63,7 @@ impl Need {
         }
     }
 
-    /// What a caller needs that names this role in its hello.
+    /// What a caller needs in order to name this role in its hello.
     #[must_use]
     pub const fn of_role(role: Role) -> Self {
         match role {
@@ -88,7 +88,7 @@ impl Need {
             MetaRequest::Claims(ClaimsRequest::End(_)) => Self::Write,
             MetaRequest::Owner(OwnerRequest::WritesBack) => Self::WholeRead,
             MetaRequest::Owner(OwnerRequest::Records { .. }) => Self::WholeWrite,
-            // Records show more than the answers that follow from them.
+            // The reply has records, which may show files beyond the bounds of a key.
             MetaRequest::Change(change) => Self::of_update(&change.update.update).whole(),
             MetaRequest::Records(_)
             | MetaRequest::Watch { .. }
@@ -126,7 +126,7 @@ impl Need {
             }
             // An empty change is sent to learn what became of an earlier update.
             Update::SetAttrs(set) if set.set == SetAttr::default() => Self::Read,
-            // The locks that Linux gives for a file that is open for reading.
+            // Linux gives these locks for a file that is open only for reading.
             Update::Lock(lock) if !lock.write || lock.owner.kind == LockKind::Flock => Self::Read,
             Update::Make(_)
             | Update::MakeClaimed { .. }
@@ -231,8 +231,8 @@ pub fn sessions_of(request: &MetaRequest) -> Vec<SessionId> {
     }
 }
 
-/// The inodes that a request of a confined key names. None for a request that cannot be judged inode by
-/// inode: such a key may not send it.
+/// The inodes that a request names, for the check of a confined key. `None`: such a key may not send the
+/// request, because it cannot be checked inode by inode.
 #[must_use]
 pub fn uses_of(request: &MetaRequest) -> Option<Vec<(InodeId, Use<'_>)>> {
     match request {

@@ -17,7 +17,7 @@ pub enum RightsRequest {
     Tokens(SessionId),
     /// Which keys are revoked.
     Revoked,
-    /// The same for a server, with the signing keys.
+    /// Which keys are revoked, and the signing keys. Only a server may ask.
     Signing,
     /// Refuse this key from now on.
     Revoke(KeySerial),
@@ -26,7 +26,7 @@ pub enum RightsRequest {
 }
 
 impl RightsRequest {
-    /// True if it goes through the log.
+    /// True if the request goes through the log.
     #[must_use]
     pub const fn changes(&self) -> bool {
         matches!(self, Self::Revoke(_) | Self::Replace(_))

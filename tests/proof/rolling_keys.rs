@@ -73,7 +73,7 @@ async fn keys_come_are_renewed_and_change_their_authority_without_a_failed_call(
     cluster.nodes.iter().for_each(|node| copy_key(&cluster, &node.name, &node.name));
     copy_key(&cluster, "load", "load");
     copy_key(&cluster, "load", "first");
-    is_refused(&cluster, "fs ls / --key @/load.key", "it has no key").await;
+    is_refused(&cluster, "fs ls / --key @/load.key", "the server has no key").await;
 
     let keyless = writers(&cluster, "/keyless").await;
     restart_each(&mut cluster, &keyless, true).await;

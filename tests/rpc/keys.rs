@@ -129,7 +129,7 @@ async fn a_server_with_a_bad_key_is_not_believed() {
     ] {
         expect(&serve_with(key(info)).await, key(client()), words).await;
     }
-    expect(&serve().await, key(client()), "it has no key").await;
+    expect(&serve().await, key(client()), "the server has no key").await;
     let informed = key(client());
     informed.set_revoked(BTreeSet::from([server().serial]));
     expect(&serve_with(key(server())).await, informed, "its key was revoked").await;

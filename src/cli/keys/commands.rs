@@ -280,7 +280,7 @@ fn renew(folder: Folder, args: &RenewArgs) -> Result<String, Failure> {
 }
 
 async fn revoke(global: &Global, dir: &Path, name: &str) -> Result<String, Failure> {
-    // With a serial, it also works far from the authority.
+    // With a serial, the command also works on a machine that lacks the directory of the keys.
     let (serial, listed) = match name.parse::<KeySerial>() {
         Ok(serial) if !Folder::exists(dir) => (serial, None),
         _ => {
@@ -291,7 +291,7 @@ async fn revoke(global: &Global, dir: &Path, name: &str) -> Result<String, Failu
     };
     if global.key()?.is_some_and(|key| key.info().serial == serial) {
         return Err(Failure::usage(
-            "this command uses that key itself: make another with `pohmelfs keys client NAME --admin`, and give it with --key",
+            "this command uses that key itself: make another admin's key with `pohmelfs keys client NAME --admin`, and give the new key with --key",
         ));
     }
     let client = connect(global, ClientOptions::default()).await?;

@@ -75,7 +75,8 @@ impl Folder {
     pub(in crate::cli) fn init(path: &Path, hosts: &[Host]) -> Result<Vec<PathBuf>, Failure> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(at(path))?;
         let lock = lock(path)?;
-        // If only the authority was moved to a safe place, a new one would not fit the keys.
+        // A list without an authority means that the authority was moved away. A new one would not fit the
+        // listed keys, so `read` reports the missing file.
         if !path.join(AUTHORITY).exists() && !path.join(LIST).exists() {
             save_authority(path, &Authority::new()?)?;
         }

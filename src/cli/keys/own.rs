@@ -34,7 +34,8 @@ impl Global {
         self.key_file.clone().or_else(|| of_variable().map(PathBuf::from))
     }
 
-    /// The key that the command names; or else that of this machine, if the command is for its cluster.
+    /// The key that the command names. Without one, the key of this machine's server, if the command is for
+    /// that server's cluster.
     ///
     /// # Errors
     /// That key cannot be used.

@@ -1,7 +1,7 @@
 //! [`Authority`]: signs the keys of one cluster.
 //!
-//! `pohmelfs keys` keeps it in a file; no server needs it. Holds: each key gets a new private key; a key
-//! cannot sign other keys; only a server's key is valid for answering calls.
+//! `pohmelfs keys` keeps the authority in a file that no server needs. Holds: each key file gets a new
+//! private key; a key cannot sign other keys; only a server's key is valid for answering calls.
 
 use std::time::Duration;
 
@@ -25,9 +25,10 @@ const HOST_LEN_MAX: usize = 253;
 
 /// The certificate authority of a cluster.
 pub struct Authority {
-    /// Its certificate. All certificates here are PEM.
+    /// The authority's own certificate. All certificates here are PEM.
     own: String,
-    /// While it replaces another authority: its certificate signed by that one, and that one's own.
+    /// While this authority replaces an old one: this one's certificate, signed by the old one; and the old
+    /// one's own certificate.
     former: Option<(String, String)>,
     issuer: Issuer<'static, KeyPair>,
 }
@@ -63,13 +64,13 @@ impl Authority {
         Self::make(self.issuer.key().algorithm(), Some(self))
     }
 
-    /// True if its keys also believe the authority before it.
+    /// True if the keys that this authority makes also trust the old authority.
     #[must_use]
     pub fn has_former(&self) -> bool {
         self.former.is_some()
     }
 
-    /// The same authority, whose keys no longer believe the one before it.
+    /// The same authority, whose new keys no longer trust the old authority.
     #[must_use]
     pub fn without_former(self) -> Self {
         Self { former: None, ..self }
@@ -93,7 +94,8 @@ impl Authority {
     /// # Errors
     /// The text is something else.
     pub fn from_text(text: &[u8]) -> Result<Self, KeyError> {
-        let broken = || KeyError::new("it is not the authority that `pohmelfs keys init` has made");
+        let broken =
+            || KeyError::new("it is damaged, or is not the authority that `pohmelfs keys init` has made");
         let text = String::from_utf8_lossy(text);
         let blocks: Vec<String> = text.split(BEGIN).skip(1).map(|rest| format!("{BEGIN}{rest}")).collect();
         let (own, former, private) = match &blocks[..] {
@@ -112,7 +114,7 @@ impl Authority {
         Ok(authority)
     }
 
-    /// The text of its file, with its private key.
+    /// The text of the authority's file, which contains its private key.
     #[must_use]
     pub fn to_text(&self) -> String {
         let (bridge, former) = self.former.clone().unwrap_or_default();
@@ -150,7 +152,7 @@ impl Authority {
         certificate::check(info).map_err(KeyError::new)?;
         if hosts.len() > HOSTS_MAX || hosts.iter().any(|host| host.len() > HOST_LEN_MAX) {
             return Err(KeyError::new(format!(
-                "a key names up to {HOSTS_MAX} hosts of {HOST_LEN_MAX} bytes"
+                "a key can name at most {HOSTS_MAX} hosts, each with at most {HOST_LEN_MAX} bytes"
             )));
         }
         let KeyInfo { name, role, serial, .. } = info;
@@ -167,9 +169,9 @@ impl Authority {
         params.subject_alt_names.push(SanType::URI(format!("{URI_PREFIX}{said}").try_into()?));
         let pair = KeyPair::generate_for(self.issuer.key().algorithm())?;
         let (holder, private) = (params.signed_by(&pair, &self.issuer)?.pem(), pair.serialize_pem());
-        let (bridge, believed) = (self.former.as_ref().map_or("", |(bridge, _)| bridge), self.certificates());
+        let (bridge, trusted) = (self.former.as_ref().map_or("", |(bridge, _)| bridge), self.certificates());
         let head = format!("# POHMELFS {role} key {name}, serial {serial}. Keep it secret.");
-        Ok(format!("{head}\n{holder}{bridge}{believed}{private}"))
+        Ok(format!("{head}\n{holder}{bridge}{trusted}{private}"))
     }
 }
 

@@ -1,8 +1,8 @@
 //! Finds the [`KeyInfo`] in an X.509 certificate.
 //!
-//! It is among the alternative names of the subject, as the URI `pohmelfs:1:HEX`. rustls verifies
-//! certificates but shows no such names, and a full parser would add a dozen crates to the client library.
-//! Holds: any bytes give a value or `None`; a certificate with another version than 1 says nothing.
+//! The `KeyInfo` is one of the subject's alternative names: the URI `pohmelfs:1:HEX`. rustls verifies
+//! certificates but does not expose such names, and a full parser would add a dozen crates to the client
+//! library. Holds: no input causes a panic; a URI with another version than 1 gives `None`.
 
 use crate::types::{KeyInfo, KeyRole, KeyUsers, NAME_LEN_MAX, codec};
 
@@ -15,7 +15,7 @@ const TAG_EXTENSIONS: u8 = 0xa3;
 const TAG_URI: u8 = 0x86;
 const ALTERNATIVE_NAMES: &[u8] = &[0x55, 0x1d, 0x11];
 
-/// The tags and contents of the DER values in `bytes`, up to the first that is cut or longer than 64 KiB.
+/// The tags and contents of the DER values in `bytes`. Stops at a value that is cut or longer than 64 KiB.
 fn values(mut bytes: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
     std::iter::from_fn(move || {
         let (tag, len, rest) = match *bytes {
@@ -50,7 +50,7 @@ pub(super) fn public_key(certificate: &[u8]) -> Option<&[u8]> {
     values(fields(certificate).nth(6)?.1).nth(1)?.1.strip_prefix(&[0])
 }
 
-/// What the certificate says. The caller verifies its signature.
+/// The description of the key in a certificate. The caller must verify the certificate.
 pub(super) fn info(certificate: &[u8]) -> Option<KeyInfo> {
     let (_, extensions) = fields(certificate).find(|(tag, _)| *tag == TAG_EXTENSIONS)?;
     let (_, extension) = values(first(extensions)?).find(|(_, one)| first(one) == Some(ALTERNATIVE_NAMES))?;

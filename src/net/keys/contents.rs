@@ -3,8 +3,8 @@
 //! ```text
 //!   CERTIFICATE    of the holder
 //!   CERTIFICATE    while the authority changes: the new authority, signed by the old one
-//!   CERTIFICATE    each authority that the holder believes, signed by itself
-//!   PRIVATE KEY    last, so that a file that is still being copied is never taken for a whole one
+//!   CERTIFICATE    each authority that the holder trusts, signed by itself
+//!   PRIVATE KEY    comes last, so that a half-copied file is never taken for a whole one
 //! ```
 //!
 //! Holds: only TLS 1.3 is spoken; no session is resumed, so each connection shows its certificate.
@@ -70,7 +70,7 @@ impl Contents {
         })?;
         let contents = Self::new(info, Arc::new(own), authorities).map_err(|_| broken())?;
         contents.verify(&contents.own.cert, contents.info.begins).map_err(|_| {
-            KeyError::new("the authority that it names has not signed its certificate: copy the file again")
+            KeyError::new("no authority in this file has signed the key: copy the file again")
         })?;
         Ok(contents)
     }
@@ -96,7 +96,8 @@ impl Contents {
         Ok(Self { info: Arc::new(info), calling: Arc::new(calling), serving, own, authorities, verifier })
     }
 
-    /// What the first certificate says, if an authority of this file vouches for it `at` that time.
+    /// The description in the first certificate of `chain`, if the chain is valid `at` that time and leads to
+    /// an authority of this file.
     pub(super) fn verify(&self, chain: &[CertificateDer<'_>], at: Timestamp) -> Result<KeyInfo, Error> {
         let (holder, between) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
         // The keys of servers are also valid for calling.
@@ -115,7 +116,7 @@ pub(super) fn serving(
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(own.clone())));
     config.send_tls13_tickets = 0;
-    // The end without instructions for AES is the slow one, so it chooses the cipher.
+    // A server without instructions for AES insists on ChaCha20. Otherwise the caller chooses the cipher.
     config.ignore_client_order = !has_aes();
     Ok(Arc::new(config))
 }
@@ -170,7 +171,8 @@ pub(in crate::net) fn explain(error: &Error) -> &'static str {
     };
     match alert {
         Alert::CertificateExpired => {
-            "has expired or is not valid yet there: compare the clocks, or replace it (`pohmelfs keys renew`)"
+            "has expired or is not valid yet by the peer's clock: compare the clocks, or replace the key \
+             (`pohmelfs keys renew`)"
         }
         Alert::CertificateRevoked => "was revoked: its holder needs a new one",
         Alert::UnknownCA | Alert::DecryptError => {
@@ -178,6 +180,6 @@ pub(in crate::net) fn explain(error: &Error) -> &'static str {
              replaced when the authority changed"
         }
         Alert::UnsupportedCertificate => "is not a server's key: `pohmelfs keys server NAME` makes one",
-        _ => "was not made by `pohmelfs keys`, or by a newer version of it",
+        _ => "was not made by `pohmelfs keys`, or needs a newer program",
     }
 }

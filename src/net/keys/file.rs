@@ -1,6 +1,6 @@
 //! Reads files that hold a secret.
 //!
-//! Holds: a file that other users may read or write is refused; a pipe or a huge file holds nothing up.
+//! Holds: a file that other users may read or write is refused; so is a pipe or a huge file, at once.
 
 use std::fs::File;
 use std::io::Read;
@@ -32,9 +32,9 @@ impl KeyError {
 /// The bytes of a file that only its owner may read.
 ///
 /// # Errors
-/// It cannot be read, is no small regular file, or is open to other users.
+/// The file cannot be read, is not a small regular file, or is open to other users.
 pub fn read_secret(path: &Path) -> Result<Vec<u8>, KeyError> {
-    // The message must not repeat such a name.
+    // Somebody has passed the contents of a key as its name, and the message must not repeat them.
     if path.to_string_lossy().contains("-----BEGIN") {
         return Err(KeyError::new("give the name of the key file, not its contents"));
     }

@@ -1,7 +1,7 @@
 //! [`Key`]: a key while a program uses it.
 //!
-//! All channels and listeners of a program share one. Holds: a file that has changed is read again within
-//! seconds; a file that has become unusable leaves the old key in use; a disk that hangs stops no connection.
+//! All channels and listeners of a program share one `Key`. Holds: a changed file is read again within
+//! seconds; if the file has become unusable, the old key stays in use; a hanging disk stops no connection.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -34,10 +34,10 @@ pub struct Key {
 
 struct Shared {
     path: Option<PathBuf>,
-    /// With the hash of the text.
+    /// The parsed file, and the hash of its text.
     contents: RwLock<(Arc<Contents>, u128)>,
     revoked: RwLock<BTreeSet<KeySerial>>,
-    /// When the file was last read. Locked while it is read.
+    /// When the file was last read. The lock is held during a read.
     read_at: Arc<tokio::sync::Mutex<Option<Instant>>>,
     failures: Failures,
 }
@@ -104,8 +104,8 @@ impl Key {
         Self { shared: Arc::new(shared), allows_keyless: false }
     }
 
-    /// The same key for the time in which a cluster moves over to keys. If `allows`, its holder also talks to
-    /// peers without a key, so it protects nothing yet.
+    /// If `allows`, the holder also talks to peers without a key. That lets a running cluster move over to
+    /// keys, and protects nothing yet.
     #[must_use]
     pub fn allowing_keyless(self, allows: bool) -> Self {
         Self { allows_keyless: allows, ..self }
@@ -117,19 +117,19 @@ impl Key {
         self.allows_keyless
     }
 
-    /// What it says about its holder.
+    /// What the key says about its holder.
     #[must_use]
     pub fn info(&self) -> Arc<KeyInfo> {
         self.contents().info.clone()
     }
 
-    /// Its file, if it has one.
+    /// The file from which the key was read, if any.
     #[must_use]
     pub fn path(&self) -> Option<&Path> {
         self.shared.path.as_deref()
     }
 
-    /// True if it believes two authorities, because the cluster changes from one to the other.
+    /// True if the key trusts two authorities, because the cluster changes from one to the other.
     #[must_use]
     pub fn has_two_authorities(&self) -> bool {
         self.contents().authorities.len() > 1
@@ -144,7 +144,7 @@ impl Key {
         self.shared.contents.read().0.clone()
     }
 
-    /// The contents, after a look at the file if the last one was a while ago.
+    /// The current contents. Reads the file again, at most once in each [`LOOK_PERIOD`].
     pub(in crate::net) async fn fresh(&self) -> Arc<Contents> {
         if let Some(path) = &self.shared.path
             && let Ok(mut read_at) = self.shared.read_at.clone().try_lock_owned()
@@ -176,7 +176,10 @@ impl Key {
         // The sessions and tokens of a client belong to its serial.
         let holder = |info: &KeyInfo| (info.role, (info.role == KeyRole::Client).then_some(info.serial));
         if holder(&contents.info) != holder(&self.info()) {
-            return Err(KeyError::new("it holds another key now: restart this program to use it").at(path));
+            return Err(KeyError::new(
+                "it now holds another key, not a renewal: restart this program to use the new key",
+            )
+            .at(path));
         }
         tracing::info!(file = %path.display(), key = %contents.info.name, "the key file has changed");
         *self.shared.contents.write() = (Arc::new(contents), hash);
@@ -199,8 +202,8 @@ impl Key {
         Ok(())
     }
 
-    /// Returns, with the reason, when a connection to `peer` that began under the contents `since` must end.
-    /// After a change of the file all connections are made again, so that both ends judge the present keys.
+    /// Waits until a connection to `peer` must end, and returns the reason. `since` are the contents with
+    /// which the connection began: a changed file ends all connections, so that both ends check the new key.
     pub(in crate::net) async fn outlived(&self, since: &Arc<Contents>, peer: &KeyInfo) -> String {
         loop {
             sleep(LOOK_PERIOD).await;

@@ -1,7 +1,7 @@
 //! Keys for HTTP: TLS without a certificate of the caller, and tokens in its place.
 //!
 //! A token is an end time, signed by a key, with the certificates of that key. Holds: every server can check
-//! it without a shared secret; it ends with its key; it opens nothing but HTTP.
+//! a token without a shared secret; a token ends when its key does; a token works only for HTTP.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use rustls::{ServerConfig, SignatureScheme};
 use serde::{Deserialize, Serialize};
 
 use crate::runtime::wall_clock;
-use crate::types::{KeyInfo, KeyUsers, Timestamp, codec};
+use crate::types::{KeyInfo, Timestamp, codec};
 
 use super::certificate::{from_hex, public_key, to_hex};
 use super::contents::{explain, serving};
@@ -29,14 +29,15 @@ struct Token {
     chain: Vec<Vec<u8>>,
 }
 
-/// What a key signs. What it signs for TLS begins with spaces, so neither can stand for the other.
+/// The text that a key signs for a token. What TLS signs begins with spaces, so a signature for one purpose
+/// is useless for the other.
 fn message(until: Timestamp) -> Vec<u8> {
     format!("POHMELFS login until {}", until.0).into_bytes()
 }
 
-/// HTTP shows all names, whatever the permissions are.
+/// Refuses a confined key, because HTTP shows all names, whatever the permissions are.
 fn sees_all(info: &KeyInfo) -> Result<(), KeyError> {
-    if info.path.is_some() || info.users != KeyUsers::Any {
+    if info.is_confined() {
         return Err(KeyError::new("a key that is bound to a directory or to users cannot log in"));
     }
     Ok(())
@@ -65,7 +66,7 @@ impl Key {
     /// Checks a token of another key.
     ///
     /// # Errors
-    /// Why it is refused.
+    /// The reason why the token is refused.
     pub fn check_login(&self, token: &[u8]) -> Result<(), KeyError> {
         let broken = || KeyError::new("this is not a whole token");
         let bytes = Some(token).filter(|token| token.len() <= TOKEN_LEN_MAX).and_then(from_hex);
@@ -100,7 +101,7 @@ impl Key {
 mod tests {
     use super::super::Authority;
     use super::*;
-    use crate::types::{KeyRole, KeySerial};
+    use crate::types::{KeyRole, KeySerial, KeyUsers};
 
     #[test]
     fn a_token_holds_only_unchanged_in_time_and_from_a_key_that_sees_all() {
