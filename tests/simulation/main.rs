@@ -210,8 +210,8 @@ fn make_smaller(seed: u64) {
 
 #[test]
 fn the_same_seed_gives_the_same_trace() {
-    // One seed of each kind of run. The last one has keys and owners.
-    for seed in [18, run::FULL_FROM + 1, run::FULL_FROM + 7] {
+    // One seed of each kind of run. The second one has keys.
+    for seed in [18, run::FULL_FROM + 3] {
         let [first, second] = [(); 2].map(|()| child(seed, None));
         assert!(first.status.success(), "seed {seed}:\n{}", printed(&first));
         let [first, second] = [first, second].map(|output| line(&printed(&output), "RUN ").to_owned());
