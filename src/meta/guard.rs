@@ -16,12 +16,13 @@ use crate::net::Proof;
 use crate::runtime::Instant;
 use crate::types::{
     ExtentSource, FsError, Grant, InodeId, KeyInfo, KeyRole, KeySerial, KeyUsers, Level, Query, SessionId,
-    Signing, Token, Update, Use,
+    Signing, Token, Update,
 };
 use crate::wire::RpcError;
 use crate::wire::claims::ClaimsRequest;
 use crate::wire::message::{ChangeRequest, MetaReply, MetaRequest, Reading, UpdateRequest};
 use crate::wire::needs::{Need, sessions_of, uses_of};
+use crate::wire::owners::OwnerReply;
 use crate::wire::rights::{Denial, RightsRequest};
 
 /// Decides about the requests of callers with keys.
@@ -31,15 +32,15 @@ pub(super) struct Guard {
     membership: Arc<Membership>,
 }
 
-/// What becomes of a request that its key may make.
+/// How the server goes on with a request that the guard has admitted.
 pub(super) enum Admitted {
-    /// It is carried out as it came.
+    /// The request is carried out unchanged.
     AsItIs,
-    /// The guard has changed it.
+    /// The guard has changed the request.
     Changed,
-    /// The guard has changed it, and its answer goes through [`Guard::sign`].
+    /// The guard has changed the request, and the answer must go through [`Guard::sign`].
     Confined(Box<Pass>),
-    /// The guard has answered it.
+    /// The guard has answered the request itself.
     Answered(Box<MetaReply>, Vec<Token>),
 }
 
@@ -49,7 +50,7 @@ impl Admitted {
     }
 }
 
-/// What is known of a request of a confined key until it is answered.
+/// What the guard needs to check and sign the answer to a confined key.
 pub(super) struct Pass {
     key: Arc<KeyInfo>,
     signing: Signing,
@@ -87,7 +88,7 @@ impl Guard {
             // This server may lag. A session that does not exist is not passed on, because its number may be
             // given to another key a moment later.
             self.linearizer.linearize(deadline).await?;
-            // A claim of a session that has ended is worth nothing to anybody.
+            // Anybody may end the claims of a session that has ended.
             if !self.are_own(key, &sessions)?
                 && !matches!(request, MetaRequest::Claims(ClaimsRequest::End(_)))
             {
@@ -170,7 +171,11 @@ impl Guard {
         };
         let mut pass =
             Pass { key: key.clone(), reached: reached(&signing, key, tokens), signing, query: None };
-        let verdict = self.judge(&pass, &uses)?;
+        let (verdict, grants) = self.reader.read(|view, _| {
+            let verdict = namespace::judge(view, key, &uses, &pass.reached)?;
+            let is_missing = verdict == Verdict::NoDirectory;
+            Ok((verdict, if is_missing { namespace::grants_on_the_way(view, key)? } else { Vec::new() }))
+        })?;
         if verdict != Verdict::Allowed && !self.is_answered(request)? {
             let epoch = self.reader.map()?.epoch;
             return match (verdict, request) {
@@ -178,18 +183,20 @@ impl Guard {
                     Ok(Admitted::answered(MetaReply::Updated { result: Err(FsError::Stale), epoch }))
                 }
                 (Verdict::Gone, MetaRequest::Query { .. }) => self.stale().map(Admitted::answered),
+                // The client recalls the grants and asks again.
+                (_, MetaRequest::Query { .. }) if !grants.is_empty() => {
+                    let met =
+                        OwnerReply::Met { result: Err(FsError::Denied), claims: grants, epoch, as_of: None };
+                    Ok(Admitted::answered(MetaReply::Owner(met)))
+                }
                 _ => Err(objection(key, verdict)),
             };
         }
         if let MetaRequest::Query { query, reading, .. } = request {
-            // The state has just been proved new enough.
+            // `signing_for` has just made sure that the state is up to date, so the query need not do so.
             (*reading, pass.query) = (Reading::Stale, Some(query.clone()));
         }
         Ok(Admitted::Confined(Box::new(pass)))
-    }
-
-    fn judge(&self, pass: &Pass, uses: &[(InodeId, Use<'_>)]) -> Result<Verdict, RpcError> {
-        self.reader.read(|view, _| namespace::judge(view, &pass.key, uses, &pass.reached))
     }
 
     /// True for an update that was sent before. The log repeats its answer and does nothing else.
@@ -207,16 +214,16 @@ impl Guard {
     pub(super) fn sign(&self, pass: &Pass, reply: MetaReply) -> Result<(MetaReply, Vec<Token>), RpcError> {
         // The answer may come from a later state than the verdict, in which a directory has moved.
         if let Some(used) = pass.query.as_ref().and_then(Query::uses) {
-            match self.judge(pass, &[used])? {
+            match self.reader.read(|view, _| namespace::judge(view, &pass.key, &[used], &pass.reached))? {
                 Verdict::Allowed => {}
                 Verdict::Gone => return Ok((self.stale()?, Vec::new())),
                 verdict => return Err(objection(&pass.key, verdict)),
             }
         }
         let grants = match &reply {
-            MetaReply::Answered { result: Ok(reply), .. } | MetaReply::Claimed { reply, .. } => {
-                namespace::told_by_answer(reply)
-            }
+            MetaReply::Answered { result: Ok(reply), .. }
+            | MetaReply::Claimed { reply, .. }
+            | MetaReply::Owner(OwnerReply::Met { result: Ok(reply), .. }) => namespace::told_by_answer(reply),
             MetaReply::Updated { result: Ok(reply), .. } => Vec::from_iter(namespace::told_by_update(reply)),
             _ => Vec::new(),
         };
@@ -241,7 +248,8 @@ fn reached(signing: &Signing, key: &KeyInfo, tokens: &[Token]) -> BTreeSet<Inode
     tokens.iter().filter(|token| signing.verifies(key.serial, token)).filter_map(file).collect()
 }
 
-/// A foreign block in a file of the caller would earn it a token for that block.
+/// Refuses to publish a block of another session: the caller could then read its own file, and would get a
+/// token for that block.
 fn require_own_blocks(key: &KeyInfo, request: &UpdateRequest) -> Result<(), RpcError> {
     let Update::Publish(publish) = &request.update else { return Ok(()) };
     for extent in &publish.extents {
@@ -264,9 +272,11 @@ fn objection(key: &KeyInfo, verdict: Verdict) -> RpcError {
         KeyUsers::Only { uid, .. } => format!(" for user {uid}"),
     };
     let why = match verdict {
-        Verdict::NoDirectory => "but there is no such directory: make it with another key",
+        Verdict::NoDirectory => "but there is no such directory: make the directory with another key",
         Verdict::NoPermission => "and the permissions of this file forbid it",
-        Verdict::Outside | Verdict::Gone | Verdict::Allowed => "and has not reached this from there",
+        Verdict::Outside | Verdict::Gone | Verdict::Allowed => {
+            "and has not reached this file or directory from there"
+        }
     };
     Denial::Forbidden.of(key, format!("is bound to {path}{users}, {why} (EACCES)"))
 }
