@@ -1,9 +1,9 @@
 //! What a metadata server does about owners: it has inodes released for other clients, and hands records to
 //! owners.
 //!
-//! A grant is recalled like a claim (`claims`). Clients of this program recall for their queries by
-//! themselves; the server does it for all updates, and for the queries of older clients.
-//! Holds: no answer that rests on an owned inode leaves without naming its grant, and none has a lease.
+//! A grant is recalled like a claim (`claims`). Most clients recall the grants that their queries meet. The
+//! server recalls for all updates, and for the queries of older clients and of confined keys.
+//! Holds: an answer that rests on an owned inode names the grant, and comes without a lease.
 //! (Decision 0031.)
 
 use std::sync::Arc;
@@ -12,12 +12,20 @@ use std::sync::atomic::Ordering;
 use super::recalls::Turn;
 use super::service::Service;
 use crate::namespace;
+use crate::net::{PeerInfo, Proof};
 use crate::runtime::{self, Instant};
-use crate::types::{Claim, OwnerUpdate, Update, codec};
+use crate::types::{Claim, Level, OwnerUpdate, Update, codec};
 use crate::wire::RpcError;
 use crate::wire::claims::ClaimsRequest;
 use crate::wire::message::{LeaseRequest, MetaReply, MetaRequest, UpdateRequest};
 use crate::wire::owners::{OwnerReply, OwnerRequest};
+
+/// True if the caller recalls the grants that its queries meet. A confined key cannot: it may name neither a
+/// directory above its own, nor a file for which it has no token yet.
+pub(super) fn recalls_by_itself(caller: &PeerInfo) -> bool {
+    let is_confined = matches!(&caller.proof, Proof::Key(key) if key.is_confined());
+    caller.program.levels.has(Level::OWNERS) && !is_confined
+}
 
 impl Service {
     pub(super) async fn answer_owner(&self, request: OwnerRequest) -> Result<OwnerReply, RpcError> {
@@ -75,7 +83,7 @@ impl Service {
         })
     }
 
-    /// Answers a query of a client that knows no grants: `answer` is repeated until it meets none.
+    /// Answers the query of a client that does not recall: repeats `answer` until it meets no grant.
     pub(super) async fn answer_past_owners(
         self: &Arc<Self>,
         answer: impl Fn() -> Result<MetaReply, RpcError>,
@@ -84,7 +92,8 @@ impl Service {
         let until = runtime::now() + ClaimsRequest::WAIT_MAX;
         loop {
             let reply = answer()?;
-            let MetaReply::Owner(OwnerReply::Met { claims, .. }) = reply else { return Ok(reply) };
+            let MetaReply::Owner(OwnerReply::Met { mut claims, .. }) = reply else { return Ok(reply) };
+            claims.retain(|claim| claim.is_grant());
             let request = MetaRequest::Claims(self.recall_before(until, claims)?);
             let bytes = codec::encode(&request).map_err(|e| RpcError::Internal { reason: e.to_string() })?;
             self.through_leader(bytes.into(), request, deadline).await?;

@@ -390,7 +390,7 @@ impl Service {
         let with_claims = caller.program.levels.has(Level::CLAIMS);
         let answer = || self.reader.answer(cred, query, epoch, with_claims, as_of);
         let mut reply = answer()?;
-        if matches!(reply, MetaReply::Owner(_)) && !caller.program.levels.has(Level::OWNERS) {
+        if matches!(reply, MetaReply::Owner(_)) && !super::owners::recalls_by_itself(caller) {
             reply = Box::pin(self.answer_past_owners(answer, deadline)).await?;
         }
         if let MetaReply::Answered { result: Ok(QueryReply::Totals(totals)), .. } = &mut reply
