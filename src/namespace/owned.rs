@@ -13,6 +13,8 @@ use std::ops::{ControlFlow, Range};
 use bytes::Bytes;
 
 use super::command::Caller;
+use super::lookup::inode_of;
+use super::policies::NO_DIR;
 use super::records::Grant;
 use super::txn::Stop;
 use super::{Key, Txn, View, ViewError, access, grants, keys, ops};
@@ -72,6 +74,8 @@ pub fn owned_records(
 pub struct Owned {
     session: SessionId,
     grant: Grant,
+    /// The first id that the grant has reserved. Inodes with lower ids are older than the grant.
+    first_id: Option<u64>,
     inodes: BTreeSet<InodeId>,
     records: BTreeMap<Key, Bytes>,
     len: usize,
@@ -82,7 +86,7 @@ impl Owned {
     #[must_use]
     pub const fn new(session: SessionId, number: u64) -> Self {
         let grant = Grant { number, ids: 0..0 };
-        Self { session, grant, inodes: BTreeSet::new(), records: BTreeMap::new(), len: 0 }
+        Self { session, grant, first_id: None, inodes: BTreeSet::new(), records: BTreeMap::new(), len: 0 }
     }
 
     /// Runs an update. `None`: the update needs more than is owned, and nothing has changed. An inode that
@@ -124,6 +128,20 @@ impl Owned {
         // Names in owned directories can always be read.
         let targets = needed.find_targets(self).unwrap_or_default();
         needed.inodes.into_iter().chain(targets).filter(|inode| self.has(*inode)).collect()
+    }
+
+    /// An inode that has the same policy as `inode`, and that the cluster knows already. A directory that is
+    /// younger than the grant has no policy of its own, because a new policy ends the grant.
+    #[must_use]
+    pub fn policy_source(&self, mut inode: InodeId) -> InodeId {
+        while let Ok(Some(owned)) = inode_of(self, inode) {
+            let is_old_dir = owned.is_dir() && self.first_id.is_none_or(|first| inode.0 < first);
+            if is_old_dir || owned.parent == NO_DIR {
+                break;
+            }
+            inode = owned.parent;
+        }
+        inode
     }
 
     /// Adds the result of [`owned_records`], except for inodes that are here already or not `wanted`.
@@ -178,6 +196,7 @@ impl Owned {
 
     /// Takes new ids that the cluster has reserved.
     pub fn set_ids(&mut self, ids: Range<u64>) {
+        self.first_id.get_or_insert(ids.start);
         self.grant.ids = ids;
     }
 

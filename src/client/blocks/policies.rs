@@ -50,6 +50,7 @@ impl Core {
 
     /// The policy for new blocks of a file, or of a new file in a directory.
     pub(in crate::client) async fn policy_of(&self, inode: InodeId) -> Result<Policy, ClientError> {
+        let inode = self.owner.usable().map_or(inode, |grant| grant.records.policy_source(inode));
         let epoch = self.policies.newest().max(self.epoch());
         let known = self.policies.get(inode, epoch);
         let deadline = match known {

@@ -52,7 +52,7 @@ impl File {
 
     /// Appends in the current session, which owns the new blocks.
     async fn append_once(&self, state: &mut State, data: Bytes) -> Result<Attr, ClientError> {
-        if let Some(attr) = self.pack_appended(state, &data) {
+        if let Some(attr) = self.pack_appended(state, &data).await {
             return Ok(attr);
         }
         let len = data.len() as u64;

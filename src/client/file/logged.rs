@@ -30,8 +30,8 @@ impl File {
     }
 
     /// Hands the dirty bytes to the log, if they would need a block of their own.
-    pub(super) fn pack_dirty(&self, state: &mut State) {
-        if state.pending.is_empty() && self.may_pack(state.dirty.len()) {
+    pub(super) async fn pack_dirty(&self, state: &mut State) {
+        if state.pending.is_empty() && self.may_pack(state.dirty.len()).await {
             let pieces = state.dirty.pieces(0, u64::MAX);
             if self.pack(state, pieces, false).is_some() {
                 state.dirty.cut(0);
@@ -40,14 +40,14 @@ impl File {
         }
     }
 
-    /// The same for bytes that are appended.
-    pub(super) fn pack_appended(&self, state: &mut State, data: &[u8]) -> Option<Attr> {
-        let pieces = self.may_pack(data.len()).then(|| vec![(0, Bytes::copy_from_slice(data))])?;
+    /// Hands appended bytes to the log, if they would need a block of their own.
+    pub(super) async fn pack_appended(&self, state: &mut State, data: &[u8]) -> Option<Attr> {
+        let pieces = self.may_pack(data.len()).await.then(|| vec![(0, Bytes::copy_from_slice(data))])?;
         self.pack(state, pieces, true)
     }
 
-    fn may_pack(&self, len: usize) -> bool {
-        len > INLINE_LEN_MAX && self.core().may_pack(self.inode(), len)
+    async fn may_pack(&self, len: usize) -> bool {
+        len > INLINE_LEN_MAX && self.core().may_pack(self.inode(), len).await
     }
 
     fn pack(&self, state: &mut State, pieces: Vec<(u64, Bytes)>, append: bool) -> Option<Attr> {

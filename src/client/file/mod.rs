@@ -458,7 +458,7 @@ impl File {
             return Ok(());
         }
         self.writable(state).await?;
-        self.pack_dirty(state);
+        self.pack_dirty(state).await;
         // The last few bytes travel inside the publish; the rest becomes blocks.
         while state.dirty.len() > INLINE_LEN_MAX {
             self.make_room(state).await?;

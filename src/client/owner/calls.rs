@@ -119,10 +119,16 @@ impl Core {
         if may_pack { BATCH_LEN_MAX.min(self.map().layout.block_len as usize) } else { 0 }
     }
 
-    /// True if a publish of `len` bytes can probably be logged with its bytes.
-    pub(in crate::client) fn may_pack(&self, inode: InodeId, len: usize) -> bool {
+    /// True if a publish of `len` bytes can probably be logged with its bytes. The block of a batch has the
+    /// replicas and the write rule of the cluster, so a file whose policy names others stores its own block.
+    pub(in crate::client) async fn may_pack(&self, inode: InodeId, len: usize) -> bool {
         let is_owned = self.owner.usable().is_some_and(|grant| grant.records.has(inode));
-        is_owned && len <= self.packed_max(&self.owner.state.read())
+        if !is_owned || len > self.packed_max(&self.owner.state.read()) {
+            return false;
+        }
+        // After an error, the file's own upload asks again, and reports the error.
+        let policy = self.policy_of(inode).await;
+        policy.is_ok_and(|policy| policy.replica_count.is_none() && policy.durable_min.is_none())
     }
 
     /// Does an update as an owner. `None`: the caller must send the update, and may do so now.
