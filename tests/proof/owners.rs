@@ -1,10 +1,11 @@
 //! Clients that write back keep the promises of keys and policies, and report what they lose.
 
 use pohmelfs::client::Place;
-use pohmelfs::types::{KeyRole, ROOT_INODE};
+use pohmelfs::types::{KeyRole, ROOT_INODE, RenameMode, Update};
 use pohmelfs::{Client, OpenOptions};
 
 use crate::common::keyed::{Keyed, key, key_for};
+use crate::common::raw::{self, Raw};
 use crate::common::{Cluster, until};
 
 /// Too long for the metadata, and short enough to share a block.
@@ -64,4 +65,38 @@ async fn a_file_in_the_log_follows_the_policy_of_its_directory() {
         assert_eq!(class_of(path).await, "2x", "{path}");
     }
     assert!(owner.write_back_use().changes > 0);
+}
+
+/// A file is written, closed and renamed over a good one, and its bytes are lost with the session in between.
+/// The rename must fail, even if another program has got the first report of the loss.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_that_lost_its_bytes_replaces_no_good_one() {
+    let mut cluster = Cluster::start(1, 1).await;
+    cluster.at_level(3).await;
+    let (owner, other) = (cluster.client().await, cluster.client().await);
+    owner.start_write_back();
+    owner.mkdir("/d", 0o755).await.unwrap();
+    write(&owner, "/d/good", b"good").await;
+    let file = owner.open("/d/next", OpenOptions::writing()).await.unwrap();
+    let durable = file.version().unwrap();
+    sync(&owner).await;
+
+    // The flush does not wait for the data server, but its batch does.
+    let data = cluster.data_indexes().start;
+    cluster.nodes[data].pause();
+    file.write_at(0, SMALL.into()).await.unwrap();
+    file.flush().await.unwrap();
+    let end = raw::request(owner.session_id().unwrap(), 0, 0, Update::CloseSession);
+    Raw::connect(&cluster.nodes[0].address).await.unwrap().update(end).await.unwrap().unwrap();
+    cluster.nodes[data].resume();
+
+    let is_loss = |error: pohmelfs::ClientError| error.errno() == libc::EIO;
+    assert!(owner.mkdir("/first", 0o755).await.is_err_and(is_loss));
+    assert!(owner.rename("/d/next", "/d/good", RenameMode::Replace).await.is_err_and(is_loss));
+    assert_eq!(other.read("/d/good").await.unwrap(), b"good"[..]);
+
+    // This write gets the version of the lost one. A mount must still drop the pages that it has of the file.
+    write(&other, "/d/next", b"theirs").await;
+    assert!(!file.has_changed_alone(durable, other.stat("/d/next").await.unwrap().version));
+    owner.rename("/d/next", "/d/good", RenameMode::Replace).await.unwrap();
 }

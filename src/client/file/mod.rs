@@ -97,6 +97,8 @@ struct Inner {
     overlay: Lock<Overlay>,
     losses: Lock<Losses>,
     sync_mark: super::SyncMark,
+    /// The losses of the write-back mode before the file was opened.
+    opened_mark: super::SyncMark,
     own_changes: Lock<Option<OwnChanges>>,
     /// How many updates were sent. Changes only while `state` is locked.
     sent_count: AtomicU64,
@@ -185,6 +187,7 @@ impl Client {
             overlay: Lock::new(Overlay::default()),
             losses: Lock::default(),
             sync_mark: self.sync_mark(),
+            opened_mark: self.sync_mark(),
             own_changes: Lock::default(),
             sent_count: AtomicU64::new(0),
         };

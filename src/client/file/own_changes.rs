@@ -48,7 +48,9 @@ impl File {
     /// True if all changes from version `since` to version `now` are writes made through this file.
     #[must_use]
     pub fn has_changed_alone(&self, since: Version, now: Version) -> bool {
-        since == now || self.0.own_changes.lock().is_some_and(|own| own.covers(since, now))
+        // The cluster gives the versions of lost changes to the changes of other clients.
+        !self.core().has_lost_since(&self.0.opened_mark)
+            && (since == now || self.0.own_changes.lock().is_some_and(|own| own.covers(since, now)))
     }
 }
 

@@ -19,7 +19,7 @@ use super::{State, SyncMark, WriteBackUse};
 use crate::namespace;
 use crate::runtime::{self, Instant};
 use crate::types::{
-    Cookie, Cred, FileKind, InodeId, LogIndex, OwnerUpdate, Query, QueryReply, Update, UpdateReply,
+    Cookie, Cred, FileKind, InodeId, LogIndex, Name, OwnerUpdate, Query, QueryReply, Update, UpdateReply,
     UpdateResult,
 };
 use crate::wire::Applied;
@@ -139,17 +139,9 @@ impl Core {
         update: &Update,
         deadline: Option<Instant>,
     ) -> Result<Option<UpdateReply>, ClientError> {
-        let tell_loss = || match update {
-            Update::Make(_)
-            | Update::MakeClaimed { .. }
-            | Update::Link(_)
-            | Update::Unlink(_)
-            | Update::Rename(_) => self.owner.state.write().losses.tell_change(),
-            _ => Ok(()),
-        };
         for may_take in [true, false] {
             self.wait_for_log(Log::has_room, deadline).await?;
-            tell_loss()?;
+            self.tell_loss(update).await?;
             if let Some(result) = self.log_now(session, cred, update) {
                 return Ok(Some(result?));
             }
@@ -163,7 +155,30 @@ impl Core {
             owned.into_iter().flatten().for_each(|inode| state.release(inode));
         }
         self.flush_log(deadline).await?;
-        tell_loss().map(|()| None)
+        self.tell_loss(update).await.map(|()| None)
+    }
+
+    /// Fails a change of a name, if the caller must first hear of a loss.
+    async fn tell_loss(&self, update: &Update) -> Result<(), ClientError> {
+        let has_incomplete = self.owner.state.read().losses.has_incomplete();
+        let named = match update {
+            Update::Link(link) => Some(link.inode),
+            Update::Rename(rename) | Update::RenameWithWhiteout(rename) if has_incomplete => {
+                self.inode_behind(rename.from_parent, rename.from_name.clone()).await?
+            }
+            _ if namespace::Touched::by(update).names.is_empty() => return Ok(()),
+            _ => None,
+        };
+        self.owner.state.write().losses.tell_change(named)
+    }
+
+    /// `None` if the name leads nowhere: the update that uses the name then reports why.
+    async fn inode_behind(&self, parent: InodeId, name: Name) -> Result<Option<InodeId>, ClientError> {
+        match self.query(&Cred::root(), Query::Steps { start: parent, names: vec![name] }).await {
+            Ok(reply) => Ok(reply.attrs().first().map(|attr| attr.inode)),
+            Err(e) if e.fs().is_some() => Ok(None),
+            Err(e) => Err(e),
+        }
     }
 
     /// Notes the reply to an update that was not logged.
@@ -202,15 +217,11 @@ impl Core {
             let is_busy = state.habits.changes(first, now) || removes_tree || owns(state, first);
             (is_busy && inodes.iter().all(|inode| may_have(state, *inode))).then_some(removes_tree)?
         };
-        let root = Cred::root();
         for (parent, name) in names {
             // After an error, the update itself finds out what is wrong.
-            match self.query(&root, Query::Steps { start: parent, names: vec![name] }).await {
-                Ok(reply) => inodes.extend(reply.attrs().iter().map(|attr| attr.inode)),
-                Err(e) if e.is_not_found() => {}
-                Err(_) => return None,
-            }
+            inodes.extend(self.inode_behind(parent, name).await.ok()?);
         }
+        let root = Cred::root();
         let listing = Query::ReadDir { inode: first, after: Cookie(0), limit: 1024, with_attrs: false };
         let neighbours = match update {
             Update::Unlink(unlink) if removes_tree && !unlink.dir => match self.query(&root, listing).await {
@@ -267,7 +278,12 @@ impl Core {
         self.owner.state.read().losses.tell_close(inode, mark)
     }
 
-    /// Writes everything back and ends the grant. The sender logs what is left as lost.
+    /// True if any changes were lost since `mark`.
+    pub(in crate::client) fn has_lost_since(&self, mark: &SyncMark) -> bool {
+        self.owner.state.read().losses.is_any_since(mark)
+    }
+
+    /// Writes everything back and ends the grant. If steps remain, the sender reports them as lost.
     pub(in crate::client) async fn end_write_back(&self) {
         self.owner.state.write().end();
         if let Err(error) = self.flush_log(Some(self.deadline())).await {

@@ -1,7 +1,8 @@
 //! Tells programs that the log was lost, long after their calls have returned.
 //!
 //! Holds: after a loss, each of these fails once: the next change of a name, the next sync, the next sync
-//! through each descriptor that was open, and the next sync of each inode that the log had changed.
+//! through each descriptor that was open, and the next sync and the next rename or link of each inode that
+//! the log had changed.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,7 +27,10 @@ impl Clone for SyncMark {
 #[derive(Debug, Default)]
 pub(super) struct Losses {
     count: u64,
+    /// Inodes whose next sync fails.
     inodes: BTreeSet<InodeId>,
+    /// Inodes whose next rename or link fails. Otherwise an incomplete file would replace a good one.
+    incomplete: BTreeSet<InodeId>,
     fails_sync: bool,
     fails_change: bool,
 }
@@ -37,11 +41,13 @@ fn fail_if(is_lost: bool) -> Result<(), ClientError> {
 }
 
 impl Losses {
-    pub(super) fn add(&mut self, inodes: BTreeSet<InodeId>) {
-        if self.inodes.len() > INODES_MAX {
-            self.inodes.clear();
+    pub(super) fn add(&mut self, inodes: &BTreeSet<InodeId>) {
+        for unreported in [&mut self.inodes, &mut self.incomplete] {
+            if unreported.len() > INODES_MAX {
+                unreported.clear();
+            }
+            unreported.extend(&inodes);
         }
-        self.inodes.extend(inodes);
         (self.count, self.fails_sync, self.fails_change) = (self.count + 1, true, true);
     }
 
@@ -49,17 +55,28 @@ impl Losses {
         SyncMark(AtomicU64::new(self.count))
     }
 
+    pub(super) fn is_any_since(&self, mark: &SyncMark) -> bool {
+        mark.0.load(Ordering::Relaxed) < self.count
+    }
+
+    pub(super) fn has_incomplete(&self) -> bool {
+        !self.incomplete.is_empty()
+    }
+
     pub(super) fn tell_sync(&mut self, inode: InodeId, mark: &SyncMark) -> Result<(), ClientError> {
+        self.incomplete.remove(&inode);
         let is_news = mark.0.swap(self.count, Ordering::Relaxed) < self.count;
         fail_if(is_news | self.inodes.remove(&inode) | std::mem::take(&mut self.fails_sync))
     }
 
     /// A close fails if its file has lost changes while it was open. That does not count as a report.
     pub(super) fn tell_close(&self, inode: InodeId, mark: &SyncMark) -> Result<(), ClientError> {
-        fail_if(mark.0.load(Ordering::Relaxed) < self.count && self.inodes.contains(&inode))
+        fail_if(self.is_any_since(mark) && self.inodes.contains(&inode))
     }
 
-    pub(super) fn tell_change(&mut self) -> Result<(), ClientError> {
-        fail_if(std::mem::take(&mut self.fails_change))
+    /// `named`: the inode to which the change gives a new name.
+    pub(super) fn tell_change(&mut self, named: Option<InodeId>) -> Result<(), ClientError> {
+        let is_incomplete = named.is_some_and(|inode| self.incomplete.remove(&inode));
+        fail_if(is_incomplete | std::mem::take(&mut self.fails_change))
     }
 }

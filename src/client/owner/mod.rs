@@ -105,7 +105,7 @@ impl State {
         if changes > 0 {
             tracing::error!(changes, %reason, "changes that were not written back may be lost");
             self.counts.lost += changes;
-            self.losses.add(self.log.inodes());
+            self.losses.add(&self.log.inodes());
         }
         self.log.remove(usize::MAX);
         self.lost_number = self.grant.take().map(|grant| grant.number);
