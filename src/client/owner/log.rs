@@ -17,6 +17,8 @@ const AGE_MAX: Duration = Duration::from_secs(1);
 pub(super) const BATCH_LEN_MAX: usize = 512 << 10;
 /// Further changes wait while the steps have more bytes. Servers commit that much well within a second.
 const LEN_MAX: usize = 8 * BATCH_LEN_MAX;
+/// Most bytes by which an extent grows when the stored block replaces its stand-in.
+const STAND_IN_GROWTH: usize = 32;
 /// With more bytes of files in the log, each file uploads its own block.
 const PACKED_LEN_MAX: usize = 16 << 20;
 
@@ -30,6 +32,13 @@ pub(super) struct Entry {
     pub(super) packed_len: usize,
     /// When the step was done. A release counts as done when no kernel keeps the inode any more.
     pub(super) at: Instant,
+}
+
+impl Entry {
+    /// Most bytes that the step takes in a batch with a block.
+    fn weight(&self) -> usize {
+        self.step.weight() + self.packed.len() * STAND_IN_GROWTH
+    }
 }
 
 impl From<Logged> for Entry {
@@ -51,7 +60,7 @@ pub(super) struct Log {
 
 impl Log {
     pub(super) fn push(&mut self, entry: Entry) {
-        self.len += entry.step.weight();
+        self.len += entry.weight();
         self.packed_len += entry.packed_len;
         self.entries.push_back(entry);
     }
@@ -60,7 +69,7 @@ impl Log {
     pub(super) fn remove(&mut self, count: usize) {
         for entry in self.entries.drain(..count.min(self.entries.len())) {
             self.left += 1;
-            self.len -= entry.step.weight();
+            self.len -= entry.weight();
             self.packed_len -= entry.packed_len;
         }
     }
@@ -93,7 +102,7 @@ impl Log {
         let (mut len, mut packed_len) = (0, 0);
         let fitting = self.entries.iter().take(OwnerUpdate::STEPS_MAX).take_while(|entry| {
             let is_first = len == 0;
-            len += entry.step.weight();
+            len += entry.weight();
             packed_len += entry.packed_len;
             is_first || (len <= BATCH_LEN_MAX && packed_len <= block_len.unwrap_or(BATCH_LEN_MAX - len))
         });

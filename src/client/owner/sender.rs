@@ -307,3 +307,37 @@ fn resolved(entry: &Entry, packs: &Packs) -> Result<Logged, codec::CodecError> {
     }
     Ok(step)
 }
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::super::log::Log;
+    use super::*;
+    use crate::types::{BlockId, Checksum, Extent, ExtentSource, GroupId, Publish, SessionId, Timestamp};
+    use crate::wire::message::META_REQUEST_LEN_MAX;
+
+    /// An extent grows when its block is stored. If the batch became too long for a request, the whole log
+    /// would be lost.
+    #[test]
+    fn a_batch_of_scattered_writes_fits_into_a_request() {
+        let (mut log, mut packs) = (Log::default(), Packs::default());
+        for inode in (2..100).map(InodeId) {
+            let source = ExtentSource::Inline(Bytes::from_static(b"eight by"));
+            let mut extents: Vec<_> =
+                (0..999).map(|n| Extent { offset: n * 16, len: 8, source: source.clone() }).collect();
+            let first = packs.count();
+            packs.add(&mut extents);
+            let publish = Publish { inode, extents, grow_to: None, append: false, mtime: None };
+            let update = codec::encode(&Update::Publish(publish)).unwrap().into();
+            let step = Logged::Change { at: Timestamp(0), cred: Cred::root(), update };
+            log.push(Entry { packed: first..packs.count(), packed_len: 999 * 8, ..step.into() });
+        }
+        let entries = log.batch(Some(4 << 20));
+        let packed: Vec<usize> = entries.iter().flat_map(|entry| entry.packed.clone()).collect();
+        let id = BlockId { session: SessionId(70_000), index: 70_000 };
+        packs.stored(&packed, BlockRef { id, group: GroupId(1), len: 4 << 20, checksum: Checksum(u32::MAX) });
+        let len: usize = entries.iter().map(|entry| resolved(entry, &packs).unwrap().weight()).sum();
+        assert!(len < META_REQUEST_LEN_MAX as usize, "{len} bytes");
+    }
+}
