@@ -12,7 +12,7 @@ use std::ptr::NonNull;
 
 use rustix::fs::{SeekFrom, seek};
 
-use crate::common::Cluster;
+use crate::common::{Cluster, rounds};
 use crate::locks::waiting;
 use crate::mounts::{Mount, blocking, possible};
 use crate::record_lock::{Family, Want, set, set_waiting};
@@ -217,6 +217,48 @@ async fn bytes_being_written_are_not_a_hole() {
         } else {
             eprintln!("skipped: no GNU tar here");
         }
+    })
+    .await;
+}
+
+/// Threads of one machine change the same pages at the same time, each its own word: half of them through a
+/// mapping, the others with write(2). All words stay, in the mapping and in the file.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mapping_and_writes_change_one_page_at_the_same_time() {
+    const THREADS: usize = 4;
+    if !possible() {
+        return;
+    }
+    let cluster = Cluster::start(1, 1).await;
+    let mount = Mount::start(&cluster, "m", &[]).await;
+    let (path, len) = (mount.path("f"), rounds(1) * 400 * PAGE);
+    blocking(move || {
+        File::create(&path).unwrap().set_len(len as u64).unwrap();
+        let (file, together) = (open(&path), std::sync::Barrier::new(THREADS));
+        let words = |thread: usize| (thread * 8..len).step_by(PAGE);
+        let mappings: Vec<Mapping> = std::thread::scope(|scope| {
+            let start = |thread| {
+                let (file, together, mapping) = (&file, &together, Mapping::new(&file, len));
+                scope.spawn(move || {
+                    for at in words(thread) {
+                        together.wait();
+                        if thread % 2 == 0 {
+                            mapping.set(at, u64::MAX);
+                        } else {
+                            file.write_all_at(&[0xff; 8], at as u64).unwrap();
+                        }
+                    }
+                    mapping
+                })
+            };
+            let threads: Vec<_> = (0..THREADS).map(start).collect();
+            threads.into_iter().map(|thread| thread.join().unwrap()).collect()
+        });
+        let all = || (0..THREADS).flat_map(words);
+        assert_eq!(all().filter(|at| mappings[0].get(*at) != u64::MAX).count(), 0, "lost in the mapping");
+        drop((mappings, file));
+        let bytes = fs::read(&path).unwrap();
+        assert_eq!(all().filter(|at| bytes[*at..][..8] != [0xff; 8]).count(), 0, "lost in the file");
     })
     .await;
 }

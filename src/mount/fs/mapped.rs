@@ -15,10 +15,12 @@
 //! stat(2) shows a new modification time. sendfile(2) and splice(2) send from the same pages.
 //!
 //! Holds: a file without pages in the kernel costs one look at a flag. The kernel answers a drop only after
-//! the reads, writes and truncates of that file which it waits for. So handlers of these requests never wait
-//! for a drop, and a handler that waits for one holds no lock that they need.
+//! the reads, written pages and truncates of that file which it waits for. So handlers of these requests
+//! never wait for a drop, and a handler that waits for one holds no lock that they need.
+//! Not here: a write(2) into a mapped page (`mapped_writes`).
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
@@ -41,6 +43,10 @@ pub(super) struct Pages {
     writers: Mutex<BTreeSet<LockOwner>>,
     /// Held during a drop, so that a second caller finds fresh pages instead of dropping them again.
     turn: tokio::sync::Mutex<()>,
+    /// The ranges of the write(2) calls in progress.
+    pub(super) writes: Mutex<Vec<Range<u64>>>,
+    /// Held while pages that the kernel has written back are stored.
+    pub(super) storing: tokio::sync::Mutex<()>,
 }
 
 impl Pages {

@@ -20,6 +20,7 @@ mod dirs;
 mod known;
 mod locks;
 mod mapped;
+mod mapped_writes;
 mod names;
 mod open_files;
 mod opening;
@@ -185,7 +186,7 @@ impl MountFs {
             }
             Op::Write { handle, offset, data, flags, from_cache, kill_suid_sgid, .. } => {
                 let caller = caller::without_privileges(caller, kill_suid_sgid);
-                Box::pin(self.write(caller, handle, offset, data, flags, from_cache))
+                Box::pin(self.write_beside_pages(caller, handle, offset, data, flags, from_cache))
             }
             Op::Statfs => Box::pin(self.statfs()),
             Op::Release { handle, flock_owner, .. } => Box::pin(self.release(handle, flock_owner)),

@@ -54,11 +54,13 @@ pub enum Notification {
     },
 }
 
-/// A request to drop all pages of an inode. Its caller waits until they are dropped.
+/// A request to drop pages of an inode. Its caller waits until they are dropped.
 #[derive(Debug)]
 pub struct PageDrop {
     /// The inode.
     pub inode: u64,
+    /// Offset and length, as in [`Notification::Inode`].
+    pub range: (u64, u64),
     dropped: oneshot::Sender<()>,
 }
 
@@ -138,13 +140,22 @@ impl Notifier {
     /// # Errors
     /// EAGAIN if the system could not start a thread.
     pub async fn drop_pages(&self, inode: u64) -> Result<(), Errno> {
+        self.drop_range(inode, (0, 0)).await
+    }
+
+    /// Like [`Notifier::drop_pages`], for the pages that a range touches: its offset and its length. The
+    /// handler of a write(2) may call this, if it limits its wait.
+    ///
+    /// # Errors
+    /// As [`Notifier::drop_pages`].
+    pub async fn drop_range(&self, inode: u64, range: (u64, u64)) -> Result<(), Errno> {
         let (dropped, answer) = oneshot::channel();
         {
             let mut state = self.queue.state.lock();
             if state.closed {
                 return Ok(());
             }
-            state.pages.push_back(PageDrop { inode, dropped });
+            state.pages.push_back(PageDrop { inode, range, dropped });
             self.queue.changed.notify_one();
         }
         answer.await.map_err(|_| Errno::AGAIN)

@@ -228,7 +228,7 @@ fn start<F: Filesystem>(
                     let dropping = spawn("fuse-pages".to_owned(), move || {
                         // The mount must not count as ended before this thread has finished.
                         let _shared = shared;
-                        tell(&device, &Notification::Inode { inode: pages.inode, pages: Some((0, 0)) });
+                        tell(&device, &Notification::Inode { inode: pages.inode, pages: Some(pages.range) });
                         pages.done();
                     });
                     if let Err(error) = dropping {

@@ -1,0 +1,110 @@
+//! Lets a mapping and write(2) change the same page at the same time.
+//!
+//! The kernel drops the page before it sends the write. But another thread may use the mapping right then:
+//!
+//! ```text
+//! write(2) of A ── kernel drops the page ───────────────────────> mount stores A
+//! store of B    ──────────────── kernel reads the page without A ──> later writes it back: A is lost
+//! ```
+//!
+//! So the mount drops the page again before it answers the write. Until then, pages that the kernel writes
+//! back do not change the range of the write.
+//! Holds: when write(2) returns, the kernel has no page of its range that lacks the written bytes.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::super::fuse::{Answer, Caller, Errno};
+use super::MountFs;
+use super::mapped::Pages;
+use crate::runtime;
+
+/// Longest wait of a write for a drop. The drop may need a request for which the kernel has no room while
+/// many asynchronous writes wait.
+const DROP_PATIENCE: Duration = Duration::from_secs(5);
+
+/// A write(2) in progress.
+struct Writing<'p>(&'p Pages, Range<u64>);
+
+impl<'p> Writing<'p> {
+    fn begin(pages: &'p Pages, range: Range<u64>) -> Self {
+        pages.writes.lock().push(range.clone());
+        Self(pages, range)
+    }
+}
+
+impl Drop for Writing<'_> {
+    fn drop(&mut self) {
+        let mut writes = self.0.writes.lock();
+        if let Some(at) = writes.iter().position(|range| *range == self.1) {
+            writes.swap_remove(at);
+        }
+    }
+}
+
+/// The parts of `range` that none of `writes` covers.
+fn uncovered(range: Range<u64>, writes: &[Range<u64>]) -> Vec<Range<u64>> {
+    writes.iter().fold(vec![range], |parts, write| {
+        let around =
+            |part: Range<u64>| [part.start..part.end.min(write.start), part.start.max(write.end)..part.end];
+        parts.into_iter().flat_map(around).filter(|part| !part.is_empty()).collect()
+    })
+}
+
+impl MountFs {
+    /// Answers a write request: of write(2), or with `from_cache` of pages that the kernel writes back.
+    pub(super) async fn write_beside_pages(
+        &self,
+        caller: Caller,
+        handle: u64,
+        offset: u64,
+        data: Bytes,
+        flags: u32,
+        from_cache: bool,
+    ) -> Result<Answer, Errno> {
+        let open = self.shared.files.get(handle).ok_or(Errno::BADF)?;
+        let (pages, inode) = (&open.pages, open.file.inode());
+        let len = u32::try_from(data.len()).map_err(|_| Errno::INVAL)?;
+        let range = offset..offset.saturating_add(len.into());
+        if from_cache {
+            let _storing = pages.storing.lock().await;
+            let parts = uncovered(range, &pages.writes.lock());
+            let index = |at: u64| usize::try_from(at - offset).expect("within the request");
+            for part in parts {
+                let bytes = data.slice(index(part.start)..index(part.end));
+                self.write(caller.clone(), handle, part.start, bytes, flags, true).await?;
+            }
+            return Ok(Answer::Written(len));
+        }
+        let _writing = Writing::begin(pages, range);
+        if pages.any() {
+            // Pages that are being stored do not spare this range, so they go first.
+            drop(pages.storing.lock().await);
+        }
+        let written = self.write(caller, handle, offset, data, flags, false).await?;
+        if pages.any() && len > 0 {
+            let dropping = self.shared.notifier.drop_range(self.number(inode), (offset, len.into()));
+            if !matches!(runtime::timeout(DROP_PATIENCE, dropping).await, Ok(Ok(()))) {
+                tracing::warn!(
+                    inode = inode.0,
+                    offset,
+                    "a mapping may lack a write: the kernel kept the page"
+                );
+            }
+        }
+        Ok(written)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_is_stored_around_the_writes_in_progress() {
+        assert_eq!(uncovered(10..50, &[30..35, 0..12, 32..40, 60..70]), [12..30, 40..50]);
+        assert_eq!(uncovered(10..50, &[0..20, 20..50]), []);
+    }
+}
