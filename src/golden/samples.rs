@@ -153,6 +153,11 @@ pub(super) fn updates() -> Vec<Update> {
     all.push(Update::Claim { inode: InodeId(3), number: 300 });
     all.push(Update::MakeClaimed { make: make(FileKind::File), number: 300 });
     all.extend(owner_updates());
+    all.push(Update::UnlinkMany(vec![crate::types::Unlink {
+        parent: InodeId(3),
+        name: name("a"),
+        dir: true,
+    }]));
     all
 }
 
@@ -182,6 +187,7 @@ pub(super) fn update_replies() -> Vec<UpdateReply> {
         UpdateReply::Cloned { attr: attr(), len: 300, rest: 70_000 },
         UpdateReply::Owner(OwnerOutcome::Done { at: Timestamp(5), ids: 300..364 }),
         UpdateReply::Owner(OwnerOutcome::Stopped(FsError::Exists)),
+        UpdateReply::Unlinked(vec![InodeId(300)]),
     ]
 }
 

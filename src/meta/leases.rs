@@ -105,6 +105,12 @@ impl Touched {
             Update::Unlink(unlink) => {
                 vec![Fact::Name(unlink.parent, unlink.name.clone()), Fact::Attrs(unlink.parent)]
             }
+            Update::UnlinkMany(unlinks) => unlinks
+                .iter()
+                .flat_map(|unlink| {
+                    [Fact::Name(unlink.parent, unlink.name.clone()), Fact::Attrs(unlink.parent)]
+                })
+                .collect(),
             Update::Rename(rename) | Update::RenameWithWhiteout(rename) => {
                 let (from, to) = (
                     (rename.from_parent, rename.from_name.clone()),
@@ -142,6 +148,9 @@ impl Touched {
         }
         if let UpdateReply::Removed(Some(attr)) = reply {
             facts.push(Fact::Attrs(attr.inode));
+        }
+        if let UpdateReply::Unlinked(inodes) = reply {
+            facts.extend(inodes.iter().copied().map(Fact::Attrs));
         }
         for (parent, name) in moved {
             if let Ok(QueryReply::Found(found)) =

@@ -189,6 +189,9 @@ fn weight(op: &Op) -> usize {
             make.content.len()
         }
         Op::Client { update: Update::Owner(update), .. } => update.weight(),
+        Op::Client { update: Update::UnlinkMany(unlinks), .. } => {
+            unlinks.iter().map(|unlink| 16 + unlink.name.as_bytes().len()).sum()
+        }
         Op::EndClaims(claims) => size_of_val(claims.as_slice()),
         Op::Client { update: Update::Publish(publish), .. } => publish
             .extents

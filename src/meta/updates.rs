@@ -38,6 +38,9 @@ impl Service {
         if request.cred.groups.len() > Cred::GROUPS_MAX {
             return Err(RpcError::Refused { reason: format!("more than {} groups", Cred::GROUPS_MAX) });
         }
+        if matches!(&request.update, Update::UnlinkMany(unlinks) if unlinks.len() > Update::UNLINKS_MAX) {
+            return Err(RpcError::Refused { reason: format!("more than {} names", Update::UNLINKS_MAX) });
+        }
         self.allowed(request.update.level())?;
         let is_owner = self.admit_owner(&request)?;
         self.counts().updates.fetch_add(1, Ordering::Relaxed);

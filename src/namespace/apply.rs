@@ -111,6 +111,7 @@ pub(super) fn client_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Upd
         Update::SetAttrs(set) => ops::set_attrs::set_attrs(txn, caller, set),
         Update::Link(link) => ops::link::link(txn, caller, link),
         Update::Unlink(unlink) => ops::unlink::unlink(txn, caller, unlink),
+        Update::UnlinkMany(unlinks) => ops::unlink::many(txn, caller, unlinks),
         Update::Rename(rename) => ops::rename::rename(txn, caller, rename, false),
         Update::RenameWithWhiteout(rename) => ops::rename::rename(txn, caller, rename, true),
         Update::SetXattr(set) => ops::xattr::set(txn, caller, set),

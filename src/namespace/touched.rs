@@ -34,6 +34,9 @@ impl Touched {
             Update::Owner(update) => return Self { inodes: update.taken().to_vec(), ..Self::default() },
             Update::Link(link) => (vec![(link.parent, link.name.clone())], false),
             Update::Unlink(unlink) => (vec![(unlink.parent, unlink.name.clone())], true),
+            Update::UnlinkMany(unlinks) => {
+                (unlinks.iter().map(|unlink| (unlink.parent, unlink.name.clone())).collect(), true)
+            }
             Update::Rename(rename) | Update::RenameWithWhiteout(rename) => {
                 let from = (rename.from_parent, rename.from_name.clone());
                 (vec![from, (rename.to_parent, rename.to_name.clone())], true)

@@ -33,7 +33,7 @@ impl Level {
     pub const CLAIMS: Self = Self(3);
     /// From this level on, the cluster revokes keys and signs tokens.
     pub const RIGHTS: Self = Self(3);
-    /// From this level on, a session may own inodes.
+    /// From this level on, a session may own inodes, and one update may remove many names.
     pub const OWNERS: Self = Self(3);
     /// From this level on, the client's kernel may have checked a caller's rights, and a rename may leave a
     /// whiteout.

@@ -65,9 +65,15 @@ pub enum Update {
     },
     /// Take inodes, or write back changes of them.
     Owner(super::OwnerUpdate),
+    /// One step in the removal of a tree: at most [`Update::UNLINKS_MAX`] names, in order. The step ends
+    /// before the first name that cannot be removed.
+    UnlinkMany(Vec<Unlink>),
 }
 
 impl Update {
+    /// Most names in [`Update::UnlinkMany`]: a server removes them within a millisecond or two.
+    pub const UNLINKS_MAX: usize = 256;
+
     /// The format level that a program must know to apply this update. New variants belong to the newest
     /// level.
     #[must_use]
@@ -92,7 +98,7 @@ impl Update {
             Self::SetLabel(_) => Level(2),
             Self::RenameWithWhiteout(_) => Level::CALLERS,
             Self::Claim { .. } | Self::MakeClaimed { .. } => Level::CLAIMS,
-            Self::Owner(_) => Level::OWNERS,
+            Self::Owner(_) | Self::UnlinkMany(_) => Level::OWNERS,
         }
     }
 
@@ -113,6 +119,7 @@ impl Update {
             Self::Range(range) => !matches!(range.mode, FallocateMode::Punch | FallocateMode::Collapse),
             Self::SetAttrs(_)
             | Self::Unlink(_)
+            | Self::UnlinkMany(_)
             | Self::Rename(_)
             | Self::RemoveXattr(_)
             | Self::OpenSession(_)
@@ -161,6 +168,7 @@ impl Update {
             | Self::MakeClaimed { .. }
             | Self::MakeUnnamed(_)
             | Self::Unlink(_)
+            | Self::UnlinkMany(_)
             | Self::Rename(_)
             | Self::RenameWithWhiteout(_)
             | Self::OpenSession(_)
@@ -215,6 +223,8 @@ pub enum UpdateReply {
     },
     /// Owner.
     Owner(super::OwnerOutcome),
+    /// UnlinkMany: for each name that was removed, the inode that had it.
+    Unlinked(Vec<InodeId>),
 }
 
 /// What the cluster remembers for each session and request id.

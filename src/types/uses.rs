@@ -32,6 +32,10 @@ impl Update {
             Self::SetAttrs(set) => vec![(set.inode, Use::Checked)],
             Self::Link(link) => vec![(link.inode, Use::Checked), (link.parent, Use::Checked)],
             Self::Unlink(unlink) => vec![(unlink.parent, Use::Checked)],
+            Self::UnlinkMany(unlinks) => unlinks
+                .chunk_by(|a, b| a.parent == b.parent)
+                .map(|run| (run[0].parent, Use::Checked))
+                .collect(),
             Self::Rename(rename) | Self::RenameWithWhiteout(rename) => {
                 vec![(rename.from_parent, Use::Checked), (rename.to_parent, Use::Checked)]
             }

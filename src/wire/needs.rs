@@ -134,6 +134,7 @@ impl Need {
             | Update::SetAttrs(_)
             | Update::Link(_)
             | Update::Unlink(_)
+            | Update::UnlinkMany(_)
             | Update::Rename(_)
             | Update::RenameWithWhiteout(_)
             | Update::SetXattr(_)

@@ -100,3 +100,31 @@ async fn a_file_that_lost_its_bytes_replaces_no_good_one() {
     assert!(!file.has_changed_alone(durable, other.stat("/d/next").await.unwrap().version));
     owner.rename("/d/next", "/d/good", RenameMode::Replace).await.unwrap();
 }
+
+/// One update removes many names. It waits for their owner, and recalls the leases on what they lead to.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tree_is_removed_past_owners_and_leases() {
+    let cluster = Cluster::start(1, 1).await;
+    cluster.at_level(3).await;
+    let (owner, reader, remover) = (cluster.client().await, cluster.client().await, cluster.client().await);
+    owner.start_write_back();
+    owner.mkdir_all("/tree/below", 0o755).await.unwrap();
+    for n in 0..1500 {
+        write(&owner, &format!("/tree/below/{n}"), b"text").await;
+    }
+    let linked = reader.link("/tree/below/7", "/linked").await.unwrap().inode;
+    let watching = async {
+        while reader.getattr(linked).await.unwrap().nlink == 2 {
+            tokio::task::yield_now().await
+        }
+    };
+    let removing = async {
+        let removed = remover.remove_tree("/tree").await.unwrap();
+        assert_eq!((removed.file_count, removed.dir_count), (1500, 2));
+        assert_eq!(reader.getattr(linked).await.unwrap().nlink, 1);
+    };
+    tokio::join!(watching, removing);
+    assert!(owner.stat("/tree").await.unwrap_err().is_not_found());
+    assert_eq!(owner.write_back_use().lost, 0);
+    assert_eq!(cluster.check().await, Vec::<String>::new());
+}

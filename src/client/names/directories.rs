@@ -6,11 +6,12 @@
 
 use std::collections::VecDeque;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::StreamExt;
 use futures::stream::{self, FuturesUnordered};
 
-use crate::types::{Attr, Cookie, DirEntry, FileKind, FsError, InodeId, Name};
+use crate::types::{Attr, Cookie, DirEntry, FileKind, FsError, InodeId, Name, Unlink, Update, UpdateReply};
 
 use super::super::error::At;
 use super::super::{Client, ClientError};
@@ -19,7 +20,9 @@ use super::super::{Client, ClientError};
 const PAGE: u32 = 1024;
 /// Directories that [`Client::remove_tree`] empties at the same time.
 const DIRS_IN_FLIGHT: usize = 16;
-/// Removals in flight in each of these directories.
+/// Steps in flight in each of these directories. A step removes many names in one update.
+const STEPS_IN_FLIGHT: usize = 4;
+/// Single names in flight, in a step that the cluster has not done as a whole.
 const REMOVALS_IN_FLIGHT: usize = 16;
 
 /// The entries of a directory, fetched page by page.
@@ -98,6 +101,20 @@ struct Doomed {
     depth: usize,
 }
 
+/// What the parts of one removal share.
+struct Removal<F> {
+    on_removed: F,
+    /// The cluster works below format level 3, so each name takes an update.
+    is_one_by_one: AtomicBool,
+}
+
+/// How many of some names were removed, and the first name that was not.
+#[derive(Default)]
+struct Outcome {
+    count: u64,
+    failed: Option<(Name, ClientError)>,
+}
+
 impl Client {
     /// The entries of a directory in cookie order, with attributes if asked for.
     #[must_use]
@@ -126,7 +143,7 @@ impl Client {
     }
 
     /// Removes `path`; a directory with everything in it. Symlinks are removed, not followed. If something
-    /// cannot be removed, it stays and the rest is removed.
+    /// cannot be removed, it stays and the rest is removed. One update removes up to 256 names.
     ///
     /// # Errors
     /// The first error.
@@ -155,7 +172,8 @@ impl Client {
             removed.file_count = 1;
             return Ok(removed);
         }
-        let mut first_error = None;
+        let (removal, mut first_error) =
+            (Removal { on_removed, is_one_by_one: AtomicBool::new(false) }, None);
         // First remove everything except directories, from the top down, then the directories, the deepest
         // first.
         let root = Doomed { inode: found.attr.inode, parent: spot.parent, name: spot.name, depth: 0 };
@@ -166,7 +184,7 @@ impl Client {
             while running.len() < DIRS_IN_FLIGHT
                 && let Some(dir) = queue.pop_front()
             {
-                running.push(self.empty_of_files(dir, &on_removed));
+                running.push(self.empty_of_files(dir, &removal));
             }
             let Some((dir, subdirs, file_count, error)) = running.next().await else { break };
             removed.file_count += file_count;
@@ -179,18 +197,10 @@ impl Client {
         }
         drop(running);
         for dirs in by_depth.into_iter().rev() {
-            let mut removals = stream::iter(dirs)
-                .map(|dir| async move {
-                    let name = dir.name.clone();
-                    (name, self.rmdir_at(dir.parent, dir.name).await)
-                })
-                .buffer_unordered(DIRS_IN_FLIGHT * REMOVALS_IN_FLIGHT);
-            while let Some((name, result)) = removals.next().await {
-                match result.inspect(|_| on_removed()) {
-                    Ok(()) => removed.dir_count += 1,
-                    Err(e) => first_error = first_error.or(Some(e.at(path.join(name.to_string())))),
-                }
-            }
+            let dirs = dirs.into_iter().map(|dir| Unlink { parent: dir.parent, name: dir.name, dir: true });
+            let Outcome { count, failed } = self.remove_names(dirs.collect(), &removal).await;
+            removed.dir_count += count;
+            first_error = first_error.or(failed.map(|(name, e)| e.at(path.join(name.to_string()))));
         }
         match first_error {
             Some(e) => Err(e.at(path)),
@@ -202,7 +212,7 @@ impl Client {
     async fn empty_of_files(
         &self,
         dir: Doomed,
-        on_removed: &impl Fn(),
+        removal: &Removal<impl Fn()>,
     ) -> (Doomed, Vec<Doomed>, u64, Option<ClientError>) {
         let (mut subdirs, mut file_count, mut error) = (Vec::new(), 0, None);
         let mut after = Cookie(0);
@@ -220,21 +230,103 @@ impl Client {
                 name: e.name,
                 depth: dir.depth + 1,
             }));
-            let mut removals = stream::iter(files)
-                .map(|e| async move { (e.name.to_string(), self.unlink_at(dir.inode, e.name).await) })
-                .buffer_unordered(REMOVALS_IN_FLIGHT);
-            while let Some((name, result)) = removals.next().await {
-                match result.inspect(|_| on_removed()) {
-                    Ok(_) => file_count += 1,
-                    // Another client removed it first.
-                    Err(e) if e.is_not_found() => {}
-                    Err(e) => error = error.or(Some(e.at(name))),
-                }
-            }
-            drop(removals);
+            let files = files.into_iter().map(|e| Unlink { parent: dir.inode, name: e.name, dir: false });
+            let Outcome { count, failed } = self.remove_names(files.collect(), removal).await;
+            file_count += count;
+            error = error.or(failed.map(|(name, e)| e.at(name.to_string())));
             if end {
                 return (dir, subdirs, file_count, error);
             }
         }
+    }
+
+    /// Removes any number of names, in steps.
+    async fn remove_names(&self, unlinks: Vec<Unlink>, removal: &Removal<impl Fn()>) -> Outcome {
+        let mut steps = stream::iter(unlinks)
+            .chunks(Update::UNLINKS_MAX)
+            .map(|step| self.remove_step(step, removal))
+            .buffer_unordered(STEPS_IN_FLIGHT);
+        let mut all = Outcome::default();
+        while let Some(step) = steps.next().await {
+            all = Outcome { count: all.count + step.count, failed: all.failed.or(step.failed) };
+        }
+        all
+    }
+
+    /// Removes the names in one update. The names that this update leaves are sent one by one, so that each
+    /// gets its own error.
+    async fn remove_step(&self, mut step: Vec<Unlink>, removal: &Removal<impl Fn()>) -> Outcome {
+        let done = match self.unlink_many(&step, &removal.is_one_by_one).await {
+            Ok(done) => done.min(step.len()),
+            Err(e) => return Outcome { count: 0, failed: Some((step.swap_remove(0).name, e)) },
+        };
+        step.drain(..done).for_each(|_| (removal.on_removed)());
+        let mut outcome = Outcome { count: done as u64, failed: None };
+        let mut singles = stream::iter(step)
+            .map(|unlink| async move {
+                (self.core.update(&self.cred, Update::Unlink(unlink.clone())).await, unlink)
+            })
+            .buffer_unordered(REMOVALS_IN_FLIGHT);
+        while let Some((result, unlink)) = singles.next().await {
+            match result.inspect(|_| (removal.on_removed)()) {
+                Ok(_) => outcome.count += 1,
+                // Another client removed it first.
+                Err(e) if e.is_not_found() => {}
+                Err(e) => outcome.failed = outcome.failed.or(Some((unlink.name, e))),
+            }
+        }
+        outcome
+    }
+
+    /// Returns how many of the names were removed, counted from the first.
+    async fn unlink_many(&self, step: &[Unlink], is_one_by_one: &AtomicBool) -> Result<usize, ClientError> {
+        if step.len() == 1 || is_one_by_one.load(Ordering::Relaxed) {
+            return Ok(0);
+        }
+        match self.core.update(&self.cred, Update::UnlinkMany(step.to_vec())).await {
+            Ok(UpdateReply::Unlinked(inodes)) => Ok(inodes.len()),
+            Ok(other) => Err(ClientError::Protocol(format!("{other:?} to UnlinkMany"))),
+            Err(e) if e.is_unknown_to_servers() => {
+                is_one_by_one.store(true, Ordering::Relaxed);
+                Ok(0)
+            }
+            // The refusal may concern only one of the directories.
+            Err(e) if e.fs().is_some() || e.is_about_key() => Ok(0),
+            Err(e) => Err(e),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::super::testing::Fake;
+    use super::*;
+    use crate::runtime;
+    use crate::types::Cred;
+
+    #[tokio::test]
+    async fn a_tree_is_removed_in_few_updates_and_what_may_not_be_removed_stays() {
+        let fake = Fake::start(1, 0).await;
+        let root = fake.client().await;
+        root.mkdir("/tmp", 0o777).await.unwrap();
+        let user = root.with_cred(Cred { uid: 7, gid: 7, groups: Vec::new() });
+        let (tree, shared) = ("/tmp/tree", "/tmp/tree/shared");
+        user.mkdir(tree, 0o755).await.unwrap();
+        root.mkdir(shared, 0o1777).await.unwrap();
+        root.write(format!("{shared}/roots"), "").await.unwrap();
+        for n in 0..300 {
+            user.write(format!("{tree}/file-{n}"), "").await.unwrap();
+        }
+        for n in 0..8 {
+            user.mkdir(format!("{tree}/dir-{n}"), 0o755).await.unwrap();
+            user.write(format!("{shared}/file-{n}"), "").await.unwrap();
+        }
+        let before = fake.world.update_count.load(Ordering::Relaxed);
+        let removing = runtime::spawn("remove", async move { user.remove_tree(tree).await });
+        let error = removing.await.unwrap().unwrap_err();
+        assert_eq!(error.fs(), Some(FsError::NotOwner), "{error}");
+        assert!(fake.world.update_count.load(Ordering::Relaxed) - before < 30);
+        assert_eq!(root.remove_tree(tree).await.unwrap(), RemovedTree { file_count: 1, dir_count: 2 });
+        assert_eq!(fake.violations(), Vec::<String>::new());
     }
 }

@@ -17,10 +17,11 @@ pub(super) struct Touching {
 }
 
 impl Touching {
-    /// `None` if the update touches no record, or if the slot of one of its names is not known here.
+    /// `None` if the update touches no record, if the slot of one of its names is not known here, or if it
+    /// has too many names for the reply to bring their records.
     pub(super) fn by(update: &Update, part: &Partial) -> Option<Self> {
         let touched = Touched::by(update);
-        if touched == Touched::default() {
+        if touched == Touched::default() || matches!(update, Update::UnlinkMany(_)) {
             return None;
         }
         let mut touching = Self { inodes: touched.inodes.clone(), ..Self::default() };

@@ -4,11 +4,31 @@ use super::super::access;
 use super::super::command::Caller;
 use super::super::policies::NO_DIR;
 use super::super::records::{Inode, Orphan};
-use super::super::txn::Step;
+use super::super::txn::{Step, Stop};
 use super::super::{Txn, ViewError, dentry, keys};
-use crate::types::{Access, Attr, FsError, InodeId, Timestamp, Unlink, UpdateReply};
+use crate::types::{Access, Attr, FsError, InodeId, Timestamp, Unlink, Update, UpdateReply};
 
 pub(crate) fn unlink(txn: &mut Txn<'_>, caller: &Caller<'_>, unlink: &Unlink) -> Step<UpdateReply> {
+    Ok(UpdateReply::Removed(Some(remove(txn, caller, unlink)?)))
+}
+
+/// Removes names until one cannot be removed. The client learns the reason by sending that name alone.
+pub(crate) fn many(txn: &mut Txn<'_>, caller: &Caller<'_>, unlinks: &[Unlink]) -> Step<UpdateReply> {
+    if unlinks.len() > Update::UNLINKS_MAX {
+        return Err(FsError::Invalid.into());
+    }
+    let mut inodes = Vec::with_capacity(unlinks.len());
+    for unlink in unlinks {
+        match remove(txn, caller, unlink) {
+            Ok(attr) => inodes.push(attr.inode),
+            Err(Stop::Fs(_)) => break,
+            Err(unreadable) => return Err(unreadable),
+        }
+    }
+    Ok(UpdateReply::Unlinked(inodes))
+}
+
+fn remove(txn: &mut Txn<'_>, caller: &Caller<'_>, unlink: &Unlink) -> Step<Attr> {
     let parent = txn.dir(unlink.parent)?;
     access::require(&parent, caller.rights, Access::EXEC)?;
     let (cookie, entry) = txn.child(unlink.parent, &unlink.name)?.ok_or(FsError::NotFound)?;
@@ -26,7 +46,7 @@ pub(crate) fn unlink(txn: &mut Txn<'_>, caller: &Caller<'_>, unlink: &Unlink) ->
         parent.modified(caller.at);
         parent.count_dentries(-1, -i32::from(child.is_dir()))
     })??;
-    Ok(UpdateReply::Removed(Some(drop_dentry(txn, entry.inode, &child, caller.at)?)))
+    Ok(drop_dentry(txn, entry.inode, &child, caller.at)?)
 }
 
 /// Takes a dentry away from an inode; a directory has only one, and must be empty. An inode without dentries
@@ -60,7 +80,7 @@ mod tests {
     use super::super::fixture::{Bench, name};
     use super::*;
     use crate::namespace::orphans;
-    use crate::types::{FileKind, MakeNode, ROOT_INODE, SessionId, Update};
+    use crate::types::{FileKind, MakeNode, ROOT_INODE, SessionId};
 
     #[test]
     fn the_last_dentry_leaves_an_orphan_that_older_sessions_may_hold() {
@@ -73,6 +93,19 @@ mod tests {
         let orphan = orphans(&bench.view, None, 9).unwrap()[0];
         assert_eq!((orphan.inode, orphan.at, orphan.freeing), (inode, attr.ctime, false));
         assert_eq!(orphan.sessions_below, SessionId(bench.session.0 + 1));
+    }
+
+    #[test]
+    fn many_names_are_removed_up_to_the_first_that_cannot_be() {
+        let mut bench = Bench::new();
+        let [a, b, _] = ["a", "b", "c"].map(|text| bench.make_file(text));
+        let unlink = |text| Unlink { parent: ROOT_INODE, name: name(text), dir: false };
+        let too_many = Update::UnlinkMany(vec![unlink("a"); Update::UNLINKS_MAX + 1]);
+        assert_eq!(bench.update(too_many), Err(FsError::Invalid));
+        let many = Update::UnlinkMany(["a", "b", "a", "c"].map(unlink).into());
+        assert_eq!(bench.update(many), Ok(UpdateReply::Unlinked(vec![a, b])));
+        assert_eq!(bench.attr(ROOT_INODE).size, 1);
+        assert_eq!(crate::namespace::check(&bench.view).unwrap(), Vec::<String>::new());
     }
 
     #[test]

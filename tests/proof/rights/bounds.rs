@@ -119,6 +119,7 @@ fn naming(inode: InodeId, dir: InodeId, own: InodeId, session: SessionId) -> Vec
         Update::Link(Link { inode, parent: dir, name: name("b") }),
         Update::Link(Link { inode: own, parent: inode, name: name("b") }),
         Update::Unlink(Unlink { parent: inode, name: a(), dir: false }),
+        Update::UnlinkMany([dir, inode].map(|parent| Unlink { parent, name: a(), dir: false }).into()),
         Update::Rename(rename(inode, dir)),
         Update::RenameWithWhiteout(rename(dir, inode)),
         Update::SetXattr(SetXattr { inode, name: xattr(), value: xattr(), mode: XattrMode::Any }),
