@@ -191,6 +191,12 @@ impl Client {
         self.core.records.usage()
     }
 
+    /// The number of files and directories on which this client has a lease now.
+    #[must_use]
+    pub fn lease_count(&self) -> u64 {
+        self.core.records.lease_count()
+    }
+
     /// How this client uses claims on the files that it [writes coherently](File::write_coherently).
     #[must_use]
     pub fn claim_use(&self) -> ClaimUse {

@@ -380,6 +380,7 @@ impl Status {
             cache_hits,
             cache_misses,
             record_bytes: records.len,
+            leases: client.lease_count(),
             record_hits: records.answered,
             record_misses: records.asked,
             record_recalls: records.recalled,

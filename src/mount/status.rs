@@ -95,7 +95,10 @@ pub struct MountStatus {
     /// Bytes of the records that the mount keeps to answer questions about names and attributes by itself.
     #[serde(default)]
     pub record_bytes: u64,
-    /// Questions that were answered from these records.
+    /// Files and directories on which the mount has a lease now. An idle mount lets its leases end.
+    #[serde(default)]
+    pub leases: u64,
+    /// Questions that were answered from the kept records.
     #[serde(default)]
     pub record_hits: u64,
     /// Questions for which the metadata leader was asked for records.

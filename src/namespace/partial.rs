@@ -148,6 +148,12 @@ impl Partial {
         self.len
     }
 
+    /// The number of inodes whose attributes are known.
+    #[must_use]
+    pub fn inode_count(&self) -> usize {
+        self.records.range(Key::from([keys::INODE])..Key::from([keys::INODE + 1])).count()
+    }
+
     /// True if no record is known.
     #[must_use]
     pub fn is_empty(&self) -> bool {

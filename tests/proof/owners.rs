@@ -113,6 +113,11 @@ async fn a_tree_is_removed_past_owners_and_leases() {
         write(&owner, &format!("/tree/below/{n}"), b"text").await;
     }
     let linked = reader.link("/tree/below/7", "/linked").await.unwrap().inode;
+    until("a lease", async || {
+        reader.getattr(linked).await.unwrap();
+        if reader.lease_count() > 0 { Ok(()) } else { Err("none".into()) }
+    })
+    .await;
     let watching = async {
         while reader.getattr(linked).await.unwrap().nlink == 2 {
             tokio::task::yield_now().await

@@ -97,7 +97,8 @@ fn people(s: &MountStatus, before: Option<&MountStatus>) -> String {
     );
     let _ = writeln!(
         out,
-        "names and attributes: {} kept, {} questions answered from them, {} asked, {} recalls",
+        "names and attributes: {} leases, {} kept, {} questions answered from them, {} asked, {} recalls",
+        s.leases,
         mib(s.record_bytes),
         s.record_hits,
         s.record_misses,
@@ -193,8 +194,9 @@ fn prometheus(s: &MountStatus) -> String {
         ("cache_bytes", "gauge", "Bytes cached for later reads.", s.cache_bytes),
         ("cache_hits_total", "counter", "Sectors read from the cache.", s.cache_hits),
         ("cache_misses_total", "counter", "Sectors not in the cache.", s.cache_misses),
+        ("leases", "gauge", "Files and directories on which the mount has a lease.", s.leases),
         ("record_bytes", "gauge", "Bytes of names and attributes kept under leases.", s.record_bytes),
-        ("record_hits_total", "counter", "Questions answered from them.", s.record_hits),
+        ("record_hits_total", "counter", "Questions answered from leased records.", s.record_hits),
         ("record_misses_total", "counter", "Questions that went to the metadata leader.", s.record_misses),
         (
             "record_recalls_total",
@@ -226,7 +228,7 @@ fn write_back_metrics(s: &MountStatus) -> [(&'static str, &'static str, &'static
             "Changes that returned before they were durable.",
             s.logged_changes,
         ),
-        ("batches_total", "counter", "Batches of such changes that are durable.", s.batches),
+        ("batches_total", "counter", "Batches of changes that were written back.", s.batches),
         ("unsent_changes", "gauge", "Changes that are not durable yet.", s.unsent_changes),
         ("unsent_bytes", "gauge", "Bytes of the changes that are not durable yet.", s.unsent_bytes),
         ("lost_changes_total", "counter", "Changes that could not be written back.", s.lost_changes),

@@ -371,6 +371,13 @@ impl KeptRecords {
         self.state.write().follow_map(epoch);
     }
 
+    /// The number of inodes whose leases hold now.
+    pub(super) fn lease_count(&self) -> u64 {
+        let state = self.state.read();
+        let holds = state.until.is_some_and(|until| runtime::now() < until);
+        if holds { state.part.inode_count() as u64 } else { 0 }
+    }
+
     /// How the records are used.
     pub(super) fn usage(&self) -> RecordUse {
         let state = self.state.read();
