@@ -105,7 +105,7 @@ impl Host {
 }
 
 /// A new cluster. Each machine gets a data server. The first three get a metadata server too; of fewer than
-/// three machines, only the first does.
+/// three machines, only the first does. Its mounts write back.
 #[derive(Clone, Debug)]
 pub struct Plan {
     /// The machines.
@@ -196,6 +196,7 @@ impl Plan {
             peers: peers.to_vec(),
             replicas,
             durable_min,
+            write_back: true,
             ..MetaConfig::example()
         }
     }
