@@ -5,6 +5,7 @@
 #[path = "../common/mod.rs"]
 mod common;
 mod disks;
+mod leases;
 
 use std::time::Duration;
 

@@ -284,16 +284,17 @@ impl Table {
             let is_silent = now.saturating_duration_since(holder.heard) > SILENCE_MAX;
             holder.until <= now && (is_silent || holder.recalls.len() > RECALLS_MAX)
         };
-        let gone: Vec<u64> = self.holders.iter().filter(|(_, h)| is_gone(h)).map(|(id, _)| *id).collect();
-        for id in gone {
-            let Some(holder) = self.holders.remove(&id) else { continue };
+        let mut inodes = HashSet::new();
+        for (_, holder) in self.holders.extract_if(|_, holder| is_gone(holder)) {
             self.lease_count -= holder.inodes.len();
-            for inode in holder.inodes {
-                if let Some(holders) = self.leases.get_mut(&inode) {
-                    holders.retain(|other| *other != id);
-                    if holders.is_empty() {
-                        self.leases.remove(&inode);
-                    }
+            inodes.extend(holder.inodes);
+        }
+        // Once for each inode, because a thousand clients may have leased the same ones.
+        for inode in inodes {
+            if let Some(clients) = self.leases.get_mut(&inode) {
+                clients.retain(|client| self.holders.contains_key(client));
+                if clients.is_empty() {
+                    self.leases.remove(&inode);
                 }
             }
         }

@@ -1,0 +1,77 @@
+//! What a full table of leases costs the leader, and an update that none of these leases covers.
+
+use std::time::{Duration, Instant};
+
+use futures::future::join_all;
+use pohmelfs::types::{Cookie, Cred, Epoch, InodeId, Level, Query};
+use pohmelfs::wire::message::{Holder, MetaReply, MetaRequest, RecordsRequest};
+
+use crate::common::raw::{self, Raw};
+use crate::common::{Cluster, Shape};
+use crate::{MIB, resident};
+
+const SESSIONS: u64 = 1000;
+/// With their directory, these files take 1,000 leases.
+const FILES: u32 = 999;
+const UPDATES: u64 = 500;
+
+/// Opens a session, and leases `dir` with all its files.
+async fn lease(address: &str, client: u64, dir: InodeId) -> (Raw, Holder) {
+    let mut raw = Raw::connect(address).await.unwrap();
+    raw.open_session().await.unwrap();
+    let holder = Holder { client, level: Level::NEWEST, ..Holder::default() };
+    let query = Query::List { inode: dir, after: Cookie(0), limit: 1024 };
+    let request = RecordsRequest { holder, cred: Cred::root(), query, epoch: Epoch(0) };
+    let Ok(MetaReply::Records(reply)) = raw.ask(&MetaRequest::Records(request)).await else {
+        panic!("client {client} gets no records");
+    };
+    assert!(reply.refused.is_empty() && reply.records.single.len() > FILES as usize, "client {client}");
+    (raw, Holder { life: reply.terms.life, ..holder })
+}
+
+/// Renews leases ten times a second, as a busy mount does.
+async fn renew((mut raw, holder): (Raw, Holder)) {
+    while raw.ask(&MetaRequest::Watch { holder, wait_ms: 100, prolongs: true }).await.is_ok() {}
+}
+
+/// The median time of a create by one caller.
+async fn create_time(address: &str, prefix: &str) -> Duration {
+    let mut raw = Raw::connect(address).await.unwrap();
+    let (session, mut times) = (raw.open_session().await.unwrap(), Vec::new());
+    for id in 1..=UPDATES {
+        let (began, make) = (Instant::now(), raw::make(&format!("{prefix}-{id}")));
+        raw.update(raw::request(session, id, id, make)).await.unwrap().unwrap();
+        times.push(began.elapsed());
+    }
+    times.sort();
+    times[times.len() / 2]
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a measurement: run it with --release, and with `ulimit -n` above 2,000"]
+async fn a_thousand_sessions_hold_a_thousand_leases_each() {
+    let mut shape = Shape::default().meta_only();
+    shape.meta_timers += "session_ttl_ms = 600000\n";
+    let cluster = Cluster::of(shape).await;
+    cluster.at_level(Level::NEWEST.0).await;
+    let client = cluster.client().await;
+    let dir = client.mkdir("/read", 0o755).await.unwrap().inode;
+    let made = join_all((0..FILES).map(|n| client.write(format!("/read/{n}"), ""))).await;
+    assert!(made.iter().all(Result::is_ok));
+    client.close().await;
+    let leader = cluster.leader().await;
+    let address = &cluster.nodes[leader].address;
+
+    let (time, memory) = (create_time(address, "before").await, resident(&cluster, leader).await);
+    println!("no leases: leader {} MiB, a create takes {time:?}", memory / MIB);
+    let mut holders = Vec::new();
+    for client in 1..=SESSIONS {
+        holders.push(lease(address, client, dir).await);
+    }
+    let (time, memory) = (create_time(address, "idle").await, resident(&cluster, leader).await);
+    println!("all leases in the table: leader {} MiB, a create takes {time:?}", memory / MIB);
+    let renewing: Vec<_> = holders.into_iter().map(|holder| tokio::spawn(renew(holder))).collect();
+    let (time, memory) = (create_time(address, "busy").await, resident(&cluster, leader).await);
+    println!("all sessions renew: leader {} MiB, a create takes {time:?}", memory / MIB);
+    assert!(!renewing.iter().any(tokio::task::JoinHandle::is_finished), "a renewal has failed");
+}
