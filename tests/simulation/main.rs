@@ -18,6 +18,7 @@ mod host;
 mod members;
 mod model_rules;
 mod moves;
+mod owner_stories;
 mod owners;
 mod random_histories;
 mod rewrites;

@@ -18,7 +18,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::cluster::{DATA, META, meta_addresses};
 use super::faults::{Disturbance, Fault, Timed};
-use super::workload;
+use super::{owner_stories, workload};
 
 /// Calls of each client.
 const CALLS: u32 = 150;
@@ -68,8 +68,18 @@ fn contents(inode: InodeId) -> Bytes {
 }
 
 impl Owners {
-    /// Makes the calls of client `number`, within about `time`.
+    /// Makes the calls of client `number`, within about `time`. The first two also go through the stories.
     pub async fn run(&self, number: u32, seed: u64, time: Duration) {
+        let stories = async {
+            if number < 2 {
+                let broken = owner_stories::run(number, seed, time).await;
+                self.0.lock().broken.extend(broken);
+            }
+        };
+        futures::join!(self.call(number, seed, time), stories);
+    }
+
+    async fn call(&self, number: u32, seed: u64, time: Duration) {
         let mut dice = StdRng::seed_from_u64(seed ^ (u64::from(number) << 32));
         let client = workload::connect(&format!("owner-{number}"), &meta_addresses()).await;
         client.start_write_back();

@@ -1,0 +1,192 @@
+//! Orders of events that random calls seldom produce, each against one rule of decision 0031. They run among
+//! the faults of their seed.
+//!
+//! A story holds if its last call sees the right thing. It proves nothing if a call gets no answer, or if an
+//! owner loses changes with its session. An owner whose session lives must lose nothing.
+
+use std::time::Duration;
+
+use pohmelfs::client::{Client, ClientError, OpenOptions};
+use pohmelfs::runtime;
+use pohmelfs::types::{FsError, InodeId, Name, ROOT_INODE, Rename, RenameMode, SessionId};
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom;
+use rand::{RngExt, SeedableRng};
+
+use super::cluster::meta_addresses;
+use super::workload;
+
+/// Too long for the metadata, so these bytes go into the block of a batch.
+const PACKED: &[u8] = &[7; 5000];
+
+#[derive(Clone, Copy, Debug)]
+enum Story {
+    CreateBehindTake,
+    LeaseThroughHardLink,
+    CrossedMoves,
+    ChangeAfterRelease,
+    KilledSync,
+    TruncateWithinBatch,
+    IdOnlyInLog,
+}
+
+/// The clients of the stories. `owner` and `rival` write back.
+struct Cast {
+    owner: Client,
+    rival: Client,
+    plain: Client,
+}
+
+/// True if the story holds.
+type Held = Result<bool, ClientError>;
+
+/// Goes through all stories, within about `time`. Returns the rules that were broken.
+pub async fn run(number: u32, seed: u64, time: Duration) -> Vec<String> {
+    use Story::*;
+    let mut dice = StdRng::seed_from_u64(!seed ^ u64::from(number));
+    let mut stories = [
+        CreateBehindTake,
+        LeaseThroughHardLink,
+        CrossedMoves,
+        ChangeAfterRelease,
+        KilledSync,
+        TruncateWithinBatch,
+        IdOnlyInLog,
+    ];
+    stories.shuffle(&mut dice);
+    let connect = async |part| workload::connect(&format!("{part}-{number}"), &meta_addresses()).await;
+    let cast =
+        Cast { owner: connect("owner").await, rival: connect("rival").await, plain: connect("plain").await };
+    cast.owner.start_write_back();
+    cast.rival.start_write_back();
+    let mut broken = Vec::new();
+    for story in stories {
+        runtime::sleep(dice.random_range(Duration::ZERO..time / 5)).await;
+        let (sessions, lost) = cast.settled().await;
+        let held =
+            cast.play(story, number, dice.random_range(Duration::ZERO..Duration::from_millis(10))).await;
+        let (sessions_now, lost_now) = cast.settled().await;
+        if lost_now == lost && matches!(held, Ok(false)) {
+            broken.push(format!("the story {story:?} does not hold"));
+        } else if lost_now > lost && sessions_now == sessions && sessions.iter().all(Option::is_some) {
+            broken.push(format!("the story {story:?} has lost changes although the sessions live"));
+        }
+    }
+    for client in [cast.owner, cast.rival, cast.plain] {
+        client.close().await;
+    }
+    broken
+}
+
+fn name(text: &str) -> Name {
+    Name::new(text).unwrap()
+}
+
+/// False if the cluster refuses the call with `refusal`.
+fn succeeds<T>(result: Result<T, ClientError>, refusal: FsError) -> Held {
+    match result {
+        Err(error) if error.fs() == Some(refusal) => Ok(false),
+        other => other.map(|_| true),
+    }
+}
+
+async fn mkdir(client: &Client, parent: InodeId, text: &str) -> Result<InodeId, ClientError> {
+    Ok(client.mkdir_at(parent, name(text), 0o755).await?.inode)
+}
+
+async fn create(client: &Client, parent: InodeId, text: &str) -> Result<InodeId, ClientError> {
+    Ok(client.create_at(parent, name(text), 0o644, true).await?.0.inode)
+}
+
+/// Changes `dir` so often that the client's next change takes it.
+async fn get_busy(client: &Client, dir: InodeId) -> Result<(), ClientError> {
+    for text in ["1", "2", "3"] {
+        create(client, dir, text).await?;
+    }
+    Ok(())
+}
+
+impl Cast {
+    /// Waits until both logs are empty. Returns the sessions of the owners, and how many changes they lost.
+    async fn settled(&self) -> ([Option<SessionId>; 2], u64) {
+        let owners = [&self.owner, &self.rival];
+        for client in owners {
+            while client.sync_changes(ROOT_INODE, &client.sync_mark()).await.is_err() {}
+        }
+        (owners.map(Client::session_id), owners.iter().map(|client| client.write_back_use().lost).sum())
+    }
+
+    async fn play(&self, story: Story, number: u32, delay: Duration) -> Held {
+        let Self { owner, plain, .. } = self;
+        let top = format!("{story:?}-{number}");
+        let dir = mkdir(plain, ROOT_INODE, &top).await?;
+        match story {
+            Story::LeaseThroughHardLink => return self.lease_through_hard_link(dir).await,
+            Story::CrossedMoves => return self.crossed_moves(dir).await,
+            _ => get_busy(owner, dir).await?,
+        }
+        if matches!(story, Story::CreateBehindTake) {
+            let late = async {
+                runtime::sleep(delay).await;
+                create(plain, dir, "a").await
+            };
+            let (first, second) = futures::join!(create(owner, dir, "a"), late);
+            return Ok(succeeds(first, FsError::Exists)? != succeeds(second, FsError::Exists)?);
+        }
+        let file = create(owner, dir, "a").await?;
+        match story {
+            Story::ChangeAfterRelease => {
+                create(plain, dir, "b").await?;
+                succeeds(owner.lookup(dir, &name("b")).await, FsError::NotFound)
+            }
+            Story::KilledSync => {
+                let mark = owner.sync_mark();
+                drop(futures::FutureExt::now_or_never(owner.sync_changes(dir, &mark)));
+                succeeds(plain.lookup(dir, &name("a")).await, FsError::NotFound)
+            }
+            Story::TruncateWithinBatch => self.truncate_within_batch(&top).await,
+            _ => succeeds(plain.getattr(file).await, FsError::Stale),
+        }
+    }
+
+    /// The owner removes one name of a file that another client has leased through its other name.
+    async fn lease_through_hard_link(&self, dir: InodeId) -> Held {
+        let Self { owner, plain, .. } = self;
+        let below = mkdir(plain, dir, "below").await?;
+        let file = create(plain, below, "a").await?;
+        plain.link_at(file, dir, name("link")).await?;
+        get_busy(owner, below).await?;
+        plain.getattr(file).await?;
+        owner.unlink_at(below, name("a")).await?;
+        Ok(plain.getattr(file).await?.nlink == 1)
+    }
+
+    /// Two owners move `p/x` below `q/y`, and `q/y` below `p/x`. The second move would make a circle.
+    async fn crossed_moves(&self, dir: InodeId) -> Held {
+        let Self { owner, rival, plain } = self;
+        let (p, q) = (mkdir(plain, dir, "p").await?, mkdir(plain, dir, "q").await?);
+        let in_x = mkdir(plain, mkdir(plain, p, "x").await?, "in").await?;
+        let in_y = mkdir(plain, mkdir(plain, q, "y").await?, "in").await?;
+        let moving = |from_parent, text, to_parent| Rename {
+            from_parent,
+            from_name: name(text),
+            to_parent,
+            to_name: name(text),
+            mode: RenameMode::Replace,
+        };
+        get_busy(rival, q).await?;
+        get_busy(owner, p).await?;
+        owner.rename_at(moving(p, "x", in_y)).await?;
+        Ok(!succeeds(rival.rename_at(moving(q, "y", in_x)).await, FsError::Invalid)?)
+    }
+
+    /// The first file in the block of a batch is emptied before the second one is written.
+    async fn truncate_within_batch(&self, top: &str) -> Held {
+        for (text, size) in [("a", 0), ("b", PACKED.len() as u64)] {
+            let file = self.owner.open(format!("/{top}/{text}"), OpenOptions::writing()).await?;
+            file.write_at(0, PACKED.into()).await?;
+            file.truncate(size).await?;
+        }
+        Ok(self.plain.read(format!("/{top}/b")).await? == PACKED)
+    }
+}
