@@ -1,5 +1,5 @@
-//! What a metadata server does about owners: it has inodes released for other clients, and hands records to
-//! owners.
+//! What a metadata server does about owners: it recalls their inodes for other clients, and gives owners the
+//! records of their inodes.
 //!
 //! A grant is recalled like a claim (`claims`). Most clients recall the grants that their queries meet. The
 //! server recalls for all updates, and for the queries of older clients and of confined keys.
@@ -62,8 +62,8 @@ impl Service {
         Ok(true)
     }
 
-    /// Call this right before an update is proposed. `Some`: the update must begin anew, after these grants
-    /// were recalled. There may be none, if a batch has changed what the names of the update lead to.
+    /// Call this right before an update is proposed. `Some`: the caller must recall these grants, and begin
+    /// the update again. The list is empty if only the inodes behind the update's names have changed.
     pub(super) fn owners_in_the_way(
         &self,
         update: &Update,
@@ -126,5 +126,5 @@ impl Service {
 }
 
 fn too_much() -> RpcError {
-    RpcError::Refused { reason: "too much in one request of an owner".into() }
+    RpcError::Refused { reason: "a request of an owner names too many inodes or steps".into() }
 }

@@ -56,7 +56,7 @@ pub(super) fn reserving(view: &dyn View, inode: InodeId) -> Result<Option<(Sessi
     Ok(found)
 }
 
-/// All that decides the result of an update, with the directories of its names first among the inodes.
+/// The inodes and names that decide the result of an update. The directories of the names come first.
 #[must_use]
 pub fn needed_by(update: &Update) -> Touched {
     let only_read = match update {

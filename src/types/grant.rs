@@ -1,7 +1,7 @@
 //! A grant: one session owns some inodes, changes them without asking, and sends its log in batches.
 //!
-//! A session has at most one grant at a time. Every other client has an inode released before it reads or
-//! changes the inode (decision 0031).
+//! A session has at most one grant at a time. Before another client reads or changes an owned inode, the
+//! owner must release the inode (decision 0031).
 
 use std::ops::Range;
 
@@ -87,7 +87,8 @@ pub enum Logged {
     Release(InodeId),
     /// The grant ends, for all its inodes.
     End,
-    /// The same after a loss of steps. These may have used ids, so no other inode gets the remaining ones.
+    /// Like `End`, after steps were lost. Those steps may have used ids, so the unused ids are not given
+    /// back.
     Abandon,
 }
 

@@ -1,4 +1,4 @@
-//! The way of each call past owners: updates of this client, queries that meet a grant, and syncs.
+//! What calls do about owners: updates enter the log, queries recall grants, and syncs wait for the log.
 //!
 //! Holds: an update that is not logged leaves only after all earlier steps are durable. A call may be dropped
 //! at every await, because the sender does all work with the cluster.
@@ -60,7 +60,7 @@ impl Client {
         }
     }
 
-    /// What an opener keeps for [`Client::sync_changes`].
+    /// The losses so far. [`Client::sync_changes`] reports the losses that come after this mark.
     #[must_use]
     pub fn sync_mark(&self) -> SyncMark {
         self.core.owner.state.read().losses.mark()
@@ -131,7 +131,8 @@ impl Core {
         policy.is_ok_and(|policy| policy.replica_count.is_none() && policy.durable_min.is_none())
     }
 
-    /// Does an update as an owner. `None`: the caller must send the update, and may do so now.
+    /// Does an update as an owner. `None`: all earlier steps are durable, and the caller must send the
+    /// update.
     pub(in crate::client) async fn update_as_owner(
         &self,
         session: &Session,
@@ -191,7 +192,8 @@ impl Core {
         }
     }
 
-    /// Takes the inodes that an update needs, if that seems worth it. False if nothing was tried.
+    /// Takes the inodes that an update needs, if that seems to pay. False if the client did not try, or the
+    /// cluster did not answer in time.
     async fn take_for(&self, update: &Update) -> bool {
         let Some(inodes) = self.worth_taking(update).await else { return false };
         let (waker, taken) = oneshot::channel();
@@ -204,6 +206,7 @@ impl Core {
         runtime::timeout_at(self.deadline(), taken).await.is_ok()
     }
 
+    /// The inodes to take for an update. `None`: the update is better sent as usual.
     async fn worth_taking(&self, update: &Update) -> Option<Vec<InodeId>> {
         let namespace::Touched { mut inodes, names, .. } = namespace::needed_by(update);
         let appends = matches!(update, Update::Publish(publish) if publish.append);

@@ -85,14 +85,14 @@ impl Grant {
             || self.epoch.is_some_and(|own| own < epoch)
     }
 
-    /// Follows the cluster, whose time was `at` at some moment after `sent`. Within these bounds, the clock
-    /// of this machine is the best guess.
+    /// Sets the clock by a reply. The cluster's time was `at` at some moment between `sent` and now, which
+    /// bounds its time now. Within these bounds, the clock of this machine is the best guess.
     pub(super) fn set_clock(&mut self, at: Timestamp, sent: Instant) {
         self.clock = (runtime::wall_clock().clamp(at, later(at, sent)), runtime::now());
     }
 
-    /// Runs and logs an update, which may bring up to `packed_max` bytes for a block. `None`: the grant does
-    /// not cover the update.
+    /// Runs and logs an update. A publish may bring up to `packed_max` bytes for the block of its batch.
+    /// `None`: the grant does not cover the update.
     pub(super) fn change(
         &mut self,
         cred: &Cred,

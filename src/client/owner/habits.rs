@@ -20,7 +20,7 @@ const REMOVALS_MIN: u32 = 8;
 const AVOIDED: Duration = Duration::from_secs(5);
 /// Nothing is taken for this long after a grant had to end.
 const PAUSE: Duration = Duration::from_secs(1);
-/// Nothing is packed for this long after a block could not be stored. Programs get such errors at close then.
+/// Nothing is packed for this long after a block could not be stored, so that each close reports its error.
 const UNPACKED: Duration = Duration::from_secs(30);
 /// Most inodes in each table.
 const INODES_MAX: usize = 16_384;
@@ -66,7 +66,7 @@ impl Habits {
         self.row(dir).add(CHANGES_MIN, now);
     }
 
-    /// Counts a change that removes a name, or another one. True while a tree seems to be removed.
+    /// Counts the removals in a row. True while a program seems to remove a tree.
     pub(super) fn removes(&mut self, is_removal: bool, now: Instant) -> bool {
         if !is_removal {
             self.removals = Row::default();

@@ -11,7 +11,7 @@ use crate::types::{InodeId, Logged, OwnerUpdate};
 
 /// Steps gather for this long, unless a call waits for them.
 pub(super) const GATHER: Duration = Duration::from_millis(100);
-/// Further changes wait while a step is older than this: a crash loses the changes of no longer a time.
+/// Further changes wait while a step is older than this. So a crash loses at most this much work.
 const AGE_MAX: Duration = Duration::from_secs(1);
 /// Most bytes of steps in a batch: half of the longest request.
 pub(super) const BATCH_LEN_MAX: usize = 512 << 10;

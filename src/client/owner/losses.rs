@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::super::ClientError;
 use crate::types::InodeId;
 
-/// With more unreported inodes, those of earlier losses are forgotten.
+/// If more inodes than this are unreported, the next loss replaces them.
 const INODES_MAX: usize = 1 << 18;
 
 /// How many losses of written-back changes an opener knows of. See
@@ -36,7 +36,8 @@ pub(super) struct Losses {
 }
 
 fn fail_if(is_lost: bool) -> Result<(), ClientError> {
-    const LOST: &str = "earlier changes could not be written back and may be lost: check the newest files, and see the log for the reason";
+    const LOST: &str = "earlier changes could not be written back and may be lost: check the newest files; \
+                        the log has the reason";
     if is_lost { Err(std::io::Error::other(LOST).into()) } else { Ok(()) }
 }
 

@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!   update ──> all of it owned? ── yes ──> runs on the owned records ──> log ──> batches (`sender`)
-//!                    └── no ──> take the rest, if it seems worth it (`habits`)
-//!                               or else release what it needs, wait for the log, and send it as usual
+//!                    └── no ──> take the missing inodes, if that seems to pay (`habits`); or else
+//!                               release the owned ones, wait for the log, and send the update as usual
 //! ```
 //!
 //! Holds: changes reach the cluster in the order in which they were done. Owned records are used only while
@@ -51,7 +51,7 @@ pub struct WriteBackUse {
     pub recalled: u64,
     /// Changes that are not durable yet.
     pub unsent: u64,
-    /// Their bytes, with the contents of files.
+    /// Bytes of the changes that are not durable yet, with the contents of files.
     pub unsent_len: u64,
     /// Changes that may be lost.
     pub lost: u64,
@@ -78,7 +78,7 @@ struct State {
     log: Log,
     habits: Habits,
     losses: Losses,
-    /// Inodes that calls wait for. Dropping the sender wakes the call.
+    /// Inodes that calls want to have taken. A call wakes up when its channel is dropped.
     wishes: VecDeque<(Vec<InodeId>, oneshot::Sender<()>)>,
     counts: WriteBackUse,
 }
@@ -117,7 +117,7 @@ impl Ownership {
         self.is_on.load(Ordering::Relaxed)
     }
 
-    /// The grant, if its records are true now. Nothing changes them while the guard exists.
+    /// The grant, if its records are true now. The records do not change while the guard exists.
     pub(super) fn usable(&self) -> Option<MappedRwLockReadGuard<'_, Grant>> {
         let state = self.is_on().then(|| self.state.read())?;
         RwLockReadGuard::try_map(state, |state| state.grant.as_ref().filter(|grant| grant.is_usable())).ok()
@@ -149,7 +149,8 @@ impl Ownership {
         true
     }
 
-    /// Logs the ends of the claims on owned files, which the cluster may not know yet. Returns the others.
+    /// Ends the claims on owned files through the log, because the cluster may not know these claims yet.
+    /// Returns the other claims.
     pub(super) fn end_claims(&self, mut claims: Vec<Claim>) -> Vec<Claim> {
         if let State { grant: Some(grant), log, .. } = &mut *self.state.write() {
             let is_owned =

@@ -25,8 +25,8 @@ use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::owners::{OwnerReply, OwnerRequest};
 use crate::{namespace, placement};
 
-/// Ids for new inodes come in growing numbers between these two: unused ones may be lost, and programs with
-/// 32 bits need small ids.
+/// A grant reserves this many ids for new inodes at first, and then four times as many each time. It begins
+/// with few, because unused ids may be lost, and 32-bit programs need small ids.
 const ID_COUNT_MIN: u16 = 64;
 const ID_COUNT_MAX: u16 = 4096;
 /// Longest wait for data servers, because other clients may be waiting for the batch.
@@ -133,8 +133,8 @@ impl Core {
         Ok(())
     }
 
-    /// The next batch, and the block with its contents. If no block can be stored, the contents travel inside
-    /// the batches and stay in the metadata: programs were told that they are written.
+    /// The next batch, and the block with its contents. Closes have already reported these contents as
+    /// written. So if no block can be stored, the contents travel inside the batch and stay in the metadata.
     async fn store_contents(&self, session: &Session) -> (Vec<Entry>, Option<BlockRef>) {
         let entries = self.owner.state.read().log.batch(Some(self.map().layout.block_len as usize));
         let packed: Vec<usize> = entries.iter().flat_map(|entry| entry.packed.clone()).collect();
@@ -157,7 +157,7 @@ impl Core {
             }
         }
         let mut state = self.owner.state.write();
-        // These contents stay in memory as long as their grant.
+        // The grant would keep these contents in memory, so it ends.
         state.end();
         (state.log.batch(None), None)
     }
@@ -177,7 +177,7 @@ impl Core {
                 }
                 Ok(UpdateReply::Owner(OwnerOutcome::Stopped(error))) => return Err(error.into()),
                 Ok(other) => return Err(ClientError::Protocol(format!("{other:?} to an owner"))),
-                // It had no effect, so it may get another request id.
+                // The update had no effect, so it may be sent again under another request id.
                 Err(ClientError::Rpc { last, .. }) if last.retry() != RetryClass::Never => {
                     runtime::sleep(RETRY_PAUSE).await;
                 }
@@ -261,7 +261,7 @@ impl Core {
             };
         let state = &mut *self.owner.state.write();
         let Some(grant) = state.grant.as_mut().filter(|grant| !grant.is_ending) else { return Ok(()) };
-        // These were released or removed, and the cluster does not know it yet.
+        // The cluster's records of these inodes are old: the log has released or removed them.
         let logged = state.log.inodes();
         grant.records.learn(records, |inode| !logged.contains(&inode));
         if !namespace::level(&grant.records).is_ok_and(|(level, _)| level <= Level::NEWEST) {

@@ -174,8 +174,8 @@ fn bears(txn: &mut Txn<'_>, id: InodeId, grant: (SessionId, u64)) -> Result<bool
     Ok(txn.any_inode(id)?.is_some_and(|inode| inode.grant == Some(grant)))
 }
 
-/// One update of an owner: first on its own records, later on those of each server. The error is
-/// [`FsError::TooManyInFlight`] if the grant does not cover the update.
+/// Runs one update of an owner. The owner calls this on its own records, and later each server does. Fails
+/// with [`FsError::TooManyInFlight`] if the grant does not cover the update.
 pub(crate) fn change(
     txn: &mut Txn<'_>,
     caller: &Caller<'_>,
