@@ -47,7 +47,7 @@ impl Losses {
             if unreported.len() > INODES_MAX {
                 unreported.clear();
             }
-            unreported.extend(&inodes);
+            unreported.extend(inodes);
         }
         (self.count, self.fails_sync, self.fails_change) = (self.count + 1, true, true);
     }
