@@ -72,7 +72,7 @@ impl Owners {
     pub async fn run(&self, number: u32, seed: u64, time: Duration) {
         let stories = async {
             if number < 2 {
-                let broken = owner_stories::run(number, seed, time).await;
+                let broken = Box::pin(owner_stories::run(number, seed, time)).await;
                 self.0.lock().broken.extend(broken);
             }
         };

@@ -190,7 +190,7 @@ fn client(number: u32, seed: u64, work: &Work, owners: &Owners) -> Program {
             if has_owners(seed) {
                 // The history knows nothing of these calls, so it gets no others.
                 work.stop();
-                owners.run(number, seed, FAULTS_UNTIL).await;
+                Box::pin(owners.run(number, seed, FAULTS_UNTIL)).await;
             }
             workload::run(number, seed, work).await;
         })
