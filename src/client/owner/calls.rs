@@ -1,4 +1,4 @@
-//! The way of each call past owners: updates of this client, queries that meet a grant, and syncs.
+//! What calls do about owners: updates enter the log, queries recall grants, and syncs wait for the log.
 //!
 //! Holds: an update that is not logged leaves only after all earlier steps are durable. A call may be dropped
 //! at every await, because the sender does all work with the cluster.
@@ -19,7 +19,7 @@ use super::{State, SyncMark, WriteBackUse};
 use crate::namespace;
 use crate::runtime::{self, Instant};
 use crate::types::{
-    Cookie, Cred, FileKind, InodeId, LogIndex, OwnerUpdate, Query, QueryReply, Update, UpdateReply,
+    Cookie, Cred, FileKind, InodeId, LogIndex, Name, OwnerUpdate, Query, QueryReply, Update, UpdateReply,
     UpdateResult,
 };
 use crate::wire::Applied;
@@ -60,7 +60,7 @@ impl Client {
         }
     }
 
-    /// What an opener keeps for [`Client::sync_changes`].
+    /// The losses so far. [`Client::sync_changes`] reports the losses that come after this mark.
     #[must_use]
     pub fn sync_mark(&self) -> SyncMark {
         self.core.owner.state.read().losses.mark()
@@ -119,13 +119,20 @@ impl Core {
         if may_pack { BATCH_LEN_MAX.min(self.map().layout.block_len as usize) } else { 0 }
     }
 
-    /// True if a publish of `len` bytes can probably be logged with its bytes.
-    pub(in crate::client) fn may_pack(&self, inode: InodeId, len: usize) -> bool {
+    /// True if a publish of `len` bytes can probably be logged with its bytes. The block of a batch has the
+    /// replicas and the write rule of the cluster, so a file whose policy names others stores its own block.
+    pub(in crate::client) async fn may_pack(&self, inode: InodeId, len: usize) -> bool {
         let is_owned = self.owner.usable().is_some_and(|grant| grant.records.has(inode));
-        is_owned && len <= self.packed_max(&self.owner.state.read())
+        if !is_owned || len > self.packed_max(&self.owner.state.read()) {
+            return false;
+        }
+        // After an error, the file's own upload asks again, and reports the error.
+        let policy = self.policy_of(inode).await;
+        policy.is_ok_and(|policy| policy.replica_count.is_none() && policy.durable_min.is_none())
     }
 
-    /// Does an update as an owner. `None`: the caller must send the update, and may do so now.
+    /// Does an update as an owner. `None`: all earlier steps are durable, and the caller must send the
+    /// update.
     pub(in crate::client) async fn update_as_owner(
         &self,
         session: &Session,
@@ -133,17 +140,9 @@ impl Core {
         update: &Update,
         deadline: Option<Instant>,
     ) -> Result<Option<UpdateReply>, ClientError> {
-        let tell_loss = || match update {
-            Update::Make(_)
-            | Update::MakeClaimed { .. }
-            | Update::Link(_)
-            | Update::Unlink(_)
-            | Update::Rename(_) => self.owner.state.write().losses.tell_change(),
-            _ => Ok(()),
-        };
         for may_take in [true, false] {
             self.wait_for_log(Log::has_room, deadline).await?;
-            tell_loss()?;
+            self.tell_loss(update).await?;
             if let Some(result) = self.log_now(session, cred, update) {
                 return Ok(Some(result?));
             }
@@ -157,7 +156,30 @@ impl Core {
             owned.into_iter().flatten().for_each(|inode| state.release(inode));
         }
         self.flush_log(deadline).await?;
-        tell_loss().map(|()| None)
+        self.tell_loss(update).await.map(|()| None)
+    }
+
+    /// Fails a change of a name, if the caller must first hear of a loss.
+    async fn tell_loss(&self, update: &Update) -> Result<(), ClientError> {
+        let has_incomplete = self.owner.state.read().losses.has_incomplete();
+        let named = match update {
+            Update::Link(link) => Some(link.inode),
+            Update::Rename(rename) | Update::RenameWithWhiteout(rename) if has_incomplete => {
+                self.inode_behind(rename.from_parent, rename.from_name.clone()).await?
+            }
+            _ if namespace::Touched::by(update).names.is_empty() => return Ok(()),
+            _ => None,
+        };
+        self.owner.state.write().losses.tell_change(named)
+    }
+
+    /// `None` if the name leads nowhere: the update that uses the name then reports why.
+    async fn inode_behind(&self, parent: InodeId, name: Name) -> Result<Option<InodeId>, ClientError> {
+        match self.query(&Cred::root(), Query::Steps { start: parent, names: vec![name] }).await {
+            Ok(reply) => Ok(reply.attrs().first().map(|attr| attr.inode)),
+            Err(e) if e.fs().is_some() => Ok(None),
+            Err(e) => Err(e),
+        }
     }
 
     /// Notes the reply to an update that was not logged.
@@ -170,7 +192,8 @@ impl Core {
         }
     }
 
-    /// Takes the inodes that an update needs, if that seems worth it. False if nothing was tried.
+    /// Takes the inodes that an update needs, if that seems to pay. False if the client did not try, or the
+    /// cluster did not answer in time.
     async fn take_for(&self, update: &Update) -> bool {
         let Some(inodes) = self.worth_taking(update).await else { return false };
         let (waker, taken) = oneshot::channel();
@@ -183,6 +206,7 @@ impl Core {
         runtime::timeout_at(self.deadline(), taken).await.is_ok()
     }
 
+    /// The inodes to take for an update. `None`: the update is better sent as usual.
     async fn worth_taking(&self, update: &Update) -> Option<Vec<InodeId>> {
         let namespace::Touched { mut inodes, names, .. } = namespace::needed_by(update);
         let appends = matches!(update, Update::Publish(publish) if publish.append);
@@ -196,15 +220,11 @@ impl Core {
             let is_busy = state.habits.changes(first, now) || removes_tree || owns(state, first);
             (is_busy && inodes.iter().all(|inode| may_have(state, *inode))).then_some(removes_tree)?
         };
-        let root = Cred::root();
         for (parent, name) in names {
             // After an error, the update itself finds out what is wrong.
-            match self.query(&root, Query::Steps { start: parent, names: vec![name] }).await {
-                Ok(reply) => inodes.extend(reply.attrs().iter().map(|attr| attr.inode)),
-                Err(e) if e.is_not_found() => {}
-                Err(_) => return None,
-            }
+            inodes.extend(self.inode_behind(parent, name).await.ok()?);
         }
+        let root = Cred::root();
         let listing = Query::ReadDir { inode: first, after: Cookie(0), limit: 1024, with_attrs: false };
         let neighbours = match update {
             Update::Unlink(unlink) if removes_tree && !unlink.dir => match self.query(&root, listing).await {
@@ -261,7 +281,12 @@ impl Core {
         self.owner.state.read().losses.tell_close(inode, mark)
     }
 
-    /// Writes everything back and ends the grant. The sender logs what is left as lost.
+    /// True if any changes were lost since `mark`.
+    pub(in crate::client) fn has_lost_since(&self, mark: &SyncMark) -> bool {
+        self.owner.state.read().losses.is_any_since(mark)
+    }
+
+    /// Writes everything back and ends the grant. If steps remain, the sender reports them as lost.
     pub(in crate::client) async fn end_write_back(&self) {
         self.owner.state.write().end();
         if let Err(error) = self.flush_log(Some(self.deadline())).await {

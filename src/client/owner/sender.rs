@@ -25,8 +25,8 @@ use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::owners::{OwnerReply, OwnerRequest};
 use crate::{namespace, placement};
 
-/// Ids for new inodes come in growing numbers between these two: unused ones may be lost, and programs with
-/// 32 bits need small ids.
+/// A grant reserves this many ids for new inodes at first, and then four times as many each time. It begins
+/// with few, because unused ids may be lost, and 32-bit programs need small ids.
 const ID_COUNT_MIN: u16 = 64;
 const ID_COUNT_MAX: u16 = 4096;
 /// Longest wait for data servers, because other clients may be waiting for the batch.
@@ -133,8 +133,8 @@ impl Core {
         Ok(())
     }
 
-    /// The next batch, and the block with its contents. If no block can be stored, the contents travel inside
-    /// the batches and stay in the metadata: programs were told that they are written.
+    /// The next batch, and the block with its contents. Closes have already reported these contents as
+    /// written. So if no block can be stored, the contents travel inside the batch and stay in the metadata.
     async fn store_contents(&self, session: &Session) -> (Vec<Entry>, Option<BlockRef>) {
         let entries = self.owner.state.read().log.batch(Some(self.map().layout.block_len as usize));
         let packed: Vec<usize> = entries.iter().flat_map(|entry| entry.packed.clone()).collect();
@@ -157,7 +157,7 @@ impl Core {
             }
         }
         let mut state = self.owner.state.write();
-        // These contents stay in memory as long as their grant.
+        // The grant would keep these contents in memory, so it ends.
         state.end();
         (state.log.batch(None), None)
     }
@@ -177,7 +177,7 @@ impl Core {
                 }
                 Ok(UpdateReply::Owner(OwnerOutcome::Stopped(error))) => return Err(error.into()),
                 Ok(other) => return Err(ClientError::Protocol(format!("{other:?} to an owner"))),
-                // It had no effect, so it may get another request id.
+                // The update had no effect, so it may be sent again under another request id.
                 Err(ClientError::Rpc { last, .. }) if last.retry() != RetryClass::Never => {
                     runtime::sleep(RETRY_PAUSE).await;
                 }
@@ -261,7 +261,7 @@ impl Core {
             };
         let state = &mut *self.owner.state.write();
         let Some(grant) = state.grant.as_mut().filter(|grant| !grant.is_ending) else { return Ok(()) };
-        // These were released or removed, and the cluster does not know it yet.
+        // The cluster's records of these inodes are old: the log has released or removed them.
         let logged = state.log.inodes();
         grant.records.learn(records, |inode| !logged.contains(&inode));
         if !namespace::level(&grant.records).is_ok_and(|(level, _)| level <= Level::NEWEST) {
@@ -306,4 +306,38 @@ fn resolved(entry: &Entry, packs: &Packs) -> Result<Logged, codec::CodecError> {
         *update = codec::encode(&Update::Publish(publish))?.into();
     }
     Ok(step)
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::super::log::Log;
+    use super::*;
+    use crate::types::{BlockId, Checksum, Extent, ExtentSource, GroupId, Publish, SessionId, Timestamp};
+    use crate::wire::message::META_REQUEST_LEN_MAX;
+
+    /// An extent grows when its block is stored. If the batch became too long for a request, the whole log
+    /// would be lost.
+    #[test]
+    fn a_batch_of_scattered_writes_fits_into_a_request() {
+        let (mut log, mut packs) = (Log::default(), Packs::default());
+        for inode in (2..100).map(InodeId) {
+            let source = ExtentSource::Inline(Bytes::from_static(b"eight by"));
+            let mut extents: Vec<_> =
+                (0..999).map(|n| Extent { offset: n * 16, len: 8, source: source.clone() }).collect();
+            let first = packs.count();
+            packs.add(&mut extents);
+            let publish = Publish { inode, extents, grow_to: None, append: false, mtime: None };
+            let update = codec::encode(&Update::Publish(publish)).unwrap().into();
+            let step = Logged::Change { at: Timestamp(0), cred: Cred::root(), update };
+            log.push(Entry { packed: first..packs.count(), packed_len: 999 * 8, ..step.into() });
+        }
+        let entries = log.batch(Some(4 << 20));
+        let packed: Vec<usize> = entries.iter().flat_map(|entry| entry.packed.clone()).collect();
+        let id = BlockId { session: SessionId(70_000), index: 70_000 };
+        packs.stored(&packed, BlockRef { id, group: GroupId(1), len: 4 << 20, checksum: Checksum(u32::MAX) });
+        let len: usize = entries.iter().map(|entry| resolved(entry, &packs).unwrap().weight()).sum();
+        assert!(len < META_REQUEST_LEN_MAX as usize, "{len} bytes");
+    }
 }

@@ -1,0 +1,135 @@
+//! Clients that write back keep the promises of keys and policies, and report what they lose.
+
+use pohmelfs::client::Place;
+use pohmelfs::types::{KeyRole, ROOT_INODE, RenameMode, Update};
+use pohmelfs::{Client, OpenOptions};
+
+use crate::common::keyed::{Keyed, key, key_for};
+use crate::common::raw::{self, Raw};
+use crate::common::{Cluster, until};
+
+/// Too long for the metadata, and short enough to share a block.
+const SMALL: &[u8] = &[7; 20_000];
+
+async fn write(client: &Client, path: &str, bytes: &'static [u8]) {
+    let file = client.open(path, OpenOptions::writing()).await.unwrap();
+    file.write_at(0, bytes.into()).await.unwrap();
+    file.close().await.unwrap();
+}
+
+async fn sync(client: &Client) {
+    client.sync_changes(ROOT_INODE, &client.sync_mark()).await.unwrap();
+}
+
+/// A bound key may name neither the directories above its own, nor a file without a token. It must still get
+/// past their owner.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_bound_key_reads_what_another_client_owns() {
+    let (keyed, _admin) = Keyed::start(1, 1).await;
+    let (owner, photos) =
+        (keyed.client(&key(KeyRole::Client)).await, keyed.client(&key_for("/home/photos")).await);
+    assert!(owner.start_write_back());
+    owner.mkdir_all("/home/photos", 0o755).await.unwrap();
+    sync(&owner).await;
+    write(&owner, "/home/photos/a", SMALL).await;
+    assert_eq!(photos.read("/home/photos/a").await.unwrap(), SMALL);
+    assert!(owner.write_back_use().changes > 0);
+}
+
+/// A synced file has the replicas of its policy, although the cluster did not know the file at its close.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_in_the_log_follows_the_policy_of_its_directory() {
+    let cluster = Cluster::start(1, 3).await;
+    cluster.at_level(3).await;
+    let owner = cluster.client().await;
+    owner.mkdir("/two", 0o755).await.unwrap();
+    let set = cluster.command(&["policy", "set", "/two", "--replicas", "2"]);
+    assert!(set.status.success(), "{set:?}");
+    let class_of = async |path: &str| {
+        let (_, ranges) = owner.locate(owner.stat(path).await.unwrap().inode).await.unwrap();
+        let Place::Block { block, .. } = &ranges[0].place else { panic!("{path} has no block") };
+        block.group.class().to_string()
+    };
+    // The leader forms the groups of a new class within moments.
+    until("a block with two replicas", async || {
+        write(&owner, "/two/first", SMALL).await;
+        let class = class_of("/two/first").await;
+        if class == "2x" { Ok(()) } else { Err(class) }
+    })
+    .await;
+    owner.start_write_back();
+    owner.mkdir_all("/two/new/deeper", 0o755).await.unwrap();
+    for (path, bytes) in [("/two/new/deeper/small", SMALL), ("/two/new/deeper/large", &[8; 600_000])] {
+        write(&owner, path, bytes).await;
+        sync(&owner).await;
+        assert_eq!(class_of(path).await, "2x", "{path}");
+    }
+    assert!(owner.write_back_use().changes > 0);
+}
+
+/// A file is written, closed and renamed over a good one, and its bytes are lost with the session in between.
+/// The rename must fail, even if another program has got the first report of the loss.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_that_lost_its_bytes_replaces_no_good_one() {
+    let mut cluster = Cluster::start(1, 1).await;
+    cluster.at_level(3).await;
+    let (owner, other) = (cluster.client().await, cluster.client().await);
+    owner.start_write_back();
+    owner.mkdir("/d", 0o755).await.unwrap();
+    write(&owner, "/d/good", b"good").await;
+    let file = owner.open("/d/next", OpenOptions::writing()).await.unwrap();
+    let durable = file.version().unwrap();
+    sync(&owner).await;
+
+    // The flush does not wait for the data server, but its batch does.
+    let data = cluster.data_indexes().start;
+    cluster.nodes[data].pause();
+    file.write_at(0, SMALL.into()).await.unwrap();
+    file.flush().await.unwrap();
+    let end = raw::request(owner.session_id().unwrap(), 0, 0, Update::CloseSession);
+    Raw::connect(&cluster.nodes[0].address).await.unwrap().update(end).await.unwrap().unwrap();
+    cluster.nodes[data].resume();
+
+    let is_loss = |error: pohmelfs::ClientError| error.errno() == libc::EIO;
+    assert!(owner.mkdir("/first", 0o755).await.is_err_and(is_loss));
+    assert!(owner.rename("/d/next", "/d/good", RenameMode::Replace).await.is_err_and(is_loss));
+    assert_eq!(other.read("/d/good").await.unwrap(), b"good"[..]);
+
+    // This write gets the version of the lost one. A mount must still drop the pages that it has of the file.
+    write(&other, "/d/next", b"theirs").await;
+    assert!(!file.has_changed_alone(durable, other.stat("/d/next").await.unwrap().version));
+    owner.rename("/d/next", "/d/good", RenameMode::Replace).await.unwrap();
+}
+
+/// One update removes many names. It waits for their owner, and recalls the leases on what they lead to.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tree_is_removed_past_owners_and_leases() {
+    let cluster = Cluster::start(1, 1).await;
+    cluster.at_level(3).await;
+    let (owner, reader, remover) = (cluster.client().await, cluster.client().await, cluster.client().await);
+    owner.start_write_back();
+    owner.mkdir_all("/tree/below", 0o755).await.unwrap();
+    for n in 0..1500 {
+        write(&owner, &format!("/tree/below/{n}"), b"text").await;
+    }
+    let linked = reader.link("/tree/below/7", "/linked").await.unwrap().inode;
+    until("a lease", async || {
+        reader.getattr(linked).await.unwrap();
+        if reader.lease_count() > 0 { Ok(()) } else { Err("none".into()) }
+    })
+    .await;
+    let watching = async {
+        while reader.getattr(linked).await.unwrap().nlink == 2 {
+            tokio::task::yield_now().await
+        }
+    };
+    let removing = async {
+        let removed = remover.remove_tree("/tree").await.unwrap();
+        assert_eq!((removed.file_count, removed.dir_count), (1500, 2));
+        assert_eq!(reader.getattr(linked).await.unwrap().nlink, 1);
+    };
+    tokio::join!(watching, removing);
+    assert!(owner.stat("/tree").await.unwrap_err().is_not_found());
+    assert_eq!(owner.write_back_use().lost, 0);
+    assert_eq!(cluster.check().await, Vec::<String>::new());
+}
