@@ -150,11 +150,7 @@ impl Core {
                 break;
             }
         }
-        {
-            let mut state = self.owner.state.write();
-            let owned = state.grant.as_ref().map(|grant| grant.records.needed_by(update));
-            owned.into_iter().flatten().for_each(|inode| state.release(inode));
-        }
+        self.owner.state.write().release_for(update);
         self.flush_log(deadline).await?;
         self.tell_loss(update).await.map(|()| None)
     }

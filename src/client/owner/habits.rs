@@ -75,10 +75,22 @@ impl Habits {
     }
 
     pub(super) fn avoid(&mut self, inode: InodeId, now: Instant) {
+        self.avoid_until(inode, now + AVOIDED);
+    }
+
+    /// Notes an inode that this client gives up for an update of its own. Only the second time in a row keeps
+    /// the client from taking it again: an avoided file makes a rename give up its directory, and that
+    /// directory every file that is linked into it.
+    pub(super) fn gave_up(&mut self, inode: InodeId, now: Instant) {
+        let is_repeated = self.avoided_until.get(&inode).is_some_and(|until| now < *until + GAP_MAX);
+        self.avoid_until(inode, if is_repeated { now + AVOIDED } else { now });
+    }
+
+    fn avoid_until(&mut self, inode: InodeId, until: Instant) {
         if self.avoided_until.len() >= INODES_MAX {
             self.avoided_until.clear();
         }
-        self.avoided_until.insert(inode, now + AVOIDED);
+        self.avoided_until.insert(inode, until);
     }
 
     pub(super) fn pause(&mut self, now: Instant) {
@@ -96,5 +108,22 @@ impl Habits {
 
     pub(super) fn may_pack(&self, now: Instant) -> bool {
         self.unpacked_until.is_none_or(|until| until <= now)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_inode_is_taken_again_unless_own_updates_need_it_twice_in_a_row() {
+        let (mut habits, inode, now) = (Habits::default(), InodeId(7), crate::runtime::now());
+        habits.gave_up(inode, now);
+        assert!(habits.may_take(inode, now));
+        let later = now + GAP_MAX;
+        habits.gave_up(inode, later);
+        assert!(habits.may_take(inode, later));
+        habits.gave_up(inode, later);
+        assert!(!habits.may_take(inode, later + GAP_MAX) && habits.may_take(inode, later + AVOIDED));
     }
 }

@@ -20,7 +20,7 @@ mod losses;
 mod packs;
 pub(super) mod sender;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard};
@@ -32,7 +32,7 @@ use self::log::Log;
 use self::losses::Losses;
 pub use self::losses::SyncMark;
 use crate::runtime;
-use crate::types::{Claim, InodeId, Logged};
+use crate::types::{Claim, InodeId, Logged, Update};
 
 /// After so many recalls the whole grant ends: another client probably walks through all of it.
 const RECALLS_MAX: u32 = 16;
@@ -88,6 +88,15 @@ impl State {
     fn release(&mut self, inode: InodeId) {
         self.habits.avoid(inode, runtime::now());
         if let Some(grant) = &mut self.grant {
+            grant.release(inode, &mut self.log);
+        }
+    }
+
+    /// Gives up the inodes that an update of this client needs.
+    fn release_for(&mut self, update: &Update) {
+        let Some(grant) = &mut self.grant else { return };
+        for inode in BTreeSet::from_iter(grant.records.needed_by(update)) {
+            self.habits.gave_up(inode, runtime::now());
             grant.release(inode, &mut self.log);
         }
     }
