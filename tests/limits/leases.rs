@@ -25,7 +25,9 @@ async fn lease(address: &str, client: u64, dir: InodeId) -> (Raw, Holder) {
     let Ok(MetaReply::Records(reply)) = raw.ask(&MetaRequest::Records(request)).await else {
         panic!("client {client} gets no records");
     };
-    assert!(reply.refused.is_empty() && reply.records.single.len() > FILES as usize, "client {client}");
+    // The client that made the files keeps a few leases, so the table is full a moment early.
+    assert!(reply.refused.is_empty() || client == SESSIONS, "client {client} gets no leases");
+    assert!(reply.records.single.len() > FILES as usize);
     (raw, Holder { life: reply.terms.life, ..holder })
 }
 

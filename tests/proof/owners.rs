@@ -54,7 +54,7 @@ async fn a_file_in_the_log_follows_the_policy_of_its_directory() {
     until("a block with two replicas", async || {
         write(&owner, "/two/first", SMALL).await;
         let class = class_of("/two/first").await;
-        if class == "2x" { Ok(()) } else { Err(class) }
+        if class == "2 replicas" { Ok(()) } else { Err(class) }
     })
     .await;
     owner.start_write_back();
@@ -62,7 +62,7 @@ async fn a_file_in_the_log_follows_the_policy_of_its_directory() {
     for (path, bytes) in [("/two/new/deeper/small", SMALL), ("/two/new/deeper/large", &[8; 600_000])] {
         write(&owner, path, bytes).await;
         sync(&owner).await;
-        assert_eq!(class_of(path).await, "2x", "{path}");
+        assert_eq!(class_of(path).await, "2 replicas", "{path}");
     }
     assert!(owner.write_back_use().changes > 0);
 }
