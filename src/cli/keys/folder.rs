@@ -75,7 +75,8 @@ impl Folder {
     pub(in crate::cli) fn init(path: &Path, hosts: &[Host]) -> Result<Vec<PathBuf>, Failure> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(at(path))?;
         let lock = lock(path)?;
-        // If only the authority was moved to a safe place, a new one would not fit the keys.
+        // A list without an authority means that the authority was moved away. A new one would not fit the
+        // listed keys, so `read` reports the missing file.
         if !path.join(AUTHORITY).exists() && !path.join(LIST).exists() {
             save_authority(path, &Authority::new()?)?;
         }
@@ -106,9 +107,12 @@ impl Folder {
     fn read(path: &Path, lock: File) -> Result<Self, Failure> {
         let (secret, list) = (path.join(AUTHORITY), path.join(LIST));
         let authority = Authority::from_text(&read_secret(&secret)?).map_err(|e| e.at(&secret))?;
-        let entries = match fs::read(&list) {
+        let entries = match fs::read_to_string(&list) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-            read => read.and_then(|json| Ok(serde_json::from_slice(&json)?)).map_err(at(&list))?,
+            // Some editors begin a file with a byte order mark.
+            read => read
+                .and_then(|json| Ok(serde_json::from_str(json.trim_start_matches('\u{feff}'))?))
+                .map_err(at(&list))?,
         };
         Ok(Self { path: path.to_owned(), authority, entries, _lock: lock })
     }

@@ -31,9 +31,7 @@ impl Record for CloneCount {
 pub(crate) fn rewrite(txn: &mut Txn<'_>, at: Timestamp, step: &RewriteStep) -> Step<UpdateReply> {
     match step {
         RewriteStep::Order(FilesOrder::Policy { dir, old, new }) => set_policy(txn, *dir, *old, *new)?,
-        // An unused cluster stays empty, so that a dump can be restored into it.
-        RewriteStep::Order(FilesOrder::Dumping) if txn.founded()?.inode_count <= 1 => {}
-        RewriteStep::Order(FilesOrder::Dumping) => retained::note_dump(&txn.records, at)?,
+        RewriteStep::Order(FilesOrder::Dumping) => retained::note_dump(txn, at)?,
         RewriteStep::Swap { block, pieces } => swap(txn, at, *block, pieces)?,
         RewriteStep::Adopt(dentries) => {
             dentries.iter().try_for_each(|(dir, cookie)| adopt(txn, *dir, *cookie))?;
@@ -64,8 +62,9 @@ fn swap(txn: &mut Txn<'_>, at: Timestamp, named: BlockRef, pieces: &[SwapPiece])
     // Data servers delete the unpublished blocks of a session that has ended.
     txn.records.get(&keys::session(block.id.session))?.ok_or(FsError::SessionExpired)?;
     extents::admit(&txn.records, block.id.session, &block, named.group)?;
-    let (mut runs, mut replaced) = (Vec::<(InodeId, Extent)>::new(), BTreeMap::new());
-    let (mut before, mut is_void, mut is_dumped) = ((NO_DIR, 0), false, false);
+    let (mut runs, mut dumped) = (Vec::<(InodeId, Extent)>::new(), BTreeMap::new());
+    let (mut before, mut is_void) = ((NO_DIR, 0), false);
+    let dumps = retained::Dumps::read(&txn.records)?;
     for &SwapPiece { inode, clone_count: counted, offset, len, was, block_offset } in pieces {
         let new = extents::checked(
             &Extent { offset, len, source: ExtentSource::Block { block, block_offset } },
@@ -79,9 +78,10 @@ fn swap(txn: &mut Txn<'_>, at: Timestamp, named: BlockRef, pieces: &[SwapPiece])
         let Some(old) = range_now(&txn.records, inode, &new)?.filter(|old| copied(old) == Some(was)) else {
             continue;
         };
-        if let ExtentSource::Block { block, .. } = old.source {
-            is_dumped |= retained::is_dumped(&txn.records, &file, at)?;
-            replaced.insert(block.id, block);
+        if let ExtentSource::Block { block, .. } = old.source
+            && dumps.need(&file, block.id, at)
+        {
+            dumped.insert(block.id, block);
         }
         match runs.last_mut() {
             Some((last, run)) if *last == inode && continues(run, &new) => run.len += len,
@@ -89,16 +89,17 @@ fn swap(txn: &mut Txn<'_>, at: Timestamp, named: BlockRef, pieces: &[SwapPiece])
         }
     }
 
-    // A new clone would keep the old blocks, and the same bytes would be stored twice. The owner of a file
-    // has a copy of its extents, and would go on reading the old blocks.
+    // A clone voids the swap: the clone keeps the old blocks, so the bytes would be stored twice. An owner
+    // voids it too: the owner has a copy of the extents, and would go on reading the old blocks.
     if is_void || runs.is_empty() {
         if txn.records.get(&keys::block(block.id))?.is_none() {
             txn.records.put(&keys::reclaim(block.id), &Reclaim { group: block.group })?;
         }
         return Ok(());
     }
+    dumped.values().try_for_each(|block| retained::retain(&txn.records, block, at))?;
     for (inode, mut run) in runs {
-        // An earlier step may have swapped in the bytes before these.
+        // An earlier step may have put the preceding bytes into the same block: then the extents are joined.
         let (near, _) = extents::touching(&txn.records, inode, run.offset.saturating_sub(1), run.offset, 1)?;
         if let Some(near) = near.into_iter().find(|near| continues(near, &run)) {
             run = Extent { len: near.len + run.len, ..near };
@@ -109,13 +110,10 @@ fn swap(txn: &mut Txn<'_>, at: Timestamp, named: BlockRef, pieces: &[SwapPiece])
         edit.settle()?;
         txn.with_inode(inode, |file| file.home = file.home.filter(|_| !is_first).or(Some(named.group)))?;
     }
-    if is_dumped {
-        replaced.values().try_for_each(|block| retained::retain(&txn.records, block, at))?;
-    }
     Ok(())
 }
 
-/// What a file has in the range of `extent`, if that lies within one extent.
+/// What the file has now in the range of `extent`; none unless one extent covers the whole range.
 pub(crate) fn range_now(
     view: &dyn View,
     inode: InodeId,
@@ -170,6 +168,7 @@ pub(super) fn parent_after_move(txn: &Txn<'_>, inode: &Inode, dir: InodeId) -> R
     if has_one_name || inode.parent == dir { parent_in(txn, inode.kind, dir) } else { Ok(NO_DIR) }
 }
 
+/// Lets the file under a dentry follow the policy of `dir`, if that is safer than the one it follows.
 fn adopt(txn: &mut Txn<'_>, dir: InodeId, cookie: Cookie) -> Result<(), ViewError> {
     let entry = read::<Slot>(&txn.records, &keys::dentry(dir, cookie))?.and_then(|slot| slot.entry);
     let Some(entry) = entry.filter(|entry| entry.kind == FileKind::File) else { return Ok(()) };
