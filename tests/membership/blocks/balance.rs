@@ -40,7 +40,7 @@ async fn write_until(client: &Client, what: &str, end: impl Future<Output = ()>)
     let writes = async {
         loop {
             let call = Instant::now();
-            client.write("/again", [7; 6000]).await.unwrap();
+            client.write("/again", vec![7; 6000]).await.unwrap();
             (count, longest) = (count + 1, longest.max(call.elapsed()));
         }
     };
