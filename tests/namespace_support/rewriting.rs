@@ -125,7 +125,9 @@ impl World {
 
     fn release(&mut self) {
         let due = rewrite::release_due(&self.view, Timestamp(self.now)).unwrap();
-        due.into_iter().for_each(|step| drop(self.command(Op::Rewrite(step)).unwrap()));
+        if let Some(step) = due {
+            self.command(Op::Rewrite(step)).unwrap();
+        }
         assert_eq!(check(&self.view), Vec::<String>::new());
     }
 
