@@ -9,7 +9,7 @@
 //! when damage was found, and every ten minutes, in case writers stored blocks without this server.
 //! Holds: a block is stored only if it has the length and checksum that the namespace names; a damaged block
 //! stays in place until good bytes are at hand; few fetches run at once, at a bounded rate, so that clients
-//! hardly notice.
+//! hardly notice. A paused worker still compares, so that the status names the missing replicas.
 //! Not here: which servers form a group.
 
 use std::collections::BTreeSet;
@@ -65,7 +65,7 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
     let mut pause = PERIOD;
     let mut retry = RETRY_PAUSE;
     loop {
-        match worker.pause(pause, &stop).await {
+        match worker.rest(pause, &stop).await {
             Woken::Stop => return,
             // Something has changed: blocks that could not be fetched may be available now.
             Woken::Called => retry = RETRY_PAUSE,
@@ -115,6 +115,8 @@ pub(super) async fn pass(core: &Core) -> Result<Pass, RpcError> {
         whole.absences
     };
     let (mut lacking, mut incomplete) = (0, BTreeSet::new());
+    // Blocks that were not tried because of a pause.
+    let mut left_out = 0;
     core.catch_up.begin();
     loop {
         let ask = MetaRequest::Blocks { node: Some(core.node), after, limit: PAGE };
@@ -132,10 +134,13 @@ pub(super) async fn pass(core: &Core) -> Result<Pass, RpcError> {
         lacking += wanted.iter().map(counts).sum::<u64>();
         core.catch_up.found(wanted.len() as u64);
         core.whole.lock().found(absences, lacking, false);
+        left_out += wanted.len();
+        let wanted = wanted.into_iter().take_while(|_| !core.catch_up.is_paused());
         let fetches =
             futures::stream::iter(wanted).map(|block| async move { (block, fetch(core, block).await) });
         let mut fetches = fetches.buffer_unordered(FETCHES_MAX);
         while let Some((block, result)) = fetches.next().await {
+            left_out -= 1;
             match result {
                 Ok(()) => {
                     lacking -= counts(&block);
@@ -159,7 +164,7 @@ pub(super) async fn pass(core: &Core) -> Result<Pass, RpcError> {
             None => {
                 let mut whole = core.whole.lock();
                 whole.found(absences, lacking, true);
-                if whole.absences == absences {
+                if whole.absences == absences && left_out == 0 {
                     whole.comparison =
                         Some(Comparison { epoch, incomplete: incomplete.into_iter().collect() });
                 }

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
@@ -19,7 +19,9 @@ use super::worker::Worker;
 use crate::config::DataConfig;
 use crate::net::{Channel, ChannelOptions, Server};
 use crate::runtime::{self, Instant};
-use crate::types::{BlockId, ClusterMap, DataNode, Epoch, Group, NodeAddress, NodeId, NodeState, Orders};
+use crate::types::{
+    BlockId, ClusterMap, DataNode, Epoch, Group, Job, NodeAddress, NodeId, NodeState, Orders,
+};
 use crate::wire::message::{Kept, Trouble};
 use crate::wire::upkeep::Comparison;
 use crate::wire::{Class, Hello, Role, RpcError};
@@ -67,8 +69,6 @@ pub(super) struct Core {
     pub rate_max: AtomicU64,
     /// When the bytes fetched so far have had their time at that rate.
     pub fetches_due: Mutex<Instant>,
-    /// False while the scrub is paused.
-    pub scrubs: AtomicBool,
     pub reclaimed: AtomicU64,
     /// Blocks kept for the grace period after a restore. None: no grace runs, or no sweep has ended since it
     /// began.
@@ -178,16 +178,15 @@ impl Core {
             map: RwLock::default(),
             standing: Mutex::default(),
             peers: Mutex::default(),
-            catch_up: Worker::new("catch_up"),
-            reclaim: Worker::new("reclaim"),
-            scrub: Worker::new("scrub"),
-            hand_over: Worker::new("hand_over"),
-            shift: Worker::new("shift"),
+            catch_up: Worker::new(Job::CatchUp),
+            reclaim: Worker::new(Job::Reclaim),
+            scrub: Worker::new(Job::Scrub),
+            hand_over: Worker::new(Job::HandOver),
+            shift: Worker::new(Job::Shift),
             marked: Mutex::default(),
             puts: AtomicU64::new(0),
             rate_max: AtomicU64::new(Orders::default().rate_max),
             fetches_due: Mutex::new(at),
-            scrubs: AtomicBool::new(true),
             reclaimed: AtomicU64::new(0),
             kept: Mutex::new(None),
             looked_for: Mutex::new(None),

@@ -44,8 +44,8 @@ const RETRY_PERIOD: Duration = Duration::from_secs(20);
 pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
     let worker = &core.hand_over;
     let mut pause = PERIOD;
-    while worker.pause(pause, &stop).await != Woken::Stop {
-        if core.standing.lock().registered_with.is_none() {
+    while worker.rest(pause, &stop).await != Woken::Stop {
+        if core.standing.lock().registered_with.is_none() || !worker.may_begin() {
             continue;
         }
         let outcome = tokio::select! {
@@ -79,7 +79,9 @@ async fn pass(core: &Core) -> Result<u64, RpcError> {
     core.hand_over.begin();
     loop {
         let page = core.store.list(after, PAGE);
-        let Some(last) = page.last() else { return Ok(core.hand_over.progress().left_count) };
+        let Some(last) = page.last().filter(|_| !core.hand_over.is_paused()) else {
+            return Ok(core.hand_over.progress().left_count);
+        };
         after = Some(last.id);
         let ask = MetaRequest::Homes { node: core.node, blocks: page.iter().map(|block| block.id).collect() };
         let homes = match core.meta.ask_within(&ask, PAGE_TIMEOUT).await?.0 {
@@ -94,7 +96,7 @@ async fn pass(core: &Core) -> Result<u64, RpcError> {
                     core.hand_over.found(1);
                     by_stayers.entry(stayers).or_default().push(block);
                 }
-                Home::Pending if is_leaving => {
+                Home::Pending if is_leaving && !core.hand_over.is_paused() => {
                     core.hand_over.found(1);
                     // Data servers read and verify a block without its group.
                     let block = BlockRef { id, group: GroupId::default(), len, checksum };
@@ -105,13 +107,14 @@ async fn pass(core: &Core) -> Result<u64, RpcError> {
                         }
                     }
                 }
+                Home::Nowhere if core.reclaim.is_paused() => core.hand_over.found(1),
                 Home::Nowhere => unused.push(id),
                 Home::Here | Home::Pending => {}
             }
         }
         reclaim::delete(core, pass.cluster, unused).await;
         for (stayers, blocks) in by_stayers {
-            for batch in blocks.chunks(BATCH) {
+            for batch in blocks.chunks(BATCH).take_while(|_| !core.hand_over.is_paused()) {
                 pass.give_up(batch, &stayers).await;
             }
         }

@@ -48,10 +48,10 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
     let mut swept = None;
     let mut pause = QUEUE_PERIOD;
     loop {
-        if worker.pause(pause, &stop).await == Woken::Stop {
+        if worker.rest(pause, &stop).await == Woken::Stop {
             return;
         }
-        if core.standing.lock().registered_with.is_none() {
+        if core.standing.lock().registered_with.is_none() || !worker.may_begin() {
             pause = QUEUE_PERIOD;
             continue;
         }
@@ -65,7 +65,7 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
             if is_over || swept != cluster || next_sweep.is_none_or(|at| began >= at) {
                 deleted += sweep(&core).await?;
                 swept = cluster;
-                next_sweep = Some(runtime::now() + SWEEP_PERIOD);
+                next_sweep = (!worker.is_paused()).then(|| runtime::now() + SWEEP_PERIOD);
             }
             Ok::<u64, RpcError>(deleted)
         };
@@ -111,7 +111,7 @@ pub(super) async fn queue(core: &Core) -> Result<u64, RpcError> {
             MetaReply::ReclaimList(blocks) => blocks,
             other => return Err(unexpected(&other)),
         };
-        let Some(last) = blocks.last() else { return Ok(count) };
+        let Some(last) = blocks.last().filter(|_| !core.reclaim.is_paused()) else { return Ok(count) };
         after = Some(last.block);
         core.reclaim.say(format!("deletes {} blocks of the queue", blocks.len()));
         core.reclaim.found(blocks.len() as u64);
@@ -173,6 +173,9 @@ pub(super) async fn sweep(core: &Core) -> Result<u64, RpcError> {
         }
         let page = core.store.list(after, PAGE);
         let Some(last) = page.last() else { break };
+        if core.reclaim.is_paused() {
+            return Ok(count);
+        }
         after = Some(last.id);
         seen += page.len() as u64;
         core.reclaim.say(format!("asks which stored blocks are garbage: {seen} so far"));

@@ -3,6 +3,7 @@
 //! Holds: the server calls itself empty only while it refuses new blocks and stores none that it accepted
 //! before. Not here: heartbeats, which metadata servers of every release understand (`membership`).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::time::Duration;
@@ -29,7 +30,10 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
             }
             match send(&core).await {
                 Ok(()) => {}
-                Err(RpcError::Refused { .. }) => runtime::sleep(REFUSED_PAUSE).await,
+                Err(RpcError::Refused { .. }) => {
+                    core.workers().iter().for_each(|worker| worker.obey(&BTreeSet::new()));
+                    runtime::sleep(REFUSED_PAUSE).await;
+                }
                 // Heartbeats fail for the same reason, and `membership` warns of it.
                 Err(error) => tracing::debug!(%error, "the leader did not get the report"),
             }
@@ -61,7 +65,7 @@ async fn send(core: &Core) -> Result<(), RpcError> {
         other => return Err(unexpected(&other)),
     };
     core.rate_max.store(duties.rate_max, Relaxed);
-    core.scrubs.store(duties.scrubs, Relaxed);
+    core.workers().iter().for_each(|worker| worker.obey(&duties.paused));
     let begun = core.whole.lock().begun;
     if begun < duties.compare_at && duties.compare_at <= core.map().epoch {
         core.catch_up.call();

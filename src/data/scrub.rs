@@ -5,7 +5,6 @@
 //! a new pass begins.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::core::Core;
@@ -20,9 +19,6 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// Shortest pause between two blocks: even with the smallest blocks, the scrub takes half of a thread at
 /// most.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
-
-/// Time between two looks whether a paused scrub may go on.
-const PAUSED_LOOK: Duration = Duration::from_secs(1);
 
 /// The pause before each block, so that `count` blocks take `period`.
 fn pace(period: Duration, count: u64) -> Duration {
@@ -48,12 +44,11 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
             after = Some(last.id);
             let count = core.store.block_count();
             for block in page {
-                if worker.pause(pace(period, count), &stop).await == Woken::Stop {
+                if worker.rest(pace(period, count), &stop).await == Woken::Stop {
                     return;
                 }
-                while !core.scrubs.load(Relaxed) {
-                    worker.say("paused");
-                    if worker.pause(PAUSED_LOOK, &stop).await == Woken::Stop {
+                while worker.is_paused() {
+                    if worker.rest(PAUSE_MAX, &stop).await == Woken::Stop {
                         return;
                     }
                 }
@@ -82,7 +77,7 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
         if seen == 0 {
             worker.say("waits for blocks");
         }
-        if worker.pause(PAUSE_MAX, &stop).await == Woken::Stop {
+        if worker.rest(PAUSE_MAX, &stop).await == Woken::Stop {
             return;
         }
     }

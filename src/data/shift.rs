@@ -28,11 +28,15 @@ pub(super) async fn order(
     order: DirectoryOrder,
 ) -> Result<DirectoryDrain, RpcError> {
     let progress = core.shift.progress();
+    let is_change = order != DirectoryOrder::Look;
     let obey = move |store: &BlockStore| {
         let index = store.directory_at(Path::new(&path))?;
         let was_leaving = store.is_leaving(index);
-        if order != DirectoryOrder::Look {
-            store.set_leaving(index, order == DirectoryOrder::Drain)?;
+        match order {
+            DirectoryOrder::Look => {}
+            DirectoryOrder::Drain => store.set_leaving(index, true)?,
+            DirectoryOrder::Keep => store.set_leaving(index, false)?,
+            DirectoryOrder::Replace(new) => store.replace(index, store.directory_at(Path::new(&new))?)?,
         }
         let (left_count, left_len) = store.held_in(index);
         Ok(DirectoryDrain {
@@ -44,7 +48,7 @@ pub(super) async fn order(
         })
     };
     let drain = core.with_store("directory order", obey).await;
-    if order != DirectoryOrder::Look {
+    if is_change {
         core.shift.call();
     }
     drain.map_err(|error: StoreError| RpcError::Refused { reason: error.to_string() })
@@ -54,7 +58,7 @@ pub(super) async fn order(
 pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
     let mut pause = PAUSE;
     core.shift.say("waits");
-    while core.shift.pause(pause, &stop).await != Woken::Stop {
+    while core.shift.rest(pause, &stop).await != Woken::Stop {
         let work = async {
             let mut moved = 0;
             let shifts = core.with_store("shifts", BlockStore::shifts).await;
@@ -87,6 +91,9 @@ async fn pass(core: &Core, shift: Shift) -> u64 {
         let Some(last) = page.last() else { break };
         after = Some(last.id);
         for block in page.into_iter().filter(|block| core.store.is_to_move(block.id, shift)) {
+            if worker.is_paused() {
+                return moved;
+            }
             if moved + u64::from(block.len) > shift.len {
                 break 'pages;
             }

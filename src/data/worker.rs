@@ -2,6 +2,7 @@
 //!
 //! Each worker owns one; `status` reads them. Holds: a line is always replaced as a whole.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::runtime::{self, Failures, Instant, StopSignal};
+use crate::types::Job;
 use crate::wire::status::WorkerStatus;
 use crate::wire::upkeep::Progress;
 
@@ -19,7 +21,7 @@ const ECHO_GROWTH: u32 = 4;
 /// The part of a worker that others see and call.
 #[derive(Debug)]
 pub(super) struct Worker {
-    name: &'static str,
+    job: Job,
     line: Mutex<String>,
     /// When the last pass began, and how far it has come.
     progress: Mutex<(Instant, Progress)>,
@@ -30,6 +32,8 @@ pub(super) struct Worker {
     /// A call was made, and the worker has not yet woken up for it.
     called: AtomicBool,
     resting: AtomicBool,
+    /// Whether an operator has paused the job. None: the leader has not said it yet.
+    paused: Mutex<Option<bool>>,
 }
 
 /// Why a worker's pause ended.
@@ -41,17 +45,40 @@ pub(super) enum Woken {
 }
 
 impl Worker {
-    pub(super) fn new(name: &'static str) -> Self {
+    pub(super) fn new(job: Job) -> Self {
         let line = Mutex::new("waits until the server is registered".to_owned());
         Self {
-            name,
+            job,
             line,
-            progress: Mutex::new((runtime::now(), Progress { name: name.into(), ..Progress::default() })),
+            progress: Mutex::new((
+                runtime::now(),
+                Progress { name: job.name().into(), ..Progress::default() },
+            )),
             echo: Mutex::new(Duration::MAX),
             failures: Failures::default(),
             wake: Notify::new(),
             called: AtomicBool::new(false),
             resting: AtomicBool::new(false),
+            // A pause outlasts restarts, so nothing is deleted before the leader has named the paused jobs.
+            paused: Mutex::new((!matches!(job, Job::HandOver | Job::Reclaim)).then_some(false)),
+        }
+    }
+
+    /// True while an operator has paused the job.
+    pub(super) fn is_paused(&self) -> bool {
+        *self.paused.lock() == Some(true)
+    }
+
+    /// True if the job is known not to be paused.
+    pub(super) fn may_begin(&self) -> bool {
+        *self.paused.lock() == Some(false)
+    }
+
+    /// Takes note of the jobs that are paused now, and calls the worker if its job was resumed.
+    pub(super) fn obey(&self, paused: &BTreeSet<Job>) {
+        let is_paused = paused.contains(&self.job);
+        if self.paused.lock().replace(is_paused) != Some(false) && !is_paused {
+            self.call();
         }
     }
 
@@ -93,7 +120,7 @@ impl Worker {
             progress.last_error = what.to_string();
         }
         if let Some(failures) = self.failures.failed(&what) {
-            tracing::warn!(worker = self.name, reason = %what, failures, "worker met an error");
+            tracing::warn!(worker = self.job.name(), reason = %what, failures, "worker met an error");
         }
         self.say(format!("last error: {what}"));
     }
@@ -112,7 +139,7 @@ impl Worker {
     }
 
     /// Waits for a call, at most for `pause`.
-    pub(super) async fn pause(&self, pause: Duration, stop: &StopSignal) -> Woken {
+    pub(super) async fn rest(&self, pause: Duration, stop: &StopSignal) -> Woken {
         let pause = pause.min(*self.echo.lock());
         // No call is lost when the pause ends otherwise: it ends the next pause.
         self.resting.store(true, SeqCst);
@@ -139,8 +166,8 @@ impl Worker {
 
     pub(super) fn status(&self) -> WorkerStatus {
         WorkerStatus {
-            name: self.name.to_owned(),
-            line: self.line.lock().clone(),
+            name: self.job.name().to_owned(),
+            line: if self.is_paused() { "paused".into() } else { self.line.lock().clone() },
             error_count: self.progress().error_count,
         }
     }

@@ -82,7 +82,7 @@ pub(super) fn replies() -> Vec<MetaReply> {
     let homes =
         vec![Home::Here, Home::Elsewhere { block, stayers: vec![NODE] }, Home::Pending, Home::Nowhere];
     let mut all = vec![
-        MetaReply::Duties(Duties { compare_at: Epoch(4), rate_max: 1 << 20, scrubs: true }),
+        MetaReply::Duties(Duties { compare_at: Epoch(4), rate_max: 1 << 20, paused: Job::ALL.into() }),
         MetaReply::Homes(homes),
         super::policies::reply(),
     ];

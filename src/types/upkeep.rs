@@ -20,11 +20,29 @@ pub enum Job {
     Scrub,
     /// Compacts files, and converts them to their policies.
     Rewrite,
+    /// Fetches the blocks that a data server lacks.
+    CatchUp,
+    /// Deletes replicas that are whole on other servers.
+    HandOver,
+    /// Deletes blocks that no file refers to.
+    Reclaim,
+    /// Moves blocks between the directories of a data server.
+    Shift,
 }
 
 impl Job {
     /// All jobs.
-    pub const ALL: [Self; 5] = [Self::Repair, Self::Drain, Self::Rebalance, Self::Scrub, Self::Rewrite];
+    pub const ALL: [Self; 9] = [
+        Self::Repair,
+        Self::Drain,
+        Self::Rebalance,
+        Self::Rewrite,
+        Self::CatchUp,
+        Self::HandOver,
+        Self::Reclaim,
+        Self::Scrub,
+        Self::Shift,
+    ];
 
     /// The job's name in commands and in the status.
     #[must_use]
@@ -35,6 +53,10 @@ impl Job {
             Self::Rebalance => "rebalance",
             Self::Scrub => "scrub",
             Self::Rewrite => "rewrite",
+            Self::CatchUp => "catch_up",
+            Self::HandOver => "hand_over",
+            Self::Reclaim => "reclaim",
+            Self::Shift => "shift",
         }
     }
 }

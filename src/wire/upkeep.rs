@@ -4,6 +4,8 @@
 //! `MetaRequest` and `MetaReply` carry these types. Holds: new variants go to the end; every request may be
 //! sent twice.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use crate::types::{BlockRef, Capacity, Drain, Epoch, FilesOrder, GroupId, Job, NodeId, StorageClass};
@@ -54,14 +56,14 @@ pub struct Progress {
 }
 
 /// The leader's answer to a report.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Duties {
     /// The leader waits for a comparison that begins under this map or a newer one.
     pub compare_at: Epoch,
     /// Most bytes per second to fetch.
     pub rate_max: u64,
-    /// False while the scrub is paused.
-    pub scrubs: bool,
+    /// The jobs that are paused.
+    pub paused: BTreeSet<Job>,
 }
 
 /// Where a block belongs that a data server has stored.
@@ -123,7 +125,7 @@ pub enum Ordered {
 }
 
 /// What an operator wants for one directory of a data server.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DirectoryOrder {
     /// Nothing changes.
     Look,
@@ -131,6 +133,8 @@ pub enum DirectoryOrder {
     Drain,
     /// Its drain is called off.
     Keep,
+    /// As `Drain`, but the directory at this path gets the blocks, as far as it can take them.
+    Replace(String),
 }
 
 /// How far the drain of a directory is.

@@ -1,4 +1,4 @@
-//! `pohmelfs cluster drain NODE --dir PATH`: empties one directory of a data server.
+//! `pohmelfs cluster drain|remove|replace NODE --dir PATH`: empties one directory of a data server.
 //!
 //! Holds: the data server does the work, so it goes on if the command is interrupted.
 
@@ -14,7 +14,7 @@ use super::operator::Operator;
 use super::orders::{refuse, tell};
 use crate::client::{Client, ClientOptions};
 use crate::runtime;
-use crate::types::NodeId;
+use crate::types::{Job, NodeId};
 use crate::wire::RpcError;
 use crate::wire::message::{DataReply, DataRequest};
 use crate::wire::upkeep::{DirectoryDrain, DirectoryOrder, Ordered};
@@ -28,7 +28,7 @@ const EMPTY: &str =
 pub(super) struct Drain<'a> {
     pub node: &'a str,
     pub path: &'a str,
-    pub cancel: bool,
+    pub order: DirectoryOrder,
     pub waiting: Waiting,
     pub json: bool,
 }
@@ -41,6 +41,10 @@ impl Drain<'_> {
             let reason =
                 format!("{} is no data server that is up: see `pohmelfs cluster members`", self.node);
             return refuse(&reason, self.json);
+        }
+        let shift = status.upkeep.as_ref().and_then(|upkeep| upkeep.of(Job::Shift.name()));
+        if shift.is_some_and(|work| work.state == "paused") && self.order != DirectoryOrder::Keep {
+            text::note("no block moves before `pohmelfs workers resume shift`\n");
         }
         let client = connect(global, ClientOptions::default()).await?;
         let ended = self.order(&client, node).await;
@@ -64,13 +68,13 @@ impl Drain<'_> {
     }
 
     async fn order(&self, client: &Client, node: NodeId) -> Result<ExitCode, Failure> {
-        let order = if self.cancel { DirectoryOrder::Keep } else { DirectoryOrder::Drain };
-        let first = match self.ask(client, node, order).await {
+        let cancels = self.order == DirectoryOrder::Keep;
+        let first = match self.ask(client, node, self.order.clone()).await {
             Err(RpcError::Refused { reason }) => return refuse(&reason, self.json),
             first => first.map_err(|error| Failure::new(error.to_string()))?,
         };
-        let ordered = if first.was_leaving == self.cancel { Ordered::Done } else { Ordered::Already };
-        if self.cancel {
+        let ordered = if first.was_leaving == cancels { Ordered::Done } else { Ordered::Already };
+        if cancels {
             return tell(&ordered, "the directory stays", self.json);
         }
         if self.waiting.no_wait {
@@ -104,7 +108,7 @@ impl Drain<'_> {
             runtime::sleep(LOOK).await;
         }
         Err(Failure::new(
-            "the drain has not ended yet, and goes on: see `pohmelfs workers`, or call it off with --cancel",
+            "the drain has not ended yet, and goes on: see `pohmelfs workers`, or call it off with `pohmelfs cluster drain` and --cancel",
         ))
     }
 }

@@ -27,7 +27,7 @@ use crate::runtime;
 use crate::types::{Drain, NodeAddress, NodeId};
 use crate::wire::members::{MembersOutcome, MembersRequest, Refusal};
 use crate::wire::status::ClusterStatus;
-use crate::wire::upkeep::Order;
+use crate::wire::upkeep::{DirectoryOrder, Order};
 use data_servers::{Waiting, node_of, take_out};
 use operator::PAUSE;
 pub use operator::{Operator, Outcome};
@@ -146,17 +146,21 @@ The node id of a removed server is never used again.")]
     #[command(after_help = "\
 Examples:
   pohmelfs cluster replace 3 4 meta-4:7001
-  pohmelfs cluster replace data-2 data-5      data-5 runs already, and gets the blocks of data-2")]
+  pohmelfs cluster replace data-2 data-5      data-5 runs already, and gets the blocks of data-2
+  pohmelfs cluster replace data-2 /mnt/new --dir /mnt/old      both are among its `directories`")]
     Replace {
         /// Node id or name of the server to remove
         #[arg(value_name = "OLD")]
         old: String,
-        /// Node id of the new server, never used before; or the name of a data server
+        /// Node id of the new server, never used before; or the name of a data server; with --dir, a path
         #[arg(value_name = "NEW")]
         new: String,
         /// HOST:PORT where the other servers reach the new one; not needed for a data server
         #[arg(value_name = "ADDRESS")]
         address: Option<String>,
+        /// Only this directory of the data server OLD: its blocks move to the directory NEW
+        #[arg(long, value_name = "PATH", conflicts_with = "address")]
+        dir: Option<String>,
         #[command(flatten)]
         waiting: Waiting,
     },
@@ -220,9 +224,14 @@ pub(super) async fn run(global: &Global, args: &ClusterArgs) -> Result<ExitCode,
             (outcome, MembersRequest::Promote { node })
         }
         Command::Drain { node, dir: Some(path), waiting, .. }
-        | Command::Remove { node, dir: Some(path), waiting } => {
-            let cancel = matches!(args.command, Command::Drain { cancel: true, .. });
-            let drain = directories::Drain { node, path, cancel, waiting: *waiting, json: args.json };
+        | Command::Remove { node, dir: Some(path), waiting }
+        | Command::Replace { old: node, dir: Some(path), waiting, .. } => {
+            let order = match &args.command {
+                Command::Drain { cancel: true, .. } => DirectoryOrder::Keep,
+                Command::Replace { new, .. } => DirectoryOrder::Replace(new.clone()),
+                _ => DirectoryOrder::Drain,
+            };
+            let drain = directories::Drain { node, path, order, waiting: *waiting, json: args.json };
             return drain.run(global, operator).await;
         }
         Command::Drain { node, dir: None, cancel, waiting } => {
@@ -234,7 +243,7 @@ pub(super) async fn run(global: &Global, args: &ClusterArgs) -> Result<ExitCode,
             };
         }
         Command::Remove { node, dir: None, waiting } => return remove(printer, node, *waiting).await,
-        Command::Replace { old, new, address, waiting } => {
+        Command::Replace { old, new, address, dir: None, waiting } => {
             let address = address.as_deref().map(checked).transpose()?;
             return replace(printer, old, new, address, *waiting).await;
         }

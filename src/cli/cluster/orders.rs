@@ -43,14 +43,14 @@ enum WorkersCommand {
     /// Let a job begin nothing new; moves that have begun are completed
     #[command(after_help = "Examples:\n  pohmelfs workers pause rebalance")]
     Pause {
-        /// repair, drain, rebalance, rewrite or scrub
+        /// A name in the first column of `pohmelfs workers`
         #[arg(value_parser = job)]
         job: Job,
     },
     /// Let a paused job go on
     #[command(after_help = "Examples:\n  pohmelfs workers resume rebalance")]
     Resume {
-        /// repair, drain, rebalance, rewrite or scrub
+        /// A name in the first column of `pohmelfs workers`
         #[arg(value_parser = job)]
         job: Job,
     },
@@ -64,7 +64,7 @@ enum WorkersCommand {
 }
 
 fn job(word: &str) -> Result<Job, String> {
-    let job = Job::ALL.into_iter().find(|job| job.name().eq_ignore_ascii_case(word));
+    let job = Job::ALL.into_iter().find(|job| job.name().eq_ignore_ascii_case(&word.replace('-', "_")));
     job.ok_or_else(|| format!("give one of {}", Job::ALL.map(Job::name).join(", ")))
 }
 

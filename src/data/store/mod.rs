@@ -40,7 +40,7 @@ mod take_back;
 #[cfg(test)]
 mod tests;
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU16;
@@ -200,6 +200,8 @@ pub struct BlockStore {
     changing: Mutex<()>,
     /// The directories that are being drained or are retired, as a [`DirectorySet`].
     leaving: AtomicU16,
+    /// For each leaving directory that is replaced, the directory that gets its blocks.
+    successors: Mutex<BTreeMap<usize, usize>>,
     /// The directories whose blocks the index has. Any other one only seems to be empty.
     listed: AtomicU16,
     /// Held while a drain begins or ends.
@@ -262,6 +264,7 @@ impl BlockStore {
             records: Mutex::new(opened.records),
             changing: Mutex::new(()),
             leaving: AtomicU16::new(0),
+            successors: Mutex::default(),
             listed: AtomicU16::new(0),
             ordering: Mutex::new(()),
             node: opened.node,

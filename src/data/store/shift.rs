@@ -8,7 +8,9 @@
 //! was read back; a crash leaves at worst a surplus copy. Not here: the rate.
 
 use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::io;
+use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::atomic::Ordering::SeqCst;
 
@@ -20,8 +22,10 @@ use super::index::{DirectorySet, Entry};
 use super::{BlockStore, CopyFault, StoreError, Way};
 use crate::types::{BLOCK_LEN_MAX, BlockId, Storage, fitting};
 
-/// An empty file in a directory that is leaving or retired.
+/// A file in a directory that is leaving or retired. It is empty, or has the path of the successor.
 const MARKER: &str = "pohmelfs-data.drain";
+/// Longest path that Linux takes.
+const MARKER_LEN_MAX: usize = 4096;
 /// Directories whose fullness differs by more than a twenty-fifth are evened out, as servers are.
 const GAP_PARTS: u128 = 25;
 /// Most bytes that are evened out before the space is looked at again.
@@ -97,10 +101,29 @@ impl BlockStore {
     /// The other directories cannot hold the blocks, the directory is missing, or a disk failed.
     pub fn set_leaving(&self, index: usize, leaves: bool) -> Result<(), StoreError> {
         let _ordering = self.ordering.lock();
-        let directory = &self.directories[index];
-        if leaves == self.is_leaving(index) {
-            return Ok(());
+        if leaves == self.is_leaving(index) { Ok(()) } else { self.order(index, leaves, None) }
+    }
+
+    /// Drains a directory into `successor`. Blocks that the successor has already, or cannot take, go to the
+    /// other directories.
+    ///
+    /// # Errors
+    /// As for [`Self::set_leaving`]; or the successor takes no blocks.
+    pub fn replace(&self, index: usize, successor: usize) -> Result<(), StoreError> {
+        let _ordering = self.ordering.lock();
+        if successor == index || !self.stays(successor) {
+            return Err(StoreError::Directory {
+                dir: self.directories[successor].path.clone(),
+                problem:
+                    "cannot take the blocks: name another directory, which works and is not being drained"
+                        .into(),
+            });
         }
+        self.order(index, true, Some(successor))
+    }
+
+    fn order(&self, index: usize, leaves: bool, successor: Option<usize>) -> Result<(), StoreError> {
+        let directory = &self.directories[index];
         if leaves {
             let refuse = |why| StoreError::Directory {
                 dir: directory.path.clone(),
@@ -113,9 +136,15 @@ impl BlockStore {
         if directory.takes_writes() || !leaves {
             let failed =
                 |source| StoreError::Io { what: "note the drain in", path: directory.path.clone(), source };
-            write_marker(directory, leaves).map_err(failed)?;
+            write_marker(directory, leaves.then(|| self.marker(successor))).map_err(failed)?;
         }
-        self.leaving.fetch_xor(1 << index, SeqCst);
+        match successor {
+            Some(successor) => self.successors.lock().insert(index, successor),
+            None => self.successors.lock().remove(&index),
+        };
+        if leaves != self.is_leaving(index) {
+            self.leaving.fetch_xor(1 << index, SeqCst);
+        }
         let drain = if leaves { "begins" } else { "is called off" };
         tracing::info!(dir = %directory.path.display(), "the drain of a data directory {drain}");
         Ok(())
@@ -156,14 +185,28 @@ impl BlockStore {
         self.directories[index].takes_writes() && !self.is_leaving(index)
     }
 
+    fn successor(&self, index: usize) -> Option<usize> {
+        self.successors.lock().get(&index).copied()
+    }
+
+    fn marker(&self, successor: Option<usize>) -> Vec<u8> {
+        successor.map_or_else(Vec::new, |index| self.directories[index].path.as_os_str().as_bytes().into())
+    }
+
     /// Looks for the marker in a directory that is taken into use, or writes it if the drain was ordered
     /// while the directory took no writes.
     pub(super) fn read_marker(&self, index: usize) -> io::Result<()> {
         if self.is_leaving(index) {
-            return write_marker(&self.directories[index], true);
+            return write_marker(&self.directories[index], Some(self.marker(self.successor(index))));
         }
-        let names = self.directories[index].call(BLOCK_PATIENCE, |disk, path| disk.list(path));
-        if names.map_err(|_| io::ErrorKind::TimedOut)??.iter().any(|entry| entry.name == MARKER) {
+        let marker = self.directories[index].call(BLOCK_PATIENCE, |disk, path| {
+            let is_there = disk.list(path)?.iter().any(|entry| entry.name == MARKER);
+            is_there.then(|| disk.open(&path.join(MARKER))?.read_at(0, MARKER_LEN_MAX)).transpose()
+        });
+        if let Some(marker) = marker.map_err(|_| io::ErrorKind::TimedOut)?? {
+            // A successor that is no longer configured leaves a plain drain.
+            let successor = self.directory_at(Path::new(OsStr::from_bytes(&marker))).ok();
+            self.successors.lock().extend(successor.map(|successor| (index, successor)));
             self.leaving.fetch_or(1 << index, SeqCst);
         }
         Ok(())
@@ -255,8 +298,13 @@ impl BlockStore {
         let mut entry = entry()?;
         let others = self.holders(entry.copies & !entry.bad & !from).filter(|(index, _)| self.stays(*index));
         if entry.copies & from != 0 && others.count() < self.config.mode.copy_count().into() {
-            entry.copies |=
-                self.copy(id, entry, shift.to.map_or(entry.copies, |to| entry.copies | !(1 << to)))?;
+            let copy_to =
+                |to: Option<usize>| self.copy(id, entry, entry.copies | to.map_or(0, |to| !(1 << to)));
+            let successor = self.successor(shift.from).filter(|to| entry.copies & 1 << to == 0);
+            entry.copies |= match successor {
+                Some(to) if shift.to.is_none() => copy_to(Some(to)).or_else(|_| copy_to(None))?,
+                _ => copy_to(shift.to)?,
+            };
         }
         self.index.lock().set(id, Entry { copies: entry.copies & !from, bad: entry.bad & !from, ..entry });
         let directory = &self.directories[shift.from];
@@ -290,14 +338,20 @@ impl BlockStore {
     }
 }
 
-fn write_marker(directory: &Directory, is_there: bool) -> io::Result<()> {
+/// Writes the marker with this content, or removes it.
+fn write_marker(directory: &Directory, content: Option<Vec<u8>>) -> io::Result<()> {
     let written = directory.call(BLOCK_PATIENCE, move |disk, path| {
         let marker = path.join(MARKER);
-        match if is_there { disk.create(&marker).and_then(|file| file.sync()) } else { disk.unlink(&marker) }
+        if let Some(content) = content {
+            let mut file = disk.create(&marker)?;
+            file.write(&[&content])?;
+            file.sync()?;
+        } else if let Err(error) = disk.unlink(&marker)
+            && error.kind() != io::ErrorKind::NotFound
         {
-            Err(error) if is_there || error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => disk.sync_dir(path),
+            return Err(error);
         }
+        disk.sync_dir(path)
     });
     written.map_err(|_| io::ErrorKind::TimedOut)?
 }

@@ -108,7 +108,7 @@ impl Upkeep {
         if map.data.contains_key(&report.node) {
             table.heard(report, runtime::now());
         }
-        Ok(Duties { compare_at, rate_max: orders.rate_max, scrubs: !orders.paused.contains(&Job::Scrub) })
+        Ok(Duties { compare_at, rate_max: orders.rate_max, paused: orders.paused.clone() })
     }
 
     /// Commits the order of an operator, or says why not.
@@ -146,9 +146,7 @@ impl Upkeep {
         let mut work = self.moves.lock().clone();
         work.extend(self.rewrite.lock().clone());
         work.extend(progress::of_workers(&map, &self.table.lock()));
-        for line in work.iter_mut().filter(|line| orders.paused.iter().any(|job| job.name() == line.name)) {
-            (line.state, line.seconds_left) = ("paused".into(), None);
-        }
+        progress::mark_paused(&mut work, &orders.paused);
         Some(UpkeepStatus {
             replicas: map.layout.replica_count,
             write_rule: map.layout.durable_min,

@@ -11,7 +11,7 @@ use crate::wire::upkeep::Progress;
 /// The jobs that move groups.
 const MOVING: [Job; 3] = [Job::Repair, Job::Drain, Job::Rebalance];
 /// The workers of each data server. The first one copies the blocks of all moves.
-const WORKERS: [&str; 5] = ["catch_up", "hand_over", "reclaim", "scrub", "shift"];
+const WORKERS: [Job; 5] = [Job::CatchUp, Job::HandOver, Job::Reclaim, Job::Scrub, Job::Shift];
 
 fn line(name: &str, state: &str) -> WorkStatus {
     WorkStatus { name: name.into(), state: state.into(), ..WorkStatus::default() }
@@ -75,7 +75,7 @@ pub(super) fn of_moves(map: &ClusterMap, facts: &Facts, plan: &Plan, table: &Tab
 
 /// The lines of the workers of the data servers.
 pub(super) fn of_workers(map: &ClusterMap, table: &Table) -> [WorkStatus; 5] {
-    WORKERS.map(|name| {
+    WORKERS.map(Job::name).map(|name| {
         let all = map.data.values().filter_map(|server| Some((server, worker(table, server.node, name)?)));
         let busy = all.clone().map(|(_, progress)| progress).filter(|progress| progress.left_count > 0);
         // Assumes that the blocks that are left are as large, and as slow, as those that are done.
@@ -98,6 +98,26 @@ pub(super) fn of_workers(map: &ClusterMap, table: &Table) -> [WorkStatus; 5] {
             ..line(name, if blocks_left > 0 { "running" } else { "idle" })
         }
     })
+}
+
+/// Marks the lines of the `paused` jobs, and of the running moves that cannot end without such a job.
+pub(super) fn mark_paused(work: &mut [WorkStatus], paused: &BTreeSet<Job>) {
+    for line in work {
+        let Some(job) = Job::ALL.into_iter().find(|job| job.name() == line.name) else { continue };
+        let needs: &[Job] = match job {
+            Job::Repair | Job::Rebalance => &[Job::CatchUp],
+            // A drain ends only when the server is empty.
+            Job::Drain => &[Job::CatchUp, Job::HandOver, Job::Reclaim],
+            _ => &[],
+        };
+        let needed = needs.iter().find(|job| paused.contains(job)).filter(|_| line.state == "running");
+        if paused.contains(&job) {
+            (line.state, line.seconds_left) = ("paused".into(), None);
+        } else if let Some(needed) = needed {
+            (line.state, line.seconds_left) = ("waiting".into(), None);
+            line.waits_for = format!("`pohmelfs workers resume {}`", needed.name());
+        }
+    }
 }
 
 fn worker<'t>(table: &'t Table, node: NodeId, name: &str) -> Option<&'t Progress> {

@@ -38,7 +38,7 @@ pub struct UpkeepStatus {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct WorkStatus {
-    /// `repair`, `drain`, `rebalance`, `rewrite`, `catch_up`, `hand_over`, `reclaim` or `scrub`.
+    /// `repair`, `drain`, `rebalance`, `rewrite`, `catch_up`, `hand_over`, `reclaim`, `scrub` or `shift`.
     pub name: String,
     /// `idle`, `running`, `waiting` or `paused`.
     pub state: String,

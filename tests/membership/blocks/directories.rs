@@ -61,3 +61,27 @@ async fn a_new_directory_takes_its_share_and_then_replaces_the_old_one() {
     assert!(cluster.nodes[1].status().await.unwrap().troubles.is_empty(), "the old directory is missed");
     whole(&cluster, 1).await;
 }
+
+/// All three directories are on one disk, so only the order can make one of them get all blocks.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replaced_directory_gives_its_blocks_to_its_successor_after_a_pause_and_a_restart() {
+    let mut cluster = Cluster::prepare(shape(1, 1)).await;
+    let [old, other, new] = ["old", "other", "new"].map(|name| cluster.root().join(name));
+    [&old, &other, &new].iter().for_each(|dir| std::fs::create_dir(dir).unwrap());
+    restart_with(&mut cluster, &[&old]).await;
+    cluster.at_level(Level::NEWEST.0).await;
+    let files = Files(20, 50_000).write(&cluster).await;
+    restart_with(&mut cluster, &[&old, &other, &new]).await;
+    let replace = |new: &Path| format!("cluster replace data-1 {} --dir {}", new.display(), old.display());
+    refused(&cluster, &replace(&old), "name another directory");
+    refused(&cluster, &replace(Path::new("/nowhere")), "is not among");
+
+    pause(&cluster, "shift").await;
+    refused(&cluster, &format!("{} --timeout 2", replace(&new)), "has not ended yet");
+    assert_eq!(block_files(&old).len(), 20);
+    restart_with(&mut cluster, &[&old, &other, &new]).await;
+    run(&cluster, "workers resume shift").unwrap();
+    run(&cluster, &format!("cluster drain data-1 --dir {} --timeout 90", old.display())).unwrap();
+    assert_eq!([&old, &other, &new].map(|dir| block_files(dir).len()), [0, 0, 20]);
+    files.compare(&cluster.client().await).await;
+}

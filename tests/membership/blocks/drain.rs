@@ -42,6 +42,32 @@ async fn a_drain_under_load_is_called_off_and_then_outlasts_the_leader_and_a_res
     whole(&cluster, 3).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn paused_workers_copy_and_delete_nothing_and_the_drain_names_them() {
+    let mut cluster = start(1, 1).await;
+    let files = Files(6, 50_000).write(&cluster).await;
+    for name in ["catch_up", "hand_over", "reclaim"] {
+        pause(&cluster, name).await;
+    }
+    run(&cluster, "fs rm /5").unwrap();
+    let old = cluster.data_indexes().start;
+    cluster.nodes[old].kill();
+    cluster.nodes[old].start();
+    let new = join(&mut cluster).await;
+    pause(&cluster, "catch_up").await;
+    run(&cluster, "cluster drain data-1 --no-wait").unwrap();
+    for (name, counts) in [("catch_up", [6, 0]), ("hand_over", [6, 5]), ("reclaim", [1, 5])] {
+        work(&cluster, "drain", |work| work.waits_for.contains(name)).await;
+        stored(&cluster, counts.iter().sum::<usize>() as u64).await;
+        refused(&cluster, "cluster drain data-1 --timeout 2", "has not ended yet");
+        assert_eq!([old, new].map(|index| block_files(&cluster.nodes[index].dir).len()), counts, "{name}");
+        run(&cluster, &format!("workers resume {name}")).unwrap();
+    }
+    run(&cluster, "cluster drain data-1 --timeout 90").unwrap();
+    destroy(&mut cluster, old);
+    Files(5, files.1).compare(&cluster.client().await).await;
+}
+
 /// The only server that the writer has uploaded to is wiped before the publish. With `POHMELFS_BEFORE`, the
 /// writer and a reader are that older program.
 #[tokio::test(flavor = "multi_thread")]

@@ -93,6 +93,19 @@ async fn work(cluster: &Cluster, name: &str, is_wanted: impl Fn(&WorkStatus) -> 
     .await;
 }
 
+/// Pauses a worker of the data servers, and waits until all of them know it.
+async fn pause(cluster: &Cluster, name: &str) {
+    run(cluster, &format!("workers pause {name}")).unwrap();
+    for node in cluster.data() {
+        until("the pause", async || {
+            let workers = node.status().await?.workers;
+            let is_paused = workers.iter().any(|worker| worker.name == name && worker.line == "paused");
+            if is_paused { Ok(()) } else { Err(format!("{workers:?}")) }
+        })
+        .await;
+    }
+}
+
 /// Waits until the cluster is healthy although the server `index` is down.
 async fn repaired(cluster: &Cluster, index: usize) {
     until("the repair", async || {
