@@ -72,7 +72,7 @@ pub(super) struct Ownership {
 struct State {
     grant: Option<Grant>,
     last_number: u64,
-    /// The number of the last grant that was lost.
+    /// The number of the last grant that was lost. The cluster may still have this one, or an earlier one.
     lost_number: Option<u64>,
     /// The steps of `grant` that are not durable yet.
     log: Log,
@@ -137,11 +137,11 @@ impl Ownership {
         self.is_on() && self.state.read().grant.as_ref().is_some_and(|grant| grant.is_shown(inode))
     }
 
-    /// Carries out a recall. False if this client has lost that grant.
+    /// Carries out a recall. False if this client may have lost that grant.
     fn recall(&self, recalled: Claim) -> bool {
         let state = &mut *self.state.write();
         let Some(grant) = state.grant.as_mut().filter(|grant| grant.is_recalled_by(recalled)) else {
-            return state.lost_number != Some(recalled.number & !Claim::GRANT);
+            return state.lost_number < Some(recalled.number & !Claim::GRANT);
         };
         let is_new = grant.records.has(recalled.inode);
         grant.recalls += u32::from(is_new);
@@ -179,5 +179,29 @@ impl Ownership {
             unsent_len: state.log.memory() as u64,
             ..state.counts
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use super::super::metadata::session::Session;
+    use super::*;
+    use crate::types::SessionId;
+
+    /// If the cluster refuses the take of the second grant, it still has the first one.
+    #[test]
+    fn the_recall_of_an_earlier_lost_grant_is_not_ignored() {
+        let session = Arc::new(Session::new(SessionId(7), Duration::from_secs(10), None));
+        let owner = Ownership::default();
+        for number in [1, 2] {
+            let mut state = owner.state.write();
+            state.grant = Some(Grant::new(session.clone(), number));
+            state.lose(&"refused");
+        }
+        let is_done = |number| owner.recall(Claim::of_grant(session.id(), number, InodeId(9)));
+        assert_eq!([1, 2, 3].map(is_done), [false, false, true]);
     }
 }

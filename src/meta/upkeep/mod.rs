@@ -24,9 +24,7 @@ use super::reader::StateReader;
 use crate::namespace::{self, Op};
 use crate::placement::{self, Facts, Plan, Size};
 use crate::runtime::{self, Failures, Instant};
-use crate::types::{
-    ClusterMap, Epoch, FsError, Group, GroupId, Job, Level, Orders, StorageClass, UpkeepStep,
-};
+use crate::types::{ClusterMap, Epoch, FsError, Group, GroupId, Level, Orders, StorageClass, UpkeepStep};
 use crate::wire::RpcError;
 use crate::wire::status::{UpkeepStatus, WorkStatus};
 use crate::wire::upkeep::{Duties, Order, Ordered, Report};

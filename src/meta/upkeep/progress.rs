@@ -10,7 +10,7 @@ use crate::wire::upkeep::Progress;
 
 /// The jobs that move groups.
 const MOVING: [Job; 3] = [Job::Repair, Job::Drain, Job::Rebalance];
-/// The workers of each data server. The first one copies the blocks of all moves.
+/// The workers of each data server.
 const WORKERS: [Job; 5] = [Job::CatchUp, Job::HandOver, Job::Reclaim, Job::Scrub, Job::Shift];
 
 fn line(name: &str, state: &str) -> WorkStatus {
@@ -52,7 +52,7 @@ pub(super) fn of_moves(map: &ClusterMap, facts: &Facts, plan: &Plan, table: &Tab
         if is_idle {
             return line(job.name(), "idle");
         }
-        let fetches = fetchers.iter().filter_map(|node| worker(table, **node, WORKERS[0]));
+        let fetches = fetchers.iter().filter_map(|node| worker(table, **node, Job::CatchUp.name()));
         let fetches = fetches.filter(|fetch| fetch.left_count > 0);
         let sizes = groups.map(|group| facts.size(group.group));
         let uneven_len = if job == Job::Rebalance && facts.is_uneven() { plan.uneven_len } else { 0 };
