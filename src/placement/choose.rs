@@ -3,7 +3,7 @@
 use super::form::stands_apart;
 use crate::types::{ClusterMap, Group, GroupId, NodeId, StorageClass};
 
-/// With more groups than this, a sample of this size is tried before all groups are looked at.
+/// If a class has more groups than this, a random sample of this size is tried before the full search.
 const SAMPLE_LEN: u32 = 64;
 
 /// How a new block is to be stored.
@@ -36,11 +36,11 @@ pub struct Choice<'m> {
 /// Chooses the group for a block of `len` bytes. `None` if no group has as many usable members as the write
 /// rule asks for.
 ///
-/// Whole groups come before all others, so that a writer does not depend on repair. Among them, groups come
-/// first whose members lie in different failure domains; the others date from a time when fewer domains were
-/// up, and groups are never removed. Among equals, two groups are drawn by `seed` and the one with more room
-/// is chosen ("the power of two choices": the groups fill nearly evenly, without a rush to the emptiest one).
-/// `avoid` lists servers that the caller has just seen fail, before the map says so.
+/// Whole groups are preferred, so that a writer does not depend on repair. Next, groups whose members lie in
+/// different failure domains are preferred; the other groups were formed when fewer domains were up, and
+/// groups are never removed. Among equal groups, `seed` draws two, and the one with more room wins ("the
+/// power of two choices": the groups fill nearly evenly, without a rush to the emptiest one). `avoid` lists
+/// servers that the caller has just seen fail, although the map does not show that yet.
 #[must_use]
 pub fn choose<'m>(map: &'m ClusterMap, len: u64, seed: u64, avoid: &[NodeId]) -> Option<Choice<'m>> {
     choose_in(map, Demand::default(), len, seed, avoid)

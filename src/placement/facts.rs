@@ -1,5 +1,5 @@
-//! The facts that the leader plans moves from, beside the map. They tell which job a group needs, and how
-//! much the servers can hold.
+//! The facts from which the leader plans moves, in addition to the cluster map. They tell which job a group
+//! needs, and how much the servers can hold.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,7 +50,7 @@ pub struct Size {
     pub len: u64,
 }
 
-/// What a plan is made from, beside the map.
+/// The input of a plan, in addition to the cluster map.
 #[derive(Clone, Debug, Default)]
 pub struct Facts {
     /// What operators have ordered.
@@ -82,7 +82,7 @@ impl Facts {
         self.orders.drains.contains_key(&node).then_some(Job::Drain)
     }
 
-    /// The groups that are not as they should be, each with its most urgent job.
+    /// The groups that need a repair, a drain or a rebalance, each with its most urgent job.
     #[must_use]
     pub fn jobs<'m>(&self, map: &'m ClusterMap) -> Vec<(&'m Group, Job)> {
         let available = by_domain(map, self.takers.keys());

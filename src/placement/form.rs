@@ -20,7 +20,7 @@ pub fn form_groups(map: &ClusterMap) -> Vec<Group> {
     form_groups_in(map, StorageClass::DEFAULT, |_| true)
 }
 
-/// [`form_groups`] for any class, from the servers that `may_join`.
+/// Like [`form_groups`], for any class. Uses only the servers for which `may_join` is true.
 #[must_use]
 pub fn form_groups_in(
     map: &ClusterMap,
@@ -34,11 +34,11 @@ pub fn form_groups_in(
         return Vec::new();
     }
     let distinct: BTreeSet<_> = up.iter().map(|n| &n.domain).collect();
-    // With fewer domains than replicas the rule cannot be kept. Then members are spread over the
+    // With fewer domains than replicas, some members must share a domain. Members are then spread over the
     // domains as evenly as possible.
     let by_domain = distinct.len() >= replica_count;
 
-    // Groups from a time with fewer domains do not count.
+    // Once there are enough domains, a group whose stayers share a domain no longer counts.
     let counts = |group: &&Group| !by_domain || stands_apart(map, map.stayers(group));
     let is_up: BTreeSet<NodeId> = up.iter().map(|n| n.node).collect();
     let is_whole = |group: &&Group| {
@@ -54,7 +54,8 @@ pub fn form_groups_in(
             *count += 1;
             served_count += usize::from(*count == wanted);
         }
-        // The leader asks at every tick, and a large cluster has far more groups than it needs here.
+        // Stop as soon as every server has enough groups: the leader calls this function at every tick, and a
+        // large cluster has far more groups than the check needs to see.
         if served_count == up.len() {
             return Vec::new();
         }
@@ -78,7 +79,8 @@ pub fn form_groups_in(
                 groups.push(members.clone());
                 let mut members = Vec::from_iter(members);
                 if class.code().is_some() {
-                    // Readers ask only for data shards, so the parity must not always go to the same servers.
+                    // Readers ask only for data shards. Rotate the members, so that the same servers do not
+                    // always get the parity shards.
                     members.rotate_left(id.0 as usize % replica_count);
                 }
                 new.push(Group { group: id, members });
@@ -98,8 +100,8 @@ pub(super) fn stands_apart(map: &ClusterMap, members: &[NodeId]) -> bool {
     domains.len() == members.len()
 }
 
-/// The number of groups per server: as many as a block has replicas, or fewer if there are fewer different
-/// groups.
+/// How many groups each server should belong to: as many as a block has replicas. One is enough if a group is
+/// a single server or all servers, because no other group can be formed then.
 fn wanted_per_node(up: usize, replica_count: usize) -> usize {
     match (up, replica_count) {
         (_, 1) => 1,
@@ -108,8 +110,9 @@ fn wanted_per_node(up: usize, replica_count: usize) -> usize {
     }
 }
 
-/// `first` and its partners. Each partner is from the domain with the fewest members so far. There it is the
-/// server that shares the fewest groups with them; among equals, the one in the fewest groups.
+/// The members of a new group: `first` and its partners, chosen one at a time. Each partner comes from the
+/// domain with the fewest members so far. Ties go to the server that shares the fewest groups with the
+/// members, then to the server in the fewest groups.
 fn partners(
     first: &DataNode,
     up: &[&DataNode],

@@ -1,8 +1,8 @@
 //! Choosing the next moves: which group gets which server as a stayer, and which stayer becomes a leaver.
 //!
-//! `meta/upkeep` commits a [`Plan`] and asks again. Holds: a plan takes no member out of a group that has
-//! blocks; a server counts with the bytes that it will keep when all moves have ended, so a plan does not
-//! depend on their progress. Not here: when a move has ended (`meta/upkeep`).
+//! `meta/upkeep` commits a [`Plan`] and then asks for the next one.
+//! Holds: a plan removes no member from a group that has blocks; a server's fullness is computed from the
+//! bytes that it will keep when all moves have ended, so a plan does not depend on the progress of moves.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,19 +14,23 @@ use crate::types::{
 
 /// Most moves in one plan, so that its command stays small.
 const MOVES_MAX: usize = 256;
-/// A plan ends after this many groups that wait for a busy server, because each costs a look at all servers.
+/// Planning stops once this many groups wait for a busy server, because each such group costs a pass over all
+/// servers.
 const WAITING_MAX: usize = 256;
 /// Most splits in one plan: each is a command that reads all groups.
 const SPLITS_MAX: usize = 16;
 /// Most groups that one server fetches at a time. So an urgent repair waits for at most this many groups.
 const INCOMING_MAX: usize = 8;
-/// The same for a rebalance, which leaves places free for repairs.
+/// Most groups that one server fetches at a time for a rebalance. The limit is lower, to leave room for
+/// repairs.
 const INCOMING_REBALANCED_MAX: usize = 4;
 /// While the emptiest server is busy, a repair uses other servers up to this fullness: 90 %.
 const SPARE_FULLNESS_MAX: u64 = FULL / 10 * 9;
-/// A move takes at most a fiftieth of a member's space: half of the gap that a rebalance leaves.
+/// One move carries at most a fiftieth of a member's space: half of the difference in fullness that a
+/// rebalance tolerates.
 const STEPS_PER_SERVER: u64 = 50;
-/// Most bytes of a move away from a full server, for which writers wait: half a second at the default rate.
+/// Most bytes of one move away from a full server. Writers wait for such a move, which takes half a second at
+/// the default rate.
 const URGENT_LEN_MAX: u64 = 64 << 20;
 const BLOCK: u64 = BLOCK_LEN_MAX as u64;
 
@@ -37,13 +41,14 @@ pub struct Plan {
     pub moves: Vec<Group>,
     /// Groups that are too large for one move, each with its number of parts.
     pub splits: Vec<(GroupId, u8)>,
-    /// Groups that need another stayer, for which no server has room.
+    /// Groups that need another stayer, but no server has room for them.
     pub homeless: BTreeSet<GroupId>,
     /// Bytes that must move until all servers are equally full, the moves of this plan included.
     pub uneven_len: u64,
 }
 
-/// Plans repairs and drains, for the groups that can lose the fewest members first; and then a rebalance.
+/// Plans repairs and drains, beginning with the groups that can afford to lose the fewest members. Plans a
+/// rebalance only if that gave no move and no split.
 #[must_use]
 pub fn plan(map: &ClusterMap, facts: &Facts) -> Plan {
     let mut planner = Planner::new(map, facts);
@@ -106,7 +111,7 @@ fn is_coded(group: &Group) -> bool {
     group.group.class().code().is_some()
 }
 
-/// The stayers that may be new in a group that moves.
+/// The stayers of a moving group that may be new: the last stayer, or any stayer of a coded group.
 #[must_use]
 pub fn newcomers<'g>(map: &ClusterMap, group: &'g Group) -> &'g [NodeId] {
     let stayers = map.stayers(group);
@@ -132,7 +137,7 @@ struct Planner<'a> {
     incoming: BTreeMap<NodeId, usize>,
     /// The servers that had room at the start of the plan, by failure domain.
     roomy: BTreeMap<Option<&'a DomainLabel>, Vec<NodeId>>,
-    /// Number of groups that have found their server busy.
+    /// Number of groups that must wait because the best server for them is busy.
     waiting_count: usize,
     /// Groups that the plan moves or splits.
     planned: BTreeSet<GroupId>,
@@ -177,7 +182,7 @@ impl<'a> Planner<'a> {
         self.incoming.get(&node).copied().unwrap_or(0)
     }
 
-    /// The fullness of a server with `more` bytes.
+    /// The fullness of a server after it has received `more` bytes.
     fn fullness(&self, node: NodeId, more: u64) -> u64 {
         self.facts.takers.get(&node).map_or(u64::MAX, |space| space.fullness(self.kept(node) + more))
     }
@@ -205,7 +210,7 @@ impl<'a> Planner<'a> {
             .count()
     }
 
-    /// The job that needs a new stayer in `group` and is not paused, and the stayer to be replaced.
+    /// The most urgent unpaused job that needs a new stayer in `group`, and the stayer to replace, if any.
     fn vacancy(&self, group: &Group) -> Option<(Job, Option<NodeId>)> {
         let stayers = self.map.stayers(group);
         let is_short = stayers.len() < self.map.width(group.group.class());
@@ -219,15 +224,17 @@ impl<'a> Planner<'a> {
         all.filter(|(job, _)| !self.facts.orders.paused.contains(job)).min()
     }
 
-    /// True if the group has just its stayers, and all of them can take part in a move.
+    /// True if the group has its full width and no leavers, is not being copied, and all its members can take
+    /// part in a move.
     fn is_at_rest(&self, group: &Group) -> bool {
         group.members.len() == self.map.width(group.group.class())
             && !self.facts.copying.contains(&group.group)
             && group.members.iter().all(|node| self.facts.takers.contains_key(node))
     }
 
-    /// Takes evicted members out of an empty group whose class is too wide for the cluster. Otherwise a class
-    /// that was used once would keep servers from being removed. False if the group does not shrink.
+    /// Removes evicted members from an empty group whose class needs more servers than the cluster has.
+    /// Otherwise a class that was used once would prevent the removal of servers. Returns false if the group
+    /// does not shrink.
     fn shrink(&mut self, group: &Group) -> bool {
         let class = group.group.class();
         let stays = |node: &NodeId| {
@@ -274,8 +281,9 @@ impl<'a> Planner<'a> {
         if candidates.iter().any(|node| self.has_room(*node, step)) && self.split(group, step) {
             return;
         }
-        // A leaver needs no room, because it has the replicas. But it may have another shard; and if `old` is
-        // full too, the two servers would replace each other for ever.
+        // A leaver needs no room, because it still has the replicas. There are two exceptions. In a coded
+        // group, the leaver may have a different shard. And if `old` is full, two full servers would replace
+        // each other for ever.
         let needs_room =
             |node: NodeId| !is_leaver(node) || is_coded(group) || old.is_some_and(|old| self.is_full(old));
         let successor = old.and_then(|old| self.facts.orders.drains.get(&old)?.successor);
@@ -284,7 +292,8 @@ impl<'a> Planner<'a> {
         let is_busy = |node: NodeId| len > 0 && self.incoming(node) >= INCOMING_MAX;
         let best = fitting.min_by_key(|&node| {
             let (shares, fullness) = (self.neighbours(group, node, old), self.fullness(node, len));
-            // Only a repair is so urgent that its bytes may have to move a second time.
+            // A repair prefers any idle server with spare room to a busy, emptier one. Only a repair is
+            // urgent enough to risk moving its bytes a second time.
             let is_spare = job == Job::Repair && !is_busy(node) && fullness <= SPARE_FULLNESS_MAX;
             (shares, !is_leaver(node), Some(node) != successor, !is_spare, fullness, self.kept(node), node)
         });
@@ -313,7 +322,7 @@ impl<'a> Planner<'a> {
         if len <= step || block_count < 2 {
             return false;
         }
-        // Parts differ in size, so they aim at half a step.
+        // The parts will differ in size, so aim at half a step for each.
         let wanted = u8::try_from((2 * len).div_ceil(step).min(block_count)).unwrap_or(u8::MAX);
         self.plan.splits.push((group.group, wanted.min(UpkeepStep::PARTS_MAX)));
         self.planned.insert(group.group);
@@ -353,16 +362,17 @@ impl<'a> Planner<'a> {
             }
         }
         let mut targets = self.emptiest_first();
-        // After a split the groups are counted again, and its parts move first.
+        // Stop after a split: the next plan sees the sizes of the parts, and moves the parts first.
         while !self.is_complete() && self.plan.splits.is_empty() {
             let Some(&from) = targets.iter().rfind(|node| movable.contains_key(node)) else { return };
             if self.fullness(from, 0) <= self.fullness(targets[0], 0).saturating_add(GAP_MAX) {
                 return;
             }
-            // The emptiest server may be in all groups of `from`: then a server in between takes a group.
+            // Consider all emptier servers, because the emptiest one may already be in every group of `from`.
             let emptier =
                 targets.iter().take_while(|to| self.fullness(**to, 0) + GAP_MAX / 2 < self.fullness(from, 0));
-            // A rack with larger disks stays emptier for good, so each domain is judged only once.
+            // A rack with larger disks is always emptier, and may be unable to take any group. To save time,
+            // check that once for each domain, not for each server.
             let (groups, mut judged) = (&movable[&from], BTreeMap::new());
             let welcome = emptier.filter(|&&to| {
                 let takes_any = || groups.iter().any(|group| self.keeps_apart(group, from, to));
@@ -373,7 +383,7 @@ impl<'a> Planner<'a> {
                 movable.remove(&from);
                 continue;
             };
-            // Bytes that went to the second best server would have to move again.
+            // Wait for the best server: bytes sent to the second best would have to move again.
             if self.incoming(to) >= INCOMING_REBALANCED_MAX {
                 return;
             }
@@ -395,8 +405,8 @@ impl<'a> Planner<'a> {
         nodes
     }
 
-    /// The best of `groups` to move between two servers, and the most bytes of that move: the largest group
-    /// that needs no split, or else the smallest one.
+    /// Chooses which of `groups` moves from `from` to `to`: the largest group that needs no split, or else
+    /// the smallest group. Also returns the most bytes that this move may carry.
     fn offer(&self, groups: &[&'a Group], from: NodeId, to: NodeId) -> Option<(&'a Group, u64)> {
         let (source, target) = (self.facts.takers.get(&from)?, self.facts.takers.get(&to)?);
         let step = (source.total.min(target.total) / STEPS_PER_SERVER).max(BLOCK);

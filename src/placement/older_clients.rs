@@ -24,7 +24,8 @@ pub fn hide_classes(map: &mut ClusterMap) {
     for group in map.groups.values_mut().filter(|group| group.group.class() != StorageClass::DEFAULT) {
         let stand_in = stand_ins.next();
         group.group = stand_in.unwrap_or_default();
-        // No default group takes blocks. An entry that looked whole would keep the client from seeing that.
+        // Without a stand-in, no default group takes blocks. Add an unknown member, so that the client does
+        // not take this entry for a whole group and write to it.
         group.members.extend(stand_in.is_none().then_some(NOBODY));
     }
 }
