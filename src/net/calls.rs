@@ -29,7 +29,7 @@ struct Table {
     slots: Vec<Slot>,
     free: Vec<u32>,
     closed: bool,
-    /// When the sweeper will look next. `None`: it sleeps until a call wakes it.
+    /// The time of the next sweep for expired calls. `None`: the sweeper sleeps until a call wakes it.
     armed: Option<Instant>,
 }
 
@@ -53,7 +53,7 @@ enum State {
 pub(super) struct Begun {
     /// Its request id.
     pub(super) id: u64,
-    /// The sweeper would look only after the call's deadline, so it has to be woken now.
+    /// True if the sweeper must be woken, because its next sweep would come after this call's deadline.
     pub(super) arm: bool,
 }
 
@@ -164,7 +164,7 @@ impl Calls {
         was_waiting
     }
 
-    /// The calls whose deadline has passed, and when to look again (`None`: when the next call begins).
+    /// The calls whose deadline has passed, and the time of the next sweep (`None`: no call waits).
     pub(super) fn sweep(&self, now: Instant) -> (Vec<Expired>, Option<Instant>) {
         let mut table = self.table.lock();
         let mut expired = Vec::new();
@@ -184,7 +184,7 @@ impl Calls {
         (expired, next)
     }
 
-    /// When the sweeper will look next.
+    /// The time of the next sweep.
     pub(super) fn armed(&self) -> Option<Instant> {
         self.table.lock().armed
     }

@@ -43,8 +43,8 @@ pub struct ChannelOptions {
     pub in_flight_max: u32,
     /// The node that must answer; `None` accepts any node.
     pub node: Option<NodeId>,
-    /// The longest deadline that the peer is told. A caller may wait longer than that because the network is
-    /// slow, but the peer should not work longer than that on a request it has received.
+    /// The longest deadline that is sent to the peer. A caller may wait longer because the network is slow,
+    /// but the peer should not work longer on a request that it has received.
     pub told_max: Duration,
     /// Decides which failures of this peer are logged. Channels to the same peer share it.
     pub failures: Arc<Failures>,
@@ -85,7 +85,7 @@ pub struct Channel {
 #[derive(Debug)]
 struct Inner {
     shared: Arc<Shared>,
-    /// Ends with the last clone, and ends the connection.
+    /// The task that owns the connection. Dropping the last clone ends the task and the connection.
     connector: Task<()>,
 }
 
@@ -128,8 +128,8 @@ impl Channel {
         self.call_knowing(kind, meta, payload, None, deadline).await
     }
 
-    /// Like [`Channel::call`], for a request whose answer waits for something to happen. If the protocol
-    /// version of the peer has such requests, this one takes no place from other calls.
+    /// Like [`Channel::call`], for a request that the peer answers only after some event. If the peer's
+    /// protocol version supports such requests, they have their own window and do not block other calls.
     ///
     /// # Errors
     /// Those of [`Channel::call`].
@@ -240,7 +240,7 @@ impl Channel {
         }
     }
 
-    /// Awaits something that has to happen before the request is sent.
+    /// Awaits a step that precedes the sending of a request. On a timeout, the request has had no effect.
     async fn in_time<F: Future>(
         &self,
         until: Instant,
@@ -305,8 +305,8 @@ impl Channel {
         }
     }
 
-    /// True while more bytes wait for the peer than the network takes at once, and it took some within the
-    /// last `moment`. On a slow link the peer may not have received a request yet that has no answer.
+    /// True if the socket is backed up but has taken bytes within the last `moment`. On a slow link, an
+    /// unanswered request may then not have reached the peer yet.
     #[must_use]
     pub fn is_sending(&self, moment: Duration) -> bool {
         match &*self.inner.shared.standing.borrow() {
@@ -324,8 +324,8 @@ impl Channel {
         }
     }
 
-    /// True while a reply has arrived in part, and some of it within the last `moment`. On a slow link that
-    /// is most of the time.
+    /// True if a reply is partly received and bytes arrived within the last `moment`. On a slow link, this is
+    /// true most of the time.
     #[must_use]
     pub fn is_receiving(&self, moment: Duration) -> bool {
         match &*self.inner.shared.standing.borrow() {

@@ -1,5 +1,5 @@
-//! The task that keeps up the connection of a channel: connects, exchanges hellos, drives the connection, and
-//! begins again when it breaks.
+//! The task that maintains the connection of a channel. It connects, exchanges hellos, drives the connection,
+//! and reconnects when the connection breaks.
 //!
 //! ```text
 //!            a call               hello answered                 it breaks
@@ -32,20 +32,20 @@ use super::link::{Broken, Link, Outbox, Side};
 use super::pipe::Pipe;
 use super::{ChannelOptions, Reply, socket};
 
-/// A connection is broken if one side stops in the middle of a frame for this long. That is far longer than a
-/// pause of a working network, and far shorter than what an operator would call hanging.
+/// A connection counts as broken if one side stops in the middle of a frame for this long. A working network
+/// never pauses that long, and an operator would not yet call it a hang.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Wait after the first failed attempt to connect. It doubles after each further one, up to
 /// [`ChannelOptions::backoff_max`].
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
-/// Shortest time between two looks for expired calls. Deadlines are seconds long, so callers do not notice a
+/// Shortest time between two sweeps for expired calls. Deadlines are seconds long, so callers do not notice a
 /// few milliseconds.
 const SWEEP_GAP: Duration = Duration::from_millis(5);
 
 /// State of a channel.
 #[derive(Clone, Debug)]
 pub(super) enum Standing {
-    /// Not connected, and not tried lately.
+    /// Not connected, and no attempt is under way. The next call starts one.
     Idle,
     /// An attempt to connect is running; calls wait for it.
     Connecting,
@@ -80,23 +80,23 @@ pub(super) struct Connection {
     pub(super) outbox: Outbox,
     pub(super) calls: Calls,
     credits: Semaphore,
-    /// Places for requests that wait for something to happen.
+    /// The window for requests that the peer answers only after some event.
     waits: Semaphore,
     pub(super) rearm: Notify,
     pub(super) version: u16,
     /// When the last bytes arrived.
     heard: Mutex<Instant>,
-    /// The last bytes belong to a reply that has not arrived completely.
+    /// True if the last bytes received belong to an incomplete reply.
     is_amid: AtomicBool,
 }
 
 impl Connection {
-    /// The places from which a request takes one.
+    /// The window of requests in flight from which a request takes its credit.
     pub(super) fn window(&self, waits: bool) -> &Semaphore {
         if waits { &self.waits } else { &self.credits }
     }
 
-    /// True while a reply has arrived in part, and some of it within the last `moment`.
+    /// True if a reply is partly received and bytes arrived within the last `moment`.
     pub(super) fn is_receiving(&self, moment: Duration) -> bool {
         self.is_amid.load(Ordering::Relaxed) && self.heard.lock().elapsed() < moment
     }
@@ -162,7 +162,8 @@ pub(super) async fn run(shared: Arc<Shared>) {
                 shared.wanted.store(false, Ordering::Relaxed);
                 shared.standing.send_replace(Standing::Down(error));
                 pause(&shared, &mut backoff).await;
-                // Consensus keeps trying: it has few peers, and needs each as soon as it is back.
+                // A consensus channel keeps trying even without calls: raft has few peers, and needs each as
+                // soon as it is back.
                 if !shared.wanted.swap(false, Ordering::Relaxed) && shared.class != Class::Consensus {
                     shared.standing.send_replace(Standing::Idle);
                 }
@@ -188,7 +189,8 @@ async fn attempt(shared: &Shared) -> Result<(Link, Arc<Connection>, Option<Shown
     };
     let began = now();
     let (pipe, shown) = timeout(bound, open(shared)).await.map_err(late)??;
-    // A handshake takes round trips of its own, and shows that the peer is alive.
+    // A TLS handshake costs extra round trips and shows that the peer is alive, so the hellos then get the
+    // full timeout again.
     let left = if shown.is_some() { bound } else { bound.saturating_sub(began.elapsed()) };
     let (link, connection) = timeout(left, greet(shared, pipe)).await.map_err(late)??;
     Ok((link, connection, shown))
@@ -256,7 +258,8 @@ async fn greet(shared: &Shared, pipe: Pipe) -> Result<(Link, Arc<Connection>), R
     Ok((link, Arc::new(connection)))
 }
 
-/// Checks the hello of the server, as the server checked ours, and remembers who the server is.
+/// Checks the server's hello by the rules that the server applied to ours, and records the server's identity.
+/// Returns the agreed protocol version.
 fn admit(shared: &Shared, server: &Hello) -> Result<u16, RpcError> {
     let mut hello = shared.hello.lock();
     let version = server.admit(&hello)?;
@@ -286,7 +289,8 @@ async fn drive(shared: &Shared, link: &mut Link, connection: &Connection, shown:
     }
 }
 
-/// Fails the calls whose deadline has passed. Ends when the peer is completely silent.
+/// Fails the calls whose deadline has passed. Returns if a call expires and the peer has been silent for
+/// `silence_timeout`.
 async fn sweep(shared: &Shared, connection: &Connection) -> Broken {
     let silence = shared.options.silence_timeout;
     let mut wakers = Vec::new();
@@ -321,7 +325,7 @@ async fn sweep(shared: &Shared, connection: &Connection) -> Broken {
             return Broken::Stalled(silence);
         }
         if any {
-            // Calls whose deadlines lie close together expire in the same look.
+            // The pause lets calls with nearly the same deadline expire in one sweep.
             sleep(SWEEP_GAP).await;
         }
     }

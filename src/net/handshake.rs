@@ -151,7 +151,7 @@ impl Handshake<'_> {
         }
     }
 
-    /// Takes exactly one record, because what follows the last one may not be TLS.
+    /// Reads exactly one TLS record, because the bytes after the last record of the handshake may not be TLS.
     async fn receive(&mut self) -> Result<(), Failed> {
         let header = self.pipe.peek(RECORD_HEADER_LEN).await?;
         if self.received == 0 && header.starts_with(&MAGIC) {
@@ -176,7 +176,8 @@ impl Handshake<'_> {
         Ok(())
     }
 
-    /// Only root can open a Unix socket of a server, and nobody can listen in: the frames need no cipher.
+    /// Turns on encryption, except on a Unix socket: only root can open that socket, and nobody can listen
+    /// in.
     fn finish(self) {
         if !self.pipe.is_local {
             self.pipe.encrypt(self.tls);

@@ -29,27 +29,26 @@ use crate::wire::frame::{Decoder, Frame, FrameError, HEADER_LEN, Header};
 
 use super::pipe::Pipe;
 
-/// Room for a read. Small frames are slices of it. 64 KiB is what a loopback socket delivers at once.
+/// Size of a read buffer. Small frames are slices of this buffer. A loopback socket delivers 64 KiB at once.
 const READ_LEN: usize = 64 << 10;
 /// If a buffer has less room than this, the next read gets a new one.
 const READ_ROOM_MIN: usize = 4 << 10;
 /// Parts up to this length are copied into one buffer with their neighbours; longer parts are sent without a
 /// copy. Copying 8 KiB costs less than one more slice in a vectored write.
 const PACKED_LEN_MAX: usize = 8 << 10;
-/// How long a connection may hand over frames before the other connections of its thread get their turn.
-/// Requests are answered where they are read, and one read may bring hundreds of them.
+/// How long a connection may dispatch frames before it yields to the other connections of its thread.
+/// Handlers start in the task that reads the requests, and one read may bring hundreds of requests.
 const TURN: Duration = Duration::from_millis(2);
 /// Most slices in one vectored write. Linux takes 1024; this many are enough for the blocks of 32 frames.
 const SLICES_MAX: usize = 64;
 
-/// Frames that wait to be sent. Any task may push. The serving end accepts no further request while more than
-/// a limit waits here, so the outbox holds at most that much, plus the replies to requests that were in
-/// flight then.
+/// Frames that wait to be sent. Any task may push. A server stops reading requests while the outbox exceeds a
+/// limit. So the outbox holds at most that limit, plus the replies to requests already in flight.
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     queue: Mutex<Queue>,
     waker: AtomicWaker,
-    /// The last time the socket took bytes while more were waiting than it could take.
+    /// The last time the socket took bytes while it was backed up.
     lagging: Mutex<Option<Instant>>,
     /// Number of bytes that the socket has taken.
     taken: AtomicU64,
@@ -60,7 +59,7 @@ struct Queue {
     full: Vec<Bytes>,
     packing: BytesMut,
     byte_count: usize,
-    /// Number of bytes that waited here earlier and were handed to the link.
+    /// Total number of bytes that were handed to the link.
     passed: u64,
 }
 
@@ -109,8 +108,7 @@ impl Outbox {
         self.queue.lock().byte_count
     }
 
-    /// True if more bytes were waiting than the socket takes at once, and it took some within the last
-    /// `moment`.
+    /// True if the socket was backed up but took bytes within the last `moment`.
     pub(super) fn is_moving(&self, moment: Duration) -> bool {
         self.lagging.lock().is_some_and(|at| at.elapsed() < moment)
     }
@@ -135,14 +133,14 @@ pub(super) trait Side {
     /// Takes one frame that has arrived.
     fn frame(&mut self, frame: Frame) -> Result<(), FrameError>;
 
-    /// All frames of one read have been handed over.
+    /// Called after all frames of one read have been passed to `frame`.
     fn batch_end(&mut self) {}
 
-    /// A read brought `_len` bytes. `_is_amid`: the last of them belong to a frame that has not arrived
-    /// completely.
+    /// Called after a read of `_len` bytes. `_is_amid` is true if the last bytes belong to an incomplete
+    /// frame.
     fn received(&mut self, _len: usize, _is_amid: bool) {}
 
-    /// Continues work that waits in the task of the link. Ready when it has pushed something.
+    /// Polls the handlers that run in the task of the link. Returns `Ready` if they have pushed a frame.
     fn poll(&mut self, _cx: &mut Context<'_>) -> Poll<()> {
         Poll::Pending
     }
@@ -173,7 +171,7 @@ pub(super) enum Broken {
         /// The id of the request, if known.
         id: Option<u64>,
     },
-    /// The peer stopped in the middle of a frame, or takes nothing from us.
+    /// The peer stopped in the middle of a frame, or stopped reading.
     #[error("no progress for {0:?}")]
     Stalled(Duration),
     /// The key of one end was replaced or revoked, or has expired.
@@ -188,8 +186,8 @@ enum Event {
     Tick,
 }
 
-/// The body of a large frame while it arrives. It has its own memory, in which the payload lies in pages as
-/// it will in its file, so that it can be written past the page cache without a copy.
+/// The body of a large frame while it arrives. In its buffer, the payload has the same page alignment as it
+/// will have in its file, so direct I/O can write the payload without a copy.
 struct Body {
     memory: Buffer,
     filled: usize,
@@ -203,21 +201,21 @@ pub(super) struct Link {
     decoder: Decoder,
     writing: VecDeque<Bytes>,
     writing_bytes: usize,
-    /// Nothing is read while more bytes than this wait to be sent: a peer that takes no replies gets no new
-    /// ones.
+    /// Reading pauses while more bytes than this wait to be sent. So a peer that reads no replies cannot
+    /// cause new ones.
     pause_above: usize,
     stall: Duration,
-    /// Where in a page of memory the payload of a large frame begins.
+    /// The offset within a memory page at which the payload of a large frame begins.
     page_offset: usize,
     ticks: Interval,
     read_at: Instant,
     written_at: Instant,
     reading: bool,
-    /// The outbox was told that the socket cannot take everything at once.
+    /// True if the socket was backed up, and `Outbox::lagging` has recorded that.
     lagging: bool,
     paused: bool,
-    /// `input` may hold complete frames. They were not handed over because too much waits to be sent, or
-    /// because other connections had their turn.
+    /// True if `input` may hold complete frames that were not dispatched, because too much waits to be sent
+    /// or because this connection's turn was over.
     holds_frames: bool,
 }
 
@@ -296,7 +294,7 @@ impl Link {
         self.dispatch(outbox, side)?;
         loop {
             if self.holds_frames && !self.is_backed_up(outbox) {
-                // The other connections of this thread get their turn, then the work that waits here.
+                // Yield to the other connections of this thread, then poll the handlers of this one.
                 yield_now().await;
                 // Whether or not `side` has pushed something, the outbox is written below.
                 let _ = std::future::poll_fn(|cx| Poll::Ready(side.poll(cx))).await;
@@ -318,8 +316,8 @@ impl Link {
                     self.flush_some(outbox).await?;
                 }
                 Event::Queued => {
-                    // The first task that pushed has woken this one; tasks that were woken with it will push
-                    // next. After one turn for them a single write sends everything.
+                    // The first task that pushed has woken this task, and other tasks are about to push too.
+                    // Yield once, so that a single write sends all their frames.
                     if side.expects_more() {
                         yield_now().await;
                         // Whether or not `side` has pushed something, the outbox is written below.
@@ -370,8 +368,8 @@ impl Link {
         self.ticks.poll_tick(cx).map(|_| Ok(Event::Tick))
     }
 
-    /// True if too much waits to be sent. The calling end never pauses: if both ends waited for the other one
-    /// to read, neither would.
+    /// True if too many bytes wait to be sent. Always false at the calling end: if both ends stopped reading
+    /// until the other one reads, they would deadlock.
     fn is_backed_up(&self, outbox: &Outbox) -> bool {
         self.pause_above != usize::MAX && self.writing_bytes + outbox.byte_count() > self.pause_above
     }
@@ -440,7 +438,7 @@ impl Link {
                 }
             }
         }
-        // The frames before a bad one were good, so their batch is completed.
+        // Complete the batch even after a bad frame, because the frames before it were good.
         side.batch_end();
         outcome
     }

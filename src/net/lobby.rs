@@ -1,8 +1,8 @@
 //! [`Lobby`]: the connections that have not shown a key yet.
 //!
-//! Holds: their number is limited, and they take no place from connections that have shown one. A newcomer
-//! always gets in: it displaces the oldest connection of the address that has the most. So handshakes that
-//! are held open keep nobody out.
+//! Holds: their number is limited, and they take no place from connections that have shown a key. A new
+//! connection always gets in: it displaces the oldest connection of the address that has the most. So a peer
+//! cannot lock others out by leaving handshakes unfinished.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -22,7 +22,8 @@ const CLIENTS_MAX: usize = 1024;
 const OTHERS: &str = "(other clients)";
 /// Most clients in a status, which servers send to each other every second while somebody looks.
 const LISTED_MAX: usize = 100;
-/// A client stays in the table this long after it has left, so that people see short commands too.
+/// A client stays in the table this long after it has left, so that the status also shows short-lived
+/// commands.
 const LINGER: Duration = Duration::from_secs(30);
 /// Shortest time over which rates are computed.
 const RATE_SPAN: Duration = Duration::from_secs(1);
@@ -158,8 +159,8 @@ impl Drop for Account {
     }
 }
 
-/// One request. It is counted when this is dropped, so that the slowest requests count too: those that their
-/// callers gave up.
+/// Times one request. The time is recorded on drop, so that it includes the slowest requests, which their
+/// callers have cancelled.
 pub(super) struct Stopwatch {
     account: Arc<Account>,
     kind: RequestKind,
@@ -167,7 +168,7 @@ pub(super) struct Stopwatch {
 }
 
 impl Stopwatch {
-    /// Ends the request. `moved`: its bytes of blocks; none if it failed.
+    /// Ends the request. `moved` is the number of block bytes that it transferred, or `None` if it failed.
     pub(super) fn stop(self, moved: Option<usize>) {
         let (Account { meter, counters, .. }, index) = (&*self.account, self.kind as usize);
         match (moved, self.kind) {

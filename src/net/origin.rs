@@ -27,7 +27,7 @@ use super::server::Shared;
 /// Every fourth place is kept for connections that hold few places, and every fourth connection for addresses
 /// that have few connections.
 const KEPT: usize = 4;
-/// After a pause, the clients of an address may begin as many requests at once as their rate allows in this
+/// After a pause, the clients of an address may send a burst: as many requests as their rate allows in this
 /// time.
 const BURST: Duration = Duration::from_secs(1);
 /// When more addresses than this are known, each new one makes the table forget those without connections.
@@ -63,7 +63,7 @@ impl Origins {
         let mut origins = self.0.lock();
         if let Some(origin) = origins.get_mut(&address) {
             origin.connections -= 1;
-            // An address that has run ahead of its rate is not forgotten with its last connection.
+            // Keep an address that has a rate to obey, even after its last connection has ended.
             if origin.connections == 0 && origin.due.is_none() {
                 origins.remove(&address);
             }
@@ -149,7 +149,7 @@ impl Place {
     }
 }
 
-/// True if only the part is left that is kept for connections that hold few.
+/// True if only the last quarter is free, which is kept for connections that hold few places.
 fn above_kept(taken: usize, max: usize) -> bool {
     taken >= max - max / KEPT
 }

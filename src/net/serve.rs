@@ -52,8 +52,8 @@ const FAREWELL_TIMEOUT: Duration = Duration::from_millis(500);
 /// busy.
 const BACKLOG_MAX: usize = 16 << 20;
 
-/// Tells a client that the server has too many connections. `None`: too many are being told so, and this
-/// client only sees that the connection ends.
+/// Tells a client that the server has too many connections. Returns `None` if too many refusals are already
+/// under way; this client then only sees its connection end.
 pub(super) fn refuse(pipe: Pipe, shared: &Arc<Shared>) -> Option<impl Future<Output = ()> + use<>> {
     let place = Counted::below(REFUSED_MAX, shared, |s| &s.refused)?;
     let busy = RpcError::Busy { peer: shared.address.clone() };
@@ -309,8 +309,8 @@ enum Admitted {
     Waits(#[expect(dead_code, reason = "counts while it lives")] Counted),
 }
 
-/// A payload that keeps the place of its request until it has been sent: a client that takes its blocks
-/// slowly cannot ask for ever more of them.
+/// A payload that holds the place of its request until the payload is sent. So a client that reads its blocks
+/// slowly cannot request an unlimited number of them.
 struct Held {
     payload: Bytes,
     _place: Place,
@@ -425,8 +425,8 @@ impl<H: Handler> Side for Callee<H> {
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let mut pushed = Poll::Pending;
-        // For a client that takes no replies no new ones are made. Its handlers continue when the queued
-        // replies are sent.
+        // Produce no new replies for a client that reads none. Its handlers continue when the queued replies
+        // are sent.
         while self.outbox.byte_count() <= BACKLOG_MAX
             && let Poll::Ready(Some((request, outcome))) = self.waiting.poll_next_unpin(cx)
         {
@@ -493,8 +493,8 @@ impl<H: Handler> Callee<H> {
         }
     }
 
-    /// None for a request that is not counted. How long a request waits for a lock or a recall says nothing
-    /// about the server.
+    /// The stopwatch of a request; `None` if the request is not counted. Requests that wait for a lock or a
+    /// recall are not counted, because their duration says nothing about the server.
     fn stopwatch(&self, request: &Request, waits: bool) -> Option<Stopwatch> {
         let account = self.account.as_ref().filter(|_| !waits)?;
         Some(account.time(RequestKind::of(request.kind, &request.meta)?, self.read_at?))
@@ -535,7 +535,7 @@ impl<H: Handler> Callee<H> {
             })
             .catch_unwind(),
         );
-        // If the handler has to wait, it is polled again soon, with a waker that works.
+        // A no-op waker is enough here: a handler that has to wait is polled again soon, with a real waker.
         if let Poll::Ready(outcome) = answer.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             if answered {
                 push_answer(&self.outbox, version, kind, id, hold(survive(outcome, kind), place));

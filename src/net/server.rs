@@ -32,8 +32,8 @@ use super::{Reply, serve, socket};
 /// A client that acknowledges nothing for this long counts as gone, so that nothing waits for its locks and
 /// leases.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Most surplus connections that are told at the same time that there are too many. Each takes a second and
-/// some memory.
+/// Most surplus connections that are being refused with Busy at one time. Each refusal takes up to a second
+/// and some memory.
 pub(super) const REFUSED_MAX: usize = 64;
 /// Most connections that have not shown a key yet: as many as may wait to be accepted. Each takes some KiB.
 const LOBBY_MAX: usize = super::BACKLOG as usize;
@@ -152,7 +152,7 @@ pub(super) struct Shared {
     /// Requests that wait for something to happen.
     pub(super) waits: AtomicUsize,
     pub(super) connections: AtomicUsize,
-    /// Connections that are only told that there are too many.
+    /// Surplus connections that are being refused with Busy.
     pub(super) refused: AtomicUsize,
     /// Decides which failed accepts and refused connections are logged.
     pub(super) failures: Failures,

@@ -18,8 +18,8 @@ use crate::types::NodeAddress;
 use super::stream::{Listener, Stream};
 use super::{BACKLOG, local};
 
-/// Longest wait for the resolver when a name ends in `.localhost`. Only a resolver on this machine can know
-/// such a name, and the rest of the time for a connection must suffice to make it.
+/// Longest wait for the resolver when a name ends in `.localhost`. It is short because only a local resolver
+/// can know such a name, and because enough of the connect timeout must remain for connecting.
 const LOCAL_LOOKUP_MAX: Duration = Duration::from_millis(400);
 
 /// A name that ends in `.localhost` means this machine (RFC 6761), also where the resolver does not know
@@ -130,7 +130,7 @@ fn bind(address: SocketAddr, unix_socket: bool) -> io::Result<Listener> {
     // Lets a restarted server bind its port although old connections still linger.
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
-    // The Unix socket comes first: a client that connects over TCP stays there.
+    // Listen on the Unix socket first: a local client that has fallen back to TCP keeps that connection.
     let beside = if unix_socket { local::listen(socket.local_addr()?) } else { None };
     Ok(Listener::Real { beside, tcp: socket.listen(BACKLOG.into())? })
 }

@@ -3,9 +3,9 @@
 //! Holds: only this process's user can write to the directory; no client can connect before the permissions
 //! of the file are set; the file is removed with its listener, and the file of a killed process is replaced.
 //!
-//! A client can send file descriptors along with its bytes. The kernel closes those that are not taken when
-//! the stream is read or closed, and the client decides how long that lasts (`SO_LINGER`). So a socket that
-//! is open to all users must be read and closed where nothing else has to wait.
+//! A client can send file descriptors along with its bytes. The kernel closes unclaimed descriptors when the
+//! stream is read or closed, and the client controls how long that close blocks (`SO_LINGER`). So a socket
+//! that is open to all users must be read and closed where blocking delays nothing else.
 
 use std::fs;
 use std::io;

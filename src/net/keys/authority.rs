@@ -27,8 +27,8 @@ const HOST_LEN_MAX: usize = 253;
 pub struct Authority {
     /// The authority's own certificate. All certificates here are PEM.
     own: String,
-    /// While this authority replaces an old one: this one's certificate, signed by the old one; and the old
-    /// one's own certificate.
+    /// Set while this authority replaces an old one. First this authority's certificate, signed by the old
+    /// authority; then the old authority's own certificate.
     former: Option<(String, String)>,
     issuer: Issuer<'static, KeyPair>,
 }

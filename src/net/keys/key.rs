@@ -20,7 +20,7 @@ use crate::types::{KeyInfo, KeyRole, KeySerial};
 use super::contents::{Contents, explain};
 use super::file::{KeyError, read_secret};
 
-/// Time between two looks at the file, and at the key of each peer.
+/// Time between two checks of the key file and of each peer's key.
 const LOOK_PERIOD: Duration = Duration::from_secs(1);
 /// Longest wait for the file: a small part of the time in which a connection has to be made.
 const READ_PATIENCE: Duration = Duration::from_millis(100);
@@ -104,8 +104,8 @@ impl Key {
         Self { shared: Arc::new(shared), allows_keyless: false }
     }
 
-    /// If `allows`, the holder also talks to peers without a key. That lets a running cluster move over to
-    /// keys, and protects nothing yet.
+    /// If `allows`, the holder also talks to peers without a key. This lets a running cluster switch to keys,
+    /// but gives no protection while it is set.
     #[must_use]
     pub fn allowing_keyless(self, allows: bool) -> Self {
         Self { allows_keyless: allows, ..self }
@@ -202,8 +202,8 @@ impl Key {
         Ok(())
     }
 
-    /// Waits until a connection to `peer` must end, and returns the reason. `since` are the contents with
-    /// which the connection began: a changed file ends all connections, so that both ends check the new key.
+    /// Waits until a connection to `peer` must end, and returns the reason. `since` is the key file as it was
+    /// when the connection began: a changed file ends all connections, so that both ends check the new key.
     pub(in crate::net) async fn outlived(&self, since: &Arc<Contents>, peer: &KeyInfo) -> String {
         loop {
             sleep(LOOK_PERIOD).await;

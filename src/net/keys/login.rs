@@ -29,8 +29,8 @@ struct Token {
     chain: Vec<Vec<u8>>,
 }
 
-/// The text that a key signs for a token. What TLS signs begins with spaces, so a signature for one purpose
-/// is useless for the other.
+/// The text that a key signs for a token. The data that TLS signs begins with spaces, so a signature for one
+/// purpose is useless for the other.
 fn message(until: Timestamp) -> Vec<u8> {
     format!("POHMELFS login until {}", until.0).into_bytes()
 }
@@ -44,7 +44,7 @@ fn sees_all(info: &KeyInfo) -> Result<(), KeyError> {
 }
 
 impl Key {
-    /// A token that HTTP accepts `until` then.
+    /// A login token that the HTTP routes accept until the time `until`.
     ///
     /// # Errors
     /// This key may not see all files.

@@ -54,7 +54,8 @@ pub(super) struct End {
     pub(super) silence: u64,
     /// When the other end last gave a sign of life.
     pub(super) heard: u64,
-    /// When the oldest bytes were sent that were delivered, but whose acknowledgement could not come back.
+    /// The send time of the oldest bytes that were delivered but not acknowledged, because the way back is
+    /// cut.
     pub(super) unacknowledged: Option<u64>,
     pub(super) reader: Option<Waker>,
     pub(super) writer: Option<Waker>,
