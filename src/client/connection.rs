@@ -39,10 +39,11 @@ use super::owner::Ownership;
 use super::records::KeptRecords;
 use super::tokens::Tokens;
 
-/// Pause before an update is sent again that the cluster has put off ([`FsError::TooManyInFlight`]).
+/// Pause before the client resends an update that the cluster has deferred ([`FsError::TooManyInFlight`]).
 const NO_ROOM_PAUSE: Duration = Duration::from_millis(20);
 
-/// Pause between two questions to a new cluster, whose first leader needs a few fsyncs to found it.
+/// Pause between two requests for the map of a new cluster. The first leader needs a few fsyncs to found the
+/// cluster.
 const FOUNDING_PAUSE: Duration = Duration::from_millis(100);
 
 /// Pause between two rounds of attempts of an update without a deadline.
@@ -281,7 +282,8 @@ impl Core {
         Ok((answer.result?, answer.as_of))
     }
 
-    /// As [`Core::query_since`], but the answer may lack unpublished writes, and the changes of owners.
+    /// As [`Core::query_since`], but recalls nothing: the answer may lack unpublished writes, and changes
+    /// that owners have not sent yet.
     ///
     /// # Errors
     /// When there was no answer before the deadline.
@@ -298,8 +300,9 @@ impl Core {
             return Ok(Answer { result, epoch: self.epoch(), as_of: None, claims: Vec::new() });
         }
         let mut question = Question { cred, query: query.clone(), epoch: self.epoch(), since };
-        // `LockWaits` is answered only after an event, long after the witnesses: comparing their log ends
-        // would prove nothing. For a confined key, the server proves by itself that its state is new.
+        // Use a majority read, with two exceptions. `LockWaits` is answered only after an event, long after
+        // the witnesses have answered, so comparing their log ends would prove nothing. And for a confined
+        // key, the server itself proves that its state is current.
         while !matches!(question.query, Query::LockWaits { .. }) && !self.tokens.is_confined() {
             let beside = self.beside.ask(&self.servers, deadline, &question).await;
             if beside.suspects {
@@ -449,7 +452,8 @@ impl Core {
                         let reason = FsError::TooManyInFlight.to_string();
                         return Err(put_off(reason, began, ticket.applied()));
                     }
-                    // A claim may wait long, and an unanswered id would hold up the whole session meanwhile.
+                    // Do not resend a claim under this request id: a claim may wait long, and an unanswered
+                    // id would hold up the whole session meanwhile.
                     if ticket.is_claim() {
                         return Err(FsError::TooManyInFlight.into());
                     }
@@ -605,7 +609,7 @@ fn label(text: &str) -> String {
     text[..end].to_owned()
 }
 
-/// The error of a call that the cluster has put off until its deadline.
+/// The error of a call that the cluster kept deferring until the call's deadline.
 pub(super) fn put_off(reason: String, began: Instant, applied: Applied) -> ClientError {
     let last = Box::new(RpcError::NotReady { reason });
     ClientError::Rpc { last, attempts: 1, after: began.elapsed(), applied }

@@ -128,7 +128,7 @@ impl Client {
         Ok(Self { _owner: Arc::new(Owner(core.clone())), core, cred, umask: 0 })
     }
 
-    /// The key that it shows, if it has one.
+    /// The client's key, if it has one.
     #[must_use]
     pub fn key(&self) -> Option<&Key> {
         self.core.servers.key.as_ref()
@@ -184,7 +184,7 @@ impl Client {
         self.core.sectors.usage()
     }
 
-    /// How the records are used that this client keeps to answer questions about names and attributes by
+    /// Statistics of the cached records, from which this client answers queries about names and attributes by
     /// itself.
     #[must_use]
     pub fn record_use(&self) -> RecordUse {

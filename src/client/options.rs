@@ -42,7 +42,7 @@ pub struct ClientOptions {
     /// allowed.
     pub memory_max: usize,
     /// Most dirty bytes of all files together; above this limit they are uploaded at once. (Each file may
-    /// hold up to 64 KiB in addition, which are not worth a block.)
+    /// hold up to 64 KiB in addition, because fewer bytes are not worth a block.)
     pub dirty_max: usize,
     /// Most bytes that are read ahead for all sequential readers together. One block is always allowed.
     pub read_ahead_max: usize,

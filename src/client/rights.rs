@@ -88,7 +88,7 @@ pub(super) async fn renew(core: Arc<Core>, stop: StopSignal) {
         tokio::select! {
             // Nothing is lost: the client ends too.
             () = stop.stopped() => return,
-            // The keep-alives warn of servers that do not answer.
+            // Only a debug line: the keep-alive worker already warns of servers that do not answer.
             renewed = round => if let Err(error) = renewed {
                 tracing::debug!(%error, "tokens not renewed");
             },
@@ -121,8 +121,8 @@ impl Client {
         Ok(self.trust().await?.revoked)
     }
 
-    /// Replaces the key that signs tokens, as the cluster does every hour. A token ends with the second
-    /// replacement; running clients renew theirs within a few seconds of the first.
+    /// Replaces the key that signs tokens, as the cluster does every hour. A token stays valid until the
+    /// second replacement; running clients renew their tokens within a few seconds of the first.
     ///
     /// # Errors
     /// Those of [`Client::revoke_key`].

@@ -15,7 +15,7 @@ use crate::wire::needs::{Need, uses_of};
 use crate::wire::rights::{Denial, RightsRequest, attach};
 
 /// Most tokens of files and blocks that are kept: about 30 MB. Beyond that the older half is dropped, except
-/// for the tokens of open files. A lookup or a read earns a dropped token again.
+/// for the tokens of open files. The next lookup or read fetches a dropped token again.
 const KEPT_MAX: usize = 131_072;
 /// Sessions whose tokens are kept. An open file may still read unpublished blocks of an earlier session.
 const SESSIONS_MAX: usize = 4;
@@ -48,7 +48,8 @@ impl Tokens {
         Self { key: key.filter(|key| key.role == KeyRole::Client), ..Self::default() }
     }
 
-    /// True if the key is bound to a directory or to users. Then the cluster lends no records.
+    /// True if the key is bound to a directory or to users. The cluster then gives this client no records to
+    /// cache.
     pub(super) fn is_confined(&self) -> bool {
         self.key.as_deref().is_some_and(KeyInfo::is_confined)
     }
@@ -145,7 +146,7 @@ impl Tokens {
         }
     }
 
-    /// Drops the tokens that have ended or are too many. Returns those of files that should be renewed.
+    /// Drops expired and surplus tokens. Returns the tokens of files that are due for renewal.
     pub(super) fn tidy(&self, is_open: impl Fn(InodeId) -> bool) -> Vec<Token> {
         let Kept { told, arrivals, generation, .. } = &mut *self.kept.lock();
         let oldest = if told.len() > KEPT_MAX { *arrivals - KEPT_MAX / 2 } else { 0 };
@@ -157,7 +158,7 @@ impl Tokens {
         told.values().map(|(token, _)| *token).filter(is_due).collect()
     }
 
-    /// Makes `tokens` go with the next requests for the token of a session.
+    /// Sets the tokens to renew. They are attached to the next requests for the token of a session.
     pub(super) fn set_renewing(&self, tokens: &[Token]) {
         self.kept.lock().renewing = tokens.to_vec();
     }

@@ -48,7 +48,8 @@ struct Record {
     /// Moving average of the bytes that a get returned; 0 before the first.
     get_len: u32,
     avoid_until: Option<Instant>,
-    /// The server had no room. Until then other servers get the new blocks; reads still use this one.
+    /// Set when the server had no room. Until this time other servers get the new blocks; reads still use
+    /// this server.
     full_until: Option<Instant>,
 }
 
@@ -88,7 +89,7 @@ impl DataServer {
         timeout: Duration,
     ) -> Result<Answer, RpcError> {
         let meta = self.tokens.encode(request)?;
-        // The checksum of a block is that of the frame it travels in.
+        // The checksum of a block is also the payload checksum of its frame, so it is not computed again.
         let known = if let DataRequest::Put { checksum, .. } = request { Some(checksum.0) } else { None };
         let answer = self.channel.call_knowing(kind::DATA, meta, payload, known, timeout).await;
         let Reply { meta, payload, payload_crc } = answer.inspect_err(|e| self.tokens.refused(request, e))?;
@@ -178,14 +179,14 @@ impl Awaited {
     pub(super) fn new(server: Arc<DataServer>, len: u32) -> Self {
         let len = u64::from(len);
         let before = server.awaited_len.fetch_add(len, Ordering::Relaxed);
-        // Twice as many bytes may arrive before: replies to requests that were given up arrive too.
+        // Allow for twice the awaited bytes, because replies to cancelled requests arrive too.
         let due = server.channel.received_len() + 2 * (before + len);
         Self { server, len, due }
     }
 
-    /// True if the network delays the bytes, and not the server. On a slow link some reply is always
-    /// arriving, and each waits for those before it. But if later replies have overtaken this one, the server
-    /// holds it back.
+    /// True if the bytes are late because the network is slow, not the server. On a slow link some reply is
+    /// always arriving, and each reply queues after the earlier ones. But if later replies have overtaken
+    /// this one, the server is the cause.
     pub(super) fn is_coming(&self) -> bool {
         let channel = &self.server.channel;
         channel.is_receiving(MOVING_GAP) && channel.received_len() < self.due
@@ -209,9 +210,9 @@ pub(super) struct Leaving {
 /// The progress of a block's upload when [`Leaving::is_coming`] was last called.
 #[derive(Debug, Default)]
 struct Way {
-    /// The block has left when the network has taken this many bytes: all that were queued at the first call.
-    /// Bytes queued later do not count. Otherwise blocks that are sent again and again to a hanging server
-    /// would make each other look as if they moved.
+    /// The block has left this machine when the socket has taken this many bytes: all that were queued at the
+    /// first call. Bytes queued later do not count. Otherwise repeated sends to a hanging server would make
+    /// the earlier blocks look as if they were still moving.
     due: Option<u64>,
     /// At the last call the block had not left yet.
     is_here: bool,
@@ -223,7 +224,7 @@ impl Leaving {
         Self { server, began: runtime::now(), way: Way::default() }
     }
 
-    /// True if the network delays the block, and not the server. Call this after each `pause`.
+    /// True if the block is late because the network is slow, not the server. Call this after each `pause`.
     pub(super) fn is_coming(&mut self, pause: Duration) -> bool {
         // The first bytes do not count: even a server that hangs takes some of them.
         let moment = self.began.elapsed().saturating_sub(pause / 4).min(pause * 3 / 4);
@@ -239,14 +240,14 @@ impl Leaving {
 }
 
 impl Way {
-    /// True if the block is still on its way, given how many bytes were queued and taken so far, and whether
-    /// any move.
+    /// True if the block is still on its way. `pushed` and `taken` count the bytes that were queued and that
+    /// the socket has taken; `moves` is true if the socket took bytes lately.
     fn look(&mut self, pushed: u64, taken: u64, moves: bool) -> bool {
         let is_first = self.due.is_none();
         let is_here = taken < *self.due.get_or_insert(pushed);
         let was_here = std::mem::replace(&mut self.is_here, is_here);
         // A block that has left since the last call must still arrive and be stored, so it gets one more
-        // pause. At the first call nobody can tell whether this block has left.
+        // pause. At the first call, it is unknown whether this block has left.
         if is_here || is_first { moves } else { was_here }
     }
 }

@@ -23,8 +23,8 @@ use super::data_servers::{Answer, Awaited, DataServer, MOVING_GAP, MOVING_MAX, W
 
 /// Hedge delay when the usual time of the first replica is unknown: after it a second replica is asked too.
 const HEDGE_UNKNOWN: Duration = Duration::from_millis(500);
-/// Otherwise the hedge delay is four times the usual time, within these bounds. If it were shorter, noise
-/// would double the load; if it were longer, readers would wait for nothing.
+/// Bounds of the hedge delay, which is four times the usual time if that is known. With a shorter delay,
+/// noise would double the load; with a longer one, readers would wait needlessly.
 const HEDGE_MIN: Duration = Duration::from_millis(100);
 const HEDGE_MAX: Duration = Duration::from_secs(1);
 /// Longest wait for a server that sends nothing.
@@ -47,9 +47,9 @@ fn hedge_after(usual: Option<Duration>) -> Duration {
     usual.map_or(HEDGE_UNKNOWN, |usual| (usual * 4).clamp(HEDGE_MIN, HEDGE_MAX))
 }
 
-/// How long to wait before another replica is asked although bytes are arriving. `usual` is the time that
-/// this other replica needs for the same length: if the link is slow to all servers, that is long too. While
-/// it is unknown, a slow link is the most likely reason.
+/// How long to wait before another replica is asked although bytes are arriving. `usual` is the time that the
+/// other replica needs for the same length, so the wait is long if the link is slow to all servers. If
+/// `usual` is unknown, assume a slow link.
 fn overtake_after(usual: Option<Duration>) -> Duration {
     usual.map_or(ATTEMPT_TIMEOUT, |usual| (usual * 4).max(HEDGE_MAX))
 }
@@ -166,9 +166,9 @@ impl Core {
         };
         let mut running = FuturesUnordered::new();
         let mut silent: Vec<Awaited> = Vec::new();
-        // `pause` is the time until the next look at what has arrived, `patience` the time until the read is
-        // given up. Both are counted from look to look, not by the clock: if the process was suspended, it
-        // takes the answers that have arrived meanwhile instead of finding that its time is over.
+        // `pause` is the time until the next progress check, `patience` the time until the read fails.
+        // Patience shrinks by one pause at each check, not by the clock. So a process that was suspended
+        // takes the answers that have arrived meanwhile, instead of timing out.
         let (mut pause, mut patience) = (Duration::ZERO, Duration::ZERO);
         // Time since the last replica was asked.
         let mut waited = Duration::ZERO;
@@ -185,14 +185,14 @@ impl Core {
                     // Look again soon, to notice when the bytes stop arriving.
                     pause = pause.min(MOVING_GAP);
                 }
-                // While bytes arrive, most other replicas would send the same bytes over the same slow link,
-                // and none would arrive in time.
+                // While bytes arrive, do not ask another replica too early: it would probably send the same
+                // bytes over the same slow link, and neither copy would arrive in time.
                 let is_due =
                     |next: &Arc<DataServer>| !is_coming || waited >= overtake_after(next.usual_for(len));
                 if (running.is_empty() || !patience.is_zero())
                     && let Some(server) = waiting.next_if(is_due)
                 {
-                    // Ask the next replica: either none is being asked, or those that are have been silent or
+                    // Ask the next replica: no request is running, or the running ones have been silent or
                     // slow for too long.
                     waited = Duration::ZERO;
                     pause = hedge_after(server.usual(Work::Get));
@@ -250,8 +250,8 @@ impl Core {
     }
 }
 
-/// When a range cannot be read at once: how many of its bytes to read first. About half, up to the end of a
-/// sector; `None` if the range lies within one sector.
+/// The length of the first part when a range has to be read in two parts: about half, ending at a sector
+/// boundary. `None` if the range lies within one sector.
 fn first_part(offset: u32, len: u32) -> Option<u32> {
     let middle = (offset + len / 2) / SECTOR_LEN * SECTOR_LEN;
     let middle = if middle > offset { middle } else { offset / SECTOR_LEN * SECTOR_LEN + SECTOR_LEN };

@@ -175,8 +175,8 @@ impl Core {
                 Ok(bytes) => return Ok(Planned::Bytes(bytes)),
                 Err(unread) => unread,
             };
-            // A slow link that broke has used up the time, so the deadline is renewed for another attempt.
-            // Only once: a link that breaks during every block is useless.
+            // A slow transfer has broken off and used up the time, so renew the deadline for another attempt.
+            // Renew it only once: a link that breaks during every block is useless.
             if unread.is_slow && !is_renewed {
                 is_renewed = true;
                 deadline = deadline.max(self.deadline());

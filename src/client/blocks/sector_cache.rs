@@ -34,8 +34,9 @@ pub(in crate::client) struct SectorCache {
 impl SectorCache {
     /// Keeps at most `len_max` bytes.
     pub(in crate::client) fn new(len_max: usize) -> Self {
-        // The crate gives new entries 3 % of the room by default. A tree of small files would be gone from
-        // there before its second reading, and would never displace what an earlier program has read.
+        // By default, `quick_cache` gives new entries only 3 % of the room. A tree of small files would be
+        // evicted before its second reading, and would never displace the data that an earlier program has
+        // read.
         let options = OptionsBuilder::new()
             .estimated_items_capacity((len_max / SECTOR_LEN as usize).max(16))
             .weight_capacity(len_max as u64)

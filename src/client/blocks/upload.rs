@@ -31,8 +31,8 @@ use super::data_servers::{Answer, DataServer, Leaving, MOVING_MAX, Work};
 const STRAGGLER_MIN: Duration = Duration::from_millis(250);
 /// Time for the write rule to be met before another group is tried; longer where writes usually take long.
 const GROUP_TIMEOUT: Duration = Duration::from_secs(2);
-/// Longest wait for the write rule once nothing moves on a slow link any more. (The usual time of an upload
-/// there is that of the link, not of the servers.)
+/// Longest wait for the write rule after the bytes have stopped moving on a slow link. (On such a link, the
+/// usual time of an upload measures the link, not the servers.)
 const STOPPED_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause after a failed attempt; each further failure doubles it, up to [`NO_GROUP_PAUSE`]. If a server
 /// refuses connections, a call fails at once without yielding: without the pause, a writer's attempts would
@@ -153,8 +153,8 @@ impl Core {
                     return Ok(block);
                 }
                 last = attempt.last_error.unwrap_or(last);
-                // A slow link that broke has used up the time, so the deadline is renewed for another
-                // attempt. Only once: a link that breaks during every block is useless.
+                // A slow transfer has broken off and used up the time, so renew the deadline for another
+                // attempt. Renew it only once: a link that breaks during every block is useless.
                 if attempt.is_slow && !is_renewed {
                     is_renewed = true;
                     deadline = deadline.max(self.deadline());
@@ -273,9 +273,9 @@ async fn store(
             next = running.next() => next,
             () = runtime::sleep_until(late), if !spare.is_empty() => continue,
             () = runtime::sleep_until(limit) => {
-                // On a slow link a missing answer does not mean that the server fails, and the same bytes for
-                // another group would queue after these. The time so far gives no limit, because other blocks
-                // may have to leave first.
+                // On a slow link, a missing answer does not mean that the server has failed, and a copy for
+                // another group would only queue after these bytes. So wait as long as bytes move: there is
+                // no fixed limit, because other blocks may have to be sent first.
                 let coming = silent.iter_mut().map(|block| block.is_coming(pause)).filter(|comes| *comes).count();
                 let is_met = attempt.durable_count >= durable_min;
                 if !is_met && attempt.durable_count + coming >= durable_min {

@@ -20,7 +20,7 @@ use crate::wire::Applied;
 use crate::wire::claims::ClaimsRequest;
 use crate::wire::message::{MetaReply, MetaRequest};
 
-/// Dropped claims gather for this long, so that the ends of many share one command.
+/// Dropped claims are collected for this long, so that one command ends many of them.
 const GATHER: Duration = Duration::from_millis(50);
 /// Time between two searches for idle claims.
 const IDLE_PERIOD: Duration = Duration::from_secs(1);

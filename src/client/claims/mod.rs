@@ -19,7 +19,8 @@ use super::metadata::session::Session;
 use crate::runtime::{self, Instant};
 use crate::types::{Claim, InodeId};
 
-/// How long no file is claimed after the cluster has refused a claim, because its format level is too low.
+/// After the cluster has refused a claim because its format level is too low, the client claims no file for
+/// this long.
 const REFUSED_PAUSE: Duration = Duration::from_secs(5);
 
 /// An open file that may hold a claim.
@@ -55,7 +56,7 @@ struct Table {
     last_number: u64,
     /// By number. A file that is being made has no claimant yet.
     held: BTreeMap<u64, Option<Weak<dyn Claimant>>>,
-    /// Claims whose end the cluster does not know yet.
+    /// Dropped claims that are not reported to the cluster yet.
     dropped: Vec<Claim>,
     paused_until: Option<Instant>,
     recalled: u64,

@@ -23,8 +23,8 @@ impl File {
         self.0.block_len.load(Relaxed)
     }
 
-    /// Asks for the policy's block length when a write of `more` bytes takes the `held` dirty bytes beyond
-    /// the shortest length that a policy can set. Fewer bytes fill no block, so they need no question.
+    /// Fetches the policy's block length when a write of `more` bytes takes the `held` dirty bytes beyond the
+    /// shortest block length of any policy. Fewer bytes fill no block, so the length does not matter before.
     pub(super) async fn follow_policy(&self, held: usize, more: usize) {
         if (held..held + more).contains(&(Policy::BLOCK_LEN_MIN as usize)) {
             self.0.block_len.store(Box::pin(self.core().block_len_of(self.inode())).await, Relaxed);
@@ -39,7 +39,7 @@ impl File {
 
     /// Starts the upload of up to one block of dirty bytes, which are pending from now on.
     pub(super) async fn start_upload(&self, state: &mut State) {
-        // Take the permit first: the caller may be dropped at the await, and must not take the bytes with it.
+        // Take the permit before the bytes: if the caller is dropped at the await, the bytes must stay dirty.
         let permit = budget::take(&self.core().budget, self.full_len()).await;
         if let Some(block) = state.dirty.take_block(self.full_len()) {
             let ids = BlockIds::default();
@@ -58,8 +58,8 @@ impl File {
     ) -> Task<Result<BlockRef, ClientError>> {
         let core = self.core().clone();
         let (session, inode) = (self.session(), self.inode());
-        // The upload may outlive the caller's thread, and is too much work for a thread that answers other
-        // calls.
+        // Run the upload in the client's runtime: it may outlive the caller's thread, and it would slow down
+        // a thread that answers other calls.
         let _home = self.core().home.enter();
         runtime::spawn("client-upload", async move {
             let _permit = permit;
@@ -97,7 +97,7 @@ impl File {
         state.pending[index].finish(&self.core().failed).await
     }
 
-    /// Waits for all uploads, which run at the same time, because readers of the file have to wait meanwhile.
+    /// Waits for all uploads. They run in parallel, because readers of the file have to wait meanwhile.
     pub(super) async fn finish_uploads(&self, state: &mut State) -> Result<(), ClientError> {
         for index in 0..state.pending.len() {
             self.begin_again(state, index).await;
@@ -113,9 +113,9 @@ impl File {
 }
 
 impl Client {
-    /// Frees memory of blocks in `files` that are stored but not published yet, if it exceeds `dirty_max` in
-    /// total. Otherwise many idle files that were written at once would fill the memory until they are
-    /// flushed.
+    /// Frees the in-memory copies of blocks in `files` that are stored but not published yet, if the copies
+    /// exceed `dirty_max` in total. Otherwise many files that were written and are now idle would fill the
+    /// memory until they are flushed.
     pub async fn trim(&self, files: &[File]) {
         let mut kept = 0;
         for file in files {

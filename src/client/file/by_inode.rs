@@ -78,8 +78,8 @@ impl Client {
             other => return Err(ClientError::Protocol(format!("{:?} to an open", other))),
         };
         if attr.nlink == 0 && handle.is_late() {
-            // An orphan that this session may have said it does not hold: the cluster may free it at any
-            // moment.
+            // The inode is an orphan, and this session may already have told the cluster that it does not
+            // hold it. So the cluster may free the inode at any moment.
             return Err(FsError::Stale.into());
         }
         Ok((handle, attr))
@@ -89,7 +89,7 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Fs`]: EACCES; ESTALE when the inode is gone, or when it is an orphan that this client
-    /// may have said it does not hold.
+    /// may already have reported as not held.
     pub async fn hold(&self, inode: InodeId, access: Access) -> Result<Held, ClientError> {
         let query = if access.0 == 0 { Query::GetAttr { inode } } else { Query::Access { inode, access } };
         let (handle, attr) = self.hold_and(inode, query).await?;
@@ -183,7 +183,7 @@ impl Client {
         let deadline = self.core.deadline();
         loop {
             let session = self.core.session(deadline).await?;
-            // Until `making` is dropped, the session does not deny that it holds the new inode.
+            // Until `making` is dropped, the session does not report the new inode as not held.
             let making = session.making();
             match self.core.update_in(&session, &self.cred, make.clone(), deadline).await {
                 Ok(UpdateReply::Made { attr, created }) => {

@@ -18,8 +18,8 @@ use super::{File, Inner};
 use crate::runtime;
 use crate::types::{Attr, Cred, FileKind, FsError, MakeNode, Update};
 
-/// A busy writer keeps a recalled claim until it is this old. Otherwise two writers would pay three commands
-/// for each write.
+/// A busy writer keeps a recalled claim until the claim is this old. Otherwise two competing writers would
+/// need three commands for each write.
 const TURN: Duration = Duration::from_millis(50);
 /// A writer is busy while its writes follow each other within this time.
 const BUSY_GAP: Duration = Duration::from_millis(2);
@@ -56,7 +56,7 @@ impl Client {
 
 impl File {
     /// Like [`File::write_at_as`], but other clients read the bytes as soon as the call has returned. The
-    /// bytes are durable only after a flush. Below format level 3, other clients see them only then, too.
+    /// bytes are durable only after a flush. Below format level 3, they are also visible only after a flush.
     ///
     /// A client must write each inode through one `File` and its clones.
     ///
@@ -87,7 +87,7 @@ impl File {
             let deadline = core.deadline();
             let claimed = loop {
                 match core.update_in(&session, self.cred(), update.clone(), deadline).await {
-                    // The leader has waited in vain for another client's claim.
+                    // The leader gave up waiting for another client's claim to end. Ask again.
                     Err(ClientError::Fs(FsError::TooManyInFlight)) => {}
                     other => break other,
                 }
@@ -121,7 +121,8 @@ impl File {
             ) if !e.is_about_key() => {
                 return;
             }
-            // The file must stay readable and removable while data servers are full or away.
+            // End the claim anyway: the file must stay readable and removable while data servers are full or
+            // away.
             Err(error) => {
                 tracing::warn!(inode = self.inode().0, %error, "other clients do not see bytes that cannot be stored");
             }

@@ -3,9 +3,9 @@
 //! Bytes that cannot be stored are kept and tried again. But blocks that were uploaded and not published are
 //! lost with their session, long after `write(2)` has returned.
 //! Holds: each opener gets the error once, from its own `fsync`. A close returns the error too, but does not
-//! count: it may be the close of a child process that inherited the descriptor, whose result nobody checks. A
-//! loss that has not been reported to any opener is also reported to later ones, because databases write
-//! through one descriptor and sync through another. (The page cache of Linux does the same.)
+//! count as a report: it may be the close of a child process that inherited the descriptor, and nobody checks
+//! that result. A loss that has not been reported to any opener is also reported to later openers, because
+//! databases write through one descriptor and sync through another. (The page cache of Linux does the same.)
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -83,8 +83,8 @@ impl File {
         self.0.losses.lock().locks
     }
 
-    /// The same file for a caller that locked it when [`File::locks_lost`] was `lost`. Once another lock is
-    /// lost, changes through the returned file fail. `None`: for a caller without a lock.
+    /// The same file, for a caller that took a lock when [`File::locks_lost`] returned `lost`. If a lock is
+    /// lost after that, changes through the returned file fail. Pass `None` for a caller without a lock.
     #[must_use]
     pub fn on_lock(&self, lost: Option<u64>) -> Self {
         Self(self.0.clone(), lost)
@@ -115,7 +115,7 @@ impl File {
         }
     }
 
-    /// What a new opener has been told so far; it keeps the value and passes it to the flushes.
+    /// The record of reported losses for a new opener. The opener keeps it and passes it to each flush.
     #[must_use]
     pub fn told(&self) -> Told {
         let losses = self.0.losses.lock();
@@ -191,7 +191,8 @@ impl File {
     }
 
     async fn flush_and_tell(&self, told: &Told, counts: bool) -> Result<(), ClientError> {
-        // A passing error is returned first, but does not count as the report of a loss.
+        // A temporary error of the flush is returned first. It does not count as the report of an earlier
+        // loss.
         if let Err(error) = self.flush().await {
             if counts {
                 self.0.overlay.lock().was_told();

@@ -88,8 +88,8 @@ struct Inner {
     late: bool,
     handle: Lock<Handle>,
     options: OpenOptions,
-    /// The file has several openers and outlives the session in which it was opened. Losses are reported to
-    /// them later.
+    /// True if the file has several openers and outlives the session in which it was opened. The openers
+    /// learn of losses later, when they flush.
     shared: bool,
     /// The length of a full block, as the file's policy said when a write last asked.
     block_len: AtomicUsize,
@@ -97,7 +97,7 @@ struct Inner {
     overlay: Lock<Overlay>,
     losses: Lock<Losses>,
     sync_mark: super::SyncMark,
-    /// The losses of the write-back mode before the file was opened.
+    /// Marks the write-back losses that happened before the file was opened.
     opened_mark: super::SyncMark,
     own_changes: Lock<Option<OwnChanges>>,
     /// How many updates were sent. Changes only while `state` is locked.
@@ -230,8 +230,8 @@ impl File {
     /// # Errors
     /// Those of [`Client::getattr`].
     pub async fn attr(&self) -> Result<Attr, ClientError> {
-        // Read the overlay first: if a flush publishes the writes meanwhile, they count twice instead of not
-        // at all.
+        // Read the overlay first: if a flush publishes the writes meanwhile, they count twice. In the other
+        // order they would be missed.
         let overlay = self.overlay();
         let mut attr = self.0.client.getattr(self.inode()).await?;
         overlay.apply(&mut attr);
@@ -256,8 +256,8 @@ impl File {
 
     /// The unpublished writes within `from..to`, as in [`State::layers`], and the number of updates sent so
     /// far. The caller reads the published contents afterwards and lays these writes over them. The result is
-    /// right only if no update was sent meanwhile: with a truncate or a later write in between, it would be a
-    /// state that the file never had.
+    /// right only if no update was sent meanwhile: after a truncate or a later write, it could show contents
+    /// that the file never had.
     pub(super) async fn layers(&self, from: u64, to: u64) -> (u64, u64, Vec<Piece>) {
         let state = self.0.state.lock().await;
         let (end, pieces) = state.layers(from, to);
@@ -282,8 +282,8 @@ impl File {
         let len = (len as u64).min(SIZE_MAX.saturating_sub(offset));
         let mut rounds = 0;
         let (own_end, layers, attr, published) = loop {
-            // Read the unpublished writes first: if a flush publishes them meanwhile, they are applied twice
-            // instead of not at all.
+            // Read the unpublished writes first: if a flush publishes them meanwhile, they are applied twice.
+            // In the other order they would be missed.
             let (sent, own_end, layers) = self.layers(offset, offset + len).await;
             let cred = self.0.client.cred();
             let (attr, published) = self.core().read_range(cred, self.inode(), offset, len).await?;
@@ -357,9 +357,9 @@ impl File {
         self.keeps_lock()
     }
 
-    /// Call this after locking the file: if the file's session is over, it moves to the new session, which
-    /// has the lock. ([`File::flush_and_report`] and [`File::locks_lost`] report the bytes and locks that
-    /// were lost with the old session.)
+    /// Call this after locking the file. If the file's session has ended, the file moves to the new session,
+    /// which holds the lock. ([`File::flush_and_report`] and [`File::locks_lost`] report the bytes and locks
+    /// that were lost with the old session.)
     pub async fn renew(&self) {
         if self.session().is_gone() {
             let mut state = self.0.state.lock().await;
@@ -447,7 +447,8 @@ impl File {
 
     async fn flush_locked(&self, state: &mut State) -> Result<(), ClientError> {
         match self.flush_once(state).await {
-            // The bytes of that session's blocks that are still in memory go into new blocks.
+            // Flush again in a new session: blocks of the expired session that are still in memory are
+            // uploaded anew.
             Err(ClientError::SessionExpired { .. }) if self.0.shared => self.flush_once(state).await,
             other => other,
         }
@@ -468,7 +469,8 @@ impl File {
             self.start_upload(state).await;
         }
         self.finish_uploads(state).await?;
-        // Not earlier: if the uploads fail, each flush would add another small part to the pending ones.
+        // Make the rest inline only after the uploads have succeeded. Otherwise each failed flush would add
+        // another small pending part.
         while let Some(small) = state.dirty.take_block(INLINE_LEN_MAX) {
             let inline = PendingState::Inline(small.bytes);
             state.pending.push_back(Pending { parts: small.parts, state: inline, ids: BlockIds::default() });
@@ -513,7 +515,8 @@ impl File {
         let publish = Publish { inode: self.inode(), extents, grow_to: None, append, mtime: state.mtime };
         let published = self.update(state, Update::Publish(publish), pending_count).await;
         if matches!(&published, Err(e) if e.fs() == Some(FsError::Stale)) {
-            // If the bytes were kept, every flush would store them again, together with later writes.
+            // Drop the bytes. If they were kept, every flush would store them again, together with later
+            // writes.
             state.is_freed = true;
             let lost = self.forget(state);
             self.note_loss(lost, self.session().id());
@@ -559,7 +562,7 @@ impl File {
             return Ok(result.inspect(|_| drop(state.pending.drain(..pending_count)))?);
         }
         let core = self.core().clone();
-        // In the session that owns the blocks: they are reclaimed when it ends.
+        // Use the file's session, which owns the blocks: they are reclaimed when that session ends.
         let session = self.session();
         let cred = state.writer.clone().unwrap_or_else(|| self.0.client.cred().clone());
         self.0.sent_count.fetch_add(1, Ordering::Relaxed);

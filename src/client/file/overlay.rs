@@ -73,8 +73,8 @@ impl Overlay {
     pub fn apply(&self, attr: &mut Attr) {
         let Some(at) = self.written_at else { return };
         // Programs that copy sparse files treat a file without blocks as one hole, so written bytes count as
-        // used before they are published. It is not known here which of them overwrite published bytes. But
-        // they can fill only the holes of the file and the part after its published end.
+        // used before they are published. Some of them may overwrite published bytes, which is unknown here.
+        // So the increase is limited to the holes of the file plus the part after its published end.
         let holes = attr.size.saturating_sub(attr.used);
         let room = holes.saturating_add(self.end.saturating_sub(attr.size));
         attr.used = attr.used.saturating_add(self.len.min(room));

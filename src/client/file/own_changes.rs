@@ -9,8 +9,8 @@ use crate::types::Version;
 
 use super::File;
 
-/// A series of changes without gaps that were all writes through one file: the version before the first
-/// change and the version after the last.
+/// An unbroken run of versions that were all made by writes through one file: the version before the first
+/// write, and the version after the last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct OwnChanges {
     first: Version,
@@ -48,7 +48,8 @@ impl File {
     /// True if all changes from version `since` to version `now` are writes made through this file.
     #[must_use]
     pub fn has_changed_alone(&self, since: Version, now: Version) -> bool {
-        // The cluster gives the versions of lost changes to the changes of other clients.
+        // After a loss of written-back changes, versions prove nothing: the cluster gives the same version
+        // numbers to changes of other clients.
         !self.core().has_lost_since(&self.0.opened_mark)
             && (since == now || self.0.own_changes.lock().is_some_and(|own| own.covers(since, now)))
     }

@@ -162,8 +162,8 @@ impl Client {
             if end {
                 break;
             }
-            // Take the permit before the bytes: a task that waits for memory must not hold a block that
-            // cannot move on.
+            // Take the permit before reading the bytes: a task that waits for memory must not already hold a
+            // block.
             let permit = budget::take(&core.budget, block_len).await;
             let mut block = Buffer::new(block_len, 0, 0);
             block[..begun.len()].copy_from_slice(begun);
@@ -362,8 +362,8 @@ impl Client {
                         Source::Block(..) => usize::try_from(piece.len).unwrap_or(usize::MAX),
                         Source::Zeros | Source::Here(_) => 0,
                     };
-                    // Do not wait for memory while blocks are in flight: the memory may be free only after
-                    // these are written.
+                    // Do not wait for memory while downloads are in flight: the memory may become free only
+                    // when this loop has written their blocks.
                     let permit = match budget::try_take(&self.core.budget, len) {
                         None if coming.is_empty() => budget::take(&self.core.budget, len).await,
                         None => {

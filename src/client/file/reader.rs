@@ -82,9 +82,10 @@ struct Ahead {
 }
 
 impl Ahead {
-    /// Records a read and returns how far to plan: to its end, or further for a sequential reader. Then the
-    /// plan ends at the end of a block of `block_len` bytes. If it ended within a block, the rest would be
-    /// fetched by another request, perhaps from another data server, which would read the whole block again.
+    /// Records a read and returns the offset up to which to plan: the end of the read, or further for a
+    /// sequential reader. Read-ahead ends at a multiple of `block_len`. If it ended within a block, another
+    /// request would fetch the rest, perhaps from another data server, which would read the whole block
+    /// again.
     fn note(&mut self, offset: u64, end: u64, block_len: u64) -> u64 {
         let near = offset >= self.next.saturating_sub(DISORDER) && offset <= self.next + DISORDER;
         let in_order = offset == self.next || (self.in_order > 1 && near);
@@ -185,8 +186,8 @@ impl Reader {
         let _reading = Reading::begin(&self.ahead);
         let mut rounds = 0;
         let (own_end, layers, size, published) = loop {
-            // Read the unpublished writes first: if a flush publishes them meanwhile, they are applied twice
-            // instead of not at all.
+            // Read the unpublished writes first: if a flush publishes them meanwhile, they are applied twice.
+            // In the other order they would be missed.
             let (sent, own_end, layers) = self.file.layers(offset, end).await;
             let (size, published) = self.published(offset, end).await?;
             if layers.is_empty() && own_end <= size {
@@ -283,7 +284,8 @@ impl Reader {
         Ok((size, pieces))
     }
 
-    /// The bytes of all pieces; or a block that is gone, because the file has changed there.
+    /// The bytes of all pieces. The inner error names a block that is gone because its range of the file has
+    /// changed.
     async fn fetch_all(
         &self,
         pieces: Vec<Piece>,

@@ -14,11 +14,12 @@ impl File {
     /// of the file is not checked.
     ///
     /// # Errors
-    /// Those of [`File::flush`]. The bytes and the time are kept, the time until more is written.
+    /// Those of [`File::flush`]. The bytes are kept for the next flush; so is the time, unless more is
+    /// written first.
     pub async fn flush_stamped(&self, mtime: Timestamp) -> Result<Option<Attr>, ClientError> {
         let mut state = self.0.state.lock().await;
-        // An update in flight cannot take the new time, so it is settled first. After that, nothing may be
-        // left to publish.
+        // An update in flight cannot carry the new time, so wait for its answer first. It may have published
+        // everything.
         self.settle_earlier(&mut state).await?;
         if state.is_published() {
             return Ok(None);

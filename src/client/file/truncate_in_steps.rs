@@ -15,8 +15,8 @@ use super::super::{Client, ClientError};
 pub const SHORTEN_MIN: u64 = 4 << 20;
 
 impl Client {
-    /// Truncates a file until one command can do the rest on the way to `size`. Most files need no step,
-    /// which costs one query.
+    /// Truncates a file towards `size` in steps, until one command can do the rest. Most files need no step;
+    /// finding that out costs one query.
     ///
     /// # Errors
     /// Those of `truncate(2)`.

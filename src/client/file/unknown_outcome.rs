@@ -2,7 +2,7 @@
 //!
 //! `file` sends its updates through this module. Holds: an update that is reported as not applied will not be
 //! applied later either, because its session is over.
-//! Not here: what to do when nobody can tell.
+//! Not here: what to do when the outcome stays unknown.
 
 use std::sync::Arc;
 
@@ -35,7 +35,7 @@ impl Core {
     async fn version_of(&self, inode: InodeId) -> Option<Version> {
         match self.query(&Cred::root(), Query::GetAttr { inode }).await {
             Ok(QueryReply::Found(found)) => Some(found.attr.version),
-            // Without a version nobody can tell, as if the version had changed.
+            // If the version cannot be read, the outcome stays unknown, as if the version had changed.
             _ => None,
         }
     }

@@ -220,8 +220,8 @@ impl Pending {
         matches!(self.state, PendingState::Uploading(..) | PendingState::Failed(_))
     }
 
-    /// Bytes of a block whose upload has ended: no budget counts them any more, and they are only needed if
-    /// the session ends before they are published.
+    /// The length of the in-memory copy of a block whose upload has ended. No budget counts this copy any
+    /// more; it is needed only if the session ends before the block is published.
     pub(super) fn stored_len(&self) -> usize {
         match &self.state {
             PendingState::Uploading(bytes, task) if task.is_finished() => bytes.len(),

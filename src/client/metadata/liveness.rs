@@ -1,10 +1,10 @@
 //! Notices a silent metadata server long before a call to the server would time out.
 //!
 //! An answer may take long because the server waits for an election, a disk or another server. Such a server
-//! is alive: asked how far its log goes, it answers at once from memory. A server that does not answer this
-//! question is stopped, cut off or dead.
-//! Holds: a call leaves its server only if that server is silent. All other servers that are not suspect are
-//! asked at the same time, so the call does not go on to another silent server.
+//! is alive: when asked for the end of its log, it answers at once from memory. A server that does not answer
+//! this probe is stopped, cut off or dead.
+//! Holds: a call abandons its server only if that server is silent. All other servers that are not suspect
+//! are probed at the same time, so that the call does not move on to another silent server.
 //! Not here: where the call goes next (`retry`, `majority_read`).
 
 use std::future::Future;
@@ -18,8 +18,8 @@ use crate::wire::{Applied, RpcError};
 
 use super::servers::{MetaServer, MetaServers};
 
-/// How long a call waits before the servers are asked for a sign of life, and the pause between two such
-/// questions. Several times what a busy disk takes.
+/// How long a call waits before the servers are probed, and the pause between two probes. This is several
+/// times the delay of a busy disk.
 const LATE: Duration = Duration::from_millis(300);
 
 /// The answer of `call` to `asked`, or an error if `asked` gives no sign of life. `suspected` is called when
@@ -43,8 +43,7 @@ pub(in crate::client) async fn unless_silent<T>(
         }
     };
     tokio::select! {
-        // If the task did not run for a while, an answer that arrived meanwhile counts, not the time that
-        // passed.
+        // Prefer the answer: if this task was stalled, the answer and the timeout may both be ready.
         biased;
         answer = call => answer,
         () = silence => {

@@ -1,5 +1,5 @@
-//! The locks of a session, by file and owner: locks that are held, requests that have not ended, and whose
-//! turn it is.
+//! The locks of a session, by file and owner: held locks, unfinished requests, and the order in which an
+//! owner's requests run.
 //!
 //! `names/locks` notes here which locks it requests from the cluster, and the outcomes. If a signal ends the
 //! wait while no server answers, the cluster may grant a lock that no caller waits for. That lock is given
@@ -156,9 +156,9 @@ impl Asked {
         self.locker(|locker| locker.requests.insert(self.number, None));
     }
 
-    /// The bytes to give back of a lock that was granted after its caller had left: those that the owner does
-    /// not hold by another request. None while the owner requests some of the bytes again: the lock there
-    /// will belong to the new request. Needs the [`Asked::turn`].
+    /// For a lock that was granted after its caller had left: the ranges to release, which are those that the
+    /// owner does not hold by another request. `None` while the owner requests some of these bytes again,
+    /// because the lock on them will belong to the new request. The caller must hold the [`Asked::turn`].
     pub(in crate::client) fn stray(&self) -> Option<Vec<LockRange>> {
         self.locker(|locker| {
             let is_asked_for = locker.requests.values().flatten().any(|range| range.overlaps(self.range));

@@ -1,11 +1,11 @@
 //! Majority reads: exact answers in one round trip. One server answers, while other servers (witnesses) say
 //! how far their logs go.
 //!
-//! `connection` tries a majority read first for every query; if it gives no answer, `connection` asks for an
-//! exact answer (`retry`). The client does the part of `meta::quorum` itself: an update that was acknowledged
-//! before the query is in the log of at least one server of any majority. So if the logs of all witnesses end
-//! no later than the state that answered, the answer shows the update. The server that answers checks that it
-//! and the witnesses are a majority of its voters. (Decision 0013.)
+//! `connection` first tries a majority read for every query; if that gives no answer, it asks one server for
+//! an exact answer (`retry`). In a majority read, the client does the work of `meta::quorum` itself. An
+//! update that was acknowledged before the query is in the log of at least one server of any majority. So the
+//! answer shows the update if no witness has a log that ends after the state from which the answer was read.
+//! The answering server checks that it and the witnesses form a majority of its voters. (Decision 0013.)
 //!
 //! A query that follows an exact answer needs no witness: any state that reaches as far as the earlier answer
 //! is new enough ([`Question::since`], decision 0020).
@@ -87,7 +87,7 @@ impl Answer {
 pub(in crate::client) struct Tried {
     /// None: ask for an exact answer instead.
     pub(in crate::client) answer: Option<Answer>,
-    /// A server was newly found to fail.
+    /// True if a server became suspect during the read.
     pub(in crate::client) suspects: bool,
 }
 

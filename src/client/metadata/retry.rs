@@ -22,8 +22,8 @@ use super::servers::MetaServers;
 /// Longest attempt of the first round, in which each server is asked once; `liveness` ends an attempt at a
 /// silent server earlier. Long enough for a group commit on a busy disk and most elections.
 pub(in crate::client) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Longest attempt in later rounds. Under overload, longer attempts help; more attempts would multiply the
-/// load.
+/// Longest attempt in later rounds. Under overload, longer attempts help, whereas more attempts would
+/// multiply the load.
 const ATTEMPT_TIMEOUT_MAX: Duration = Duration::from_secs(8);
 /// Longest attempt of a request whose answer waits for an event. Without an event, the server answers after
 /// half of this time.
@@ -76,9 +76,9 @@ enum Step {
     Again(Duration),
 }
 
-/// Decides from the error, the number of attempts so far (at least 1), the number of latest attempts in a row
-/// that met a stranger (a server of another cluster or another service), the number of servers, and `jitter`
-/// (0 to 1023).
+/// Decides whether to try again, and after which pause. `attempts` counts the attempts so far (at least 1).
+/// `strangers` counts the latest attempts in a row that reached a server of another cluster or another
+/// service. `jitter` is a random number from 0 to 1023.
 fn next(error: &RpcError, attempts: u32, strangers: u32, server_count: u32, jitter: u32) -> Step {
     // A stranger at one address is no reason to give up: the other addresses may still be right.
     let may_be_known_elsewhere = error.is_by_stranger() && strangers < server_count;
@@ -105,8 +105,8 @@ fn attempt_timeout(attempt: u32, server_count: u32, patience: Patience, left: Du
     }
 }
 
-/// The request of an [`exchange`]. Hears of each attempt as it happens, so that a dropped call knows its
-/// outcome.
+/// The request of an [`exchange`]. It is notified of each attempt, so that a dropped call knows whether it
+/// may have taken effect.
 pub(in crate::client) trait Watch {
     /// The request, encoded for this attempt.
     ///
@@ -216,7 +216,8 @@ pub(in crate::client) async fn exchange(
         };
         if runtime::now() + pause >= deadline {
             servers.tried_in_vain(began.elapsed());
-            // A refused key says more than a server that is down.
+            // If one server refused the key and the last one is down, report the refusal: it is the more
+            // useful error.
             let is_down = matches!(error, RpcError::Unreachable { .. });
             return Err(failure(bad_key.filter(|_| is_down).unwrap_or(error)));
         }

@@ -21,10 +21,10 @@ use crate::wire::{Class, Hello, Role, RpcError};
 use super::super::options::{ClientOptions, Spread};
 use super::super::tokens::Tokens;
 
-/// How many questions about the end of its log one server gets at a time.
+/// Most requests for the end of its log that are in flight to one server.
 const ACCEPTED_ROUNDS_MAX: usize = 2;
-/// Longest wait for the end of a log, which the server has in memory. Longer than other requests keep a live
-/// server busy, and short enough that a reader hardly notices a silent one.
+/// Longest wait for the end of a log, which the server has in memory. A live server answers within this time
+/// even when it is busy, and a reader hardly notices this wait for a silent server.
 const ACCEPTED_PATIENCE: Duration = Duration::from_millis(200);
 
 /// The connections to one server that all tasks of one runtime share. The thread that waits for an answer
@@ -66,7 +66,7 @@ pub(super) struct LogEnd {
     pub(super) leader: Option<NodeId>,
 }
 
-/// Longest call while all servers are away: one attempt at a server that has just come back.
+/// Timeout of a call while all servers are away: enough for one attempt at a server that has just come back.
 const PATIENCE_IN_VAIN: Duration = Duration::from_secs(1);
 
 /// How long after an update a client sends its queries to the leader: a few round trips, after which the
@@ -118,8 +118,8 @@ impl MetaServer {
         if let Some(line) = self.others.read().iter().find(of_this) {
             return line.clone();
         }
-        // Only tasks of this runtime make connections for it, so this one is the only one. Connections of
-        // runtimes that have ended are useless and go.
+        // Check again under the write lock, so that a runtime gets only one line. Also drop the connections
+        // of runtimes that have ended.
         let mut others = self.others.write();
         if let Some(line) = others.iter().find(of_this) {
             return line.clone();
@@ -171,10 +171,10 @@ impl MetaServer {
         is_new
     }
 
-    /// How far the server's log goes, asked after this call began.
+    /// The end of the server's log, from a request that was sent after this call began.
     ///
     /// # Errors
-    /// How the exchange failed, or that the server does not remember.
+    /// The exchange failed, or the server does not remember its log.
     pub(super) async fn accepted(self: &Arc<Self>) -> Result<LogEnd, RpcError> {
         let end = self.sign_of_life().await;
         if end.is_ok() {
@@ -183,8 +183,8 @@ impl MetaServer {
         end
     }
 
-    /// As [`MetaServer::accepted`], but a suspect server stays suspect: a server that is cut off from the
-    /// others answers this too.
+    /// As [`MetaServer::accepted`], but a suspect server stays suspect: even a server that is cut off from
+    /// the others answers this request.
     ///
     /// # Errors
     /// As [`MetaServer::accepted`].
@@ -260,7 +260,7 @@ pub(in crate::client) struct MetaServers {
     updated: AtomicU64,
     /// The longest time that a call may take.
     call_timeout: Duration,
-    /// A call found no server for most of `call_timeout`.
+    /// True after a call has found no server for most of `call_timeout`.
     in_vain: AtomicBool,
     began: Instant,
 }
@@ -306,9 +306,9 @@ impl MetaServers {
         }
     }
 
-    /// How long a call that begins now may take. After one call has waited in vain for its whole time, later
-    /// calls wait only briefly until a server answers again: a program often makes its calls one after the
-    /// other, and each would wait for its whole time.
+    /// The timeout of a call that begins now. After one call has found no server for most of its time, later
+    /// calls wait only briefly, until a server answers again. Otherwise a program that makes its calls one
+    /// after the other would wait the full timeout for each.
     pub(in crate::client) fn patience(&self) -> Duration {
         if !self.in_vain.load(Ordering::Relaxed) {
             return self.call_timeout;
@@ -327,8 +327,8 @@ impl MetaServers {
 
     /// The server at which a new call that changes nothing begins.
     ///
-    /// Shortly after an update this is the leader, which has applied the update; the others hear of that only
-    /// with the next entry.
+    /// Shortly after an update this is the leader, which has applied the update. The other servers learn of
+    /// its commit only with the next entry.
     pub(super) fn start(&self) -> usize {
         let updated_lately = self.since_began() < self.updated.load(Ordering::Relaxed) + UPDATED_LATELY_MS;
         if updated_lately { self.start_of_update() } else { self.next_turn() }
@@ -398,7 +398,8 @@ impl MetaServers {
         let healthy = || (0..list.len()).map(at).filter(|s| !s.is_suspect());
         let asked = healthy().next()?.clone();
         let cluster = asked.cluster()?;
-        // An address from the options that never answered may belong to no server.
+        // Prefer the map's number of voters to the length of the list: an address from the options that never
+        // answered may belong to no server.
         let others = match self.voter_count.load(Ordering::Relaxed) {
             0 => list.len() / 2,
             voters => voters / 2,
@@ -408,8 +409,8 @@ impl MetaServers {
         (witnesses.len() == others).then_some(Majority { asked, witnesses })
     }
 
-    /// A pinned client moves on from the server at which a call began, unless another call has already moved
-    /// it.
+    /// With `Spread::Pin`, moves the client on from the server at which a call began, unless another call has
+    /// already done so.
     pub(super) fn leave(&self, start: usize) {
         if self.spread == Spread::Pin {
             self.note_leader(None);
@@ -443,15 +444,15 @@ impl MetaServers {
             s.address == meta.address || (!s.is_suspect() && s.node() == Some(meta.node))
         };
         let missing: Vec<_> = map.meta.values().filter(|meta| !new.iter().any(|s| known(s, meta))).collect();
-        // A server at an address from the options may be in the map under another address. For each such
-        // server that has not named itself yet, one server of the map is left out; `workers` calls this again
-        // later.
+        // A server at an address from the options may appear in the map under another address. So for each
+        // such server whose node id is still unknown, skip one server of the map; `workers` calls this
+        // function again later.
         let is_named = |s: &Arc<MetaServer>| map.has_meta_at(&s.address);
         let may_be = new.iter().filter(|s| s.node().is_none() && !s.is_suspect() && !is_named(s)).count();
         for meta in missing.into_iter().skip(may_be) {
             let kept = list.iter().find(|s| s.address == meta.address).cloned();
-            // This node is silent at its other address and may be dead. It begins as a suspect, so that a
-            // probe finds out and not a call.
+            // If this node is silent at its other address, it may be dead. Then it starts as a suspect, so
+            // that a probe tests it before any call does.
             let is_silent = new.iter().any(|s| s.is_suspect() && s.node() == Some(meta.node));
             new.push(kept.unwrap_or_else(|| {
                 let server =

@@ -69,8 +69,9 @@ impl Window {
     }
 }
 
-/// How many denied inodes a session remembers, newest first: 1 MiB. An open follows its lookup within
-/// moments. An older denied inode is either gone by then, or is opened through an old descriptor (`O_PATH`).
+/// How many of the latest denied inodes a session remembers: 1 MiB. An open follows its lookup within
+/// moments. An inode that was denied earlier is either gone by then, or is opened through an old descriptor
+/// (`O_PATH`).
 const DENIED_MAX: usize = 1 << 15;
 
 /// Inodes that the session has told the cluster it does not hold. That answer is final.
@@ -157,8 +158,8 @@ impl Session {
         *self.confirmed.lock() = Some(sent);
     }
 
-    /// True if the cluster cannot have ended the session yet. A quarter of the ttl is left for clocks of
-    /// different speeds, and for a replaced leader that still confirmed the session.
+    /// True if the cluster cannot have ended the session yet. A quarter of the ttl is kept as a margin for
+    /// clock drift, and for a confirmation by a leader that was already replaced.
     pub(in crate::client) fn surely_lives(&self) -> bool {
         self.confirmed.lock().is_some_and(|sent| sent.elapsed() < self.ttl * 3 / 4)
     }
@@ -221,9 +222,9 @@ impl Session {
         !self.handles.lock().held.is_empty() || self.older().any(|s| !s.handles.lock().held.is_empty())
     }
 
-    /// The answer to the cluster's question whether this session holds an orphan. A "no" is final, and a
-    /// create on its way may have made this inode. So the answer stays "yes" until all creates have ended
-    /// that began before the first question.
+    /// Answers the cluster's question whether this session holds an orphan. A "no" is final, and a create in
+    /// flight may have made this inode. So the answer stays "yes" until the end of all creates that began
+    /// before the first question.
     pub(in crate::client) fn may_hold(&self, inode: InodeId) -> bool {
         // A file that is only read needs no session, so its handle stays in the session that opened it.
         // Creates in older sessions end soon.
@@ -289,8 +290,8 @@ impl Session {
                     return (id, RequestId(window.base));
                 }
             }
-            // An old request is unanswered while thousands of later ones were answered, or a request was
-            // given up: `finish` wakes this task.
+            // The window is full because an old request is still unanswered, or a request was given up and is
+            // not settled yet. `finish` wakes this task.
             moved.await;
         }
     }

@@ -2,8 +2,8 @@
 //!
 //! `connection` sends every update through a [`Ticket`].
 //! Holds: a call that is dropped while its outcome is unknown counts as unanswered until the settling worker
-//! has an answer for its request id. What the worker sends under that id changes nothing: no caller waits for
-//! the update any more, and a caller that was told of a failure may have started over.
+//! has an answer for its request id. Under that id the worker sends an update without effect, because nobody
+//! waits for the original any more, and a caller that was told of a failure may have started over.
 
 use std::sync::Arc;
 
@@ -93,9 +93,10 @@ impl Ticket {
         }
     }
 
-    /// Called when a server refuses the update without the log: for space or rights. An earlier attempt
-    /// may be in the log all the same: then a change without effect must be sent under the same id, and its
-    /// answer tells which of the two took effect. False: no earlier attempt can be in the log.
+    /// Call this when a server refuses the update, for space or rights, without writing it to the log. An
+    /// earlier attempt may still be in the log. In that case this method puts an update without effect under
+    /// the same request id and returns true; the answer will tell which of the two updates took effect.
+    /// Returns false if no earlier attempt can be in the log.
     pub(in crate::client) fn is_refused_in_doubt(&mut self, why: FsError) -> bool {
         match &mut self.request {
             Some(MetaRequest::Update(request)) if self.in_doubt && self.refusal.is_none() => {
@@ -111,15 +112,15 @@ impl Ticket {
     /// What an answer means for the caller of the update.
     pub(in crate::client) fn meaning(&self, result: UpdateResult) -> UpdateResult {
         match (result, self.refusal) {
-            // The change without effect returns the attributes of the root. An update that can be allowed
-            // first and refused later never does, so the original update has not taken effect.
+            // The attributes of the root are the reply to the update without effect. No update that can be
+            // allowed first and refused later has this reply, so the original update has not taken effect.
             (Ok(UpdateReply::Attr(attr)), Some(why)) if attr.inode == ROOT_INODE => Err(why),
             (other, _) => other,
         }
     }
 
-    /// The update is about to be sent: until it is over, `records` does not answer queries about what it
-    /// touches.
+    /// Call this before the update is sent. Until the update ends, `records` answers no query about the
+    /// records that it touches.
     pub(in crate::client) fn begin_updating(&mut self, records: &Arc<KeptRecords>) {
         if let Some(MetaRequest::Update(request)) = &self.request {
             self.updating = records.updating(&request.update);
@@ -182,7 +183,8 @@ impl Watch for Ticket {
     }
 
     fn not_applied(&mut self) {
-        // An exchange knows only its own attempts, and an update may need several exchanges.
+        // Keep the doubt from earlier attempts: an update may need several exchanges, and each exchange knows
+        // only its own attempts.
         if !self.in_doubt {
             self.outcome = Outcome::None;
         }

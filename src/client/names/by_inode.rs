@@ -465,7 +465,8 @@ impl Client {
         }
     }
 
-    /// The inode behind a name, and how long a kernel may keep the answer: no other client changes it before.
+    /// The attributes of the inode with this name, and how long a kernel may cache them. No other client
+    /// changes the answer during that time.
     ///
     /// # Errors
     /// Those of [`Client::lookup`].
@@ -485,12 +486,12 @@ impl Client {
     pub async fn shown_at(&self, inode: InodeId) -> Result<(Attr, Duration), ClientError> {
         match self.core.show_by_records(&self.cred, &here(inode)).await {
             Some((reply, ttl)) => Ok((one(reply?)?, ttl)),
-            // Older servers know no question for this alone.
+            // Use `getattr`, because older servers do not know `Query::Here`.
             None => Ok((self.getattr(inode).await?, Duration::ZERO)),
         }
     }
 
-    /// As [`Client::shown_child_at`], if it can be said without asking the cluster.
+    /// As [`Client::shown_child_at`], from cached records only. `None` if the cluster would have to be asked.
     #[must_use]
     pub fn shown_child_from_here(&self, parent: InodeId, name: &Name) -> Option<(Attr, Duration)> {
         let query = Query::Steps { start: parent, names: vec![name.clone()] };
@@ -522,7 +523,7 @@ impl Client {
         }
     }
 
-    /// True if a kernel may be keeping attributes of an inode that it was told with such an answer.
+    /// True if a kernel may still cache attributes of this inode from an earlier answer.
     #[must_use]
     pub fn is_shown(&self, inode: InodeId) -> bool {
         self.core.records.is_shown(inode) || self.core.owner.is_shown(inode)

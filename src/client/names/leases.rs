@@ -1,8 +1,9 @@
-//! Answers with a lease: until it ends, the leader delays updates by others that would make the answer wrong.
+//! Answers with a lease. Until the lease ends, the leader delays updates by other clients that would make the
+//! answer wrong.
 //!
-//! The mount asks with a lease when it gives the answer to the kernel to keep. The leader is asked once. If
-//! it is unknown, does not answer or runs an older program, the question is sent without a lease, and the
-//! answer may not be kept.
+//! The mount asks for a lease when it lets the kernel cache the answer. The leader is asked once. If the
+//! leader is unknown, does not answer or runs an older program, the query is sent without a lease, and the
+//! answer must not be cached.
 //! Holds: the lease is counted from before the question was sent, so it ends here before it ends at the
 //! leader (decision 0021, `meta::leases`).
 

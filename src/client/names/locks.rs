@@ -42,7 +42,8 @@ struct Request {
 type Answer = Result<(), ClientError>;
 
 /// Sends an update that releases a lock or a place in the queue, until a server has answered or the session
-/// is gone. If it stopped after an outage, the lock would stay until the session ends, without an owner.
+/// is gone. If the function gave up during an outage, the lock would stay without an owner until the session
+/// ends.
 async fn in_the_end(
     core: &Core,
     session: &Arc<Session>,
@@ -65,9 +66,9 @@ impl Request {
         self.core.update_for_sure(&self.session, &self.cred, update).await
     }
 
-    /// Takes a shared lock if no lock conflicts, even if others are waiting, as `flock(2)` and `fcntl(2)` do.
-    /// Otherwise a program with a shared lock could deadlock with a program that it has started: the second
-    /// one would wait for a shared lock after a writer, and the writer for the first one.
+    /// Takes a shared lock if no held lock conflicts, even if others are waiting, as `flock(2)` and
+    /// `fcntl(2)` do. Otherwise a program with a shared lock could deadlock with its own child: the child
+    /// would queue for a shared lock after a writer, and the writer would wait for the parent.
     async fn join(&self) -> Result<bool, ClientError> {
         match self.update(Update::Lock(Lock { wait: false, ..self.lock })).await {
             Ok(UpdateReply::Locked) => Ok(true),
@@ -145,7 +146,7 @@ impl Request {
                 if let Err(error) = in_the_end(&self.core, &self.session, &self.cred, unlock).await {
                     tracing::debug!(%error, inode = inode.0, "a lock that nobody waits for ends with its file or session");
                     if error.fs().is_some() {
-                        // Recorded as held, the lock is released with the others of its owner.
+                        // Record the lock as held, so that it is released with the other locks of its owner.
                         self.asked.held();
                     }
                 }

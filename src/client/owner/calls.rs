@@ -1,7 +1,8 @@
-//! What calls do about owners: updates enter the log, queries recall grants, and syncs wait for the log.
+//! How calls behave when inodes have owners: updates enter the log, queries recall grants, and syncs wait for
+//! the log.
 //!
-//! Holds: an update that is not logged leaves only after all earlier steps are durable. A call may be dropped
-//! at every await, because the sender does all work with the cluster.
+//! Holds: an update that is not logged is sent only after all earlier steps are durable. A call may be
+//! dropped at every await, because the sender task does all work with the cluster.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -27,13 +28,13 @@ use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::needs::Need;
 use crate::wire::owners::{OwnerReply, OwnerRequest};
 
-/// Rounds of recalls for the entries of a listing. Without a bound, a listing would never end while other
-/// clients make and take new directories in it.
+/// Most rounds of recalls for the entries of a listing. Without a bound, a listing would never end while
+/// other clients create and take new directories in it.
 const LISTING_ROUNDS_MAX: usize = 3;
 
 impl Client {
     /// Turns the write-back mode on, for all clones. Changes in directories that only this client uses then
-    /// return before they are durable; other clients see them at once all the same. They are durable after
+    /// return before they are durable; other clients still see them at once. They are durable after
     /// [`File::sync`](super::super::File::sync) or [`Client::sync_changes`], and usually within 0.2 s.
     ///
     /// False if the mode stays off, because the client's key is read-only or confined.
@@ -60,18 +61,18 @@ impl Client {
         }
     }
 
-    /// The losses so far. [`Client::sync_changes`] reports the losses that come after this mark.
+    /// A mark for the losses so far. [`Client::sync_changes`] reports the losses that come after this mark.
     #[must_use]
     pub fn sync_mark(&self) -> SyncMark {
         self.core.owner.state.read().losses.mark()
     }
 
-    /// Makes all changes durable that have returned, except for unflushed writes to open files. `inode` is
-    /// the file or directory that the caller cares about.
+    /// Makes all completed changes durable, except for unflushed writes to open files. `inode` is the file or
+    /// directory that the caller syncs.
     ///
     /// # Errors
-    /// When no server answers. EIO, once, if changes were lost since `mark` was made, or earlier without a
-    /// report for `inode`.
+    /// When no server answers. EIO, once, if changes were lost since `mark` was made, or if an earlier loss
+    /// on `inode` was not reported yet.
     pub async fn sync_changes(&self, inode: InodeId, mark: &SyncMark) -> Result<(), ClientError> {
         if !self.core.owner.is_on() {
             return Ok(());
@@ -119,8 +120,9 @@ impl Core {
         if may_pack { BATCH_LEN_MAX.min(self.map().layout.block_len as usize) } else { 0 }
     }
 
-    /// True if a publish of `len` bytes can probably be logged with its bytes. The block of a batch has the
-    /// replicas and the write rule of the cluster, so a file whose policy names others stores its own block.
+    /// True if a publish of `len` bytes can probably be logged together with its bytes. The shared block of a
+    /// batch has the cluster's replica count and write rule, so a file whose policy sets either must store
+    /// its own block.
     pub(in crate::client) async fn may_pack(&self, inode: InodeId, len: usize) -> bool {
         let is_owned = self.owner.usable().is_some_and(|grant| grant.records.has(inode));
         if !is_owned || len > self.packed_max(&self.owner.state.read()) {
@@ -155,7 +157,7 @@ impl Core {
         self.tell_loss(update).await.map(|()| None)
     }
 
-    /// Fails a change of a name, if the caller must first hear of a loss.
+    /// Fails an update that changes a name, if a loss must be reported to the caller first.
     async fn tell_loss(&self, update: &Update) -> Result<(), ClientError> {
         let has_incomplete = self.owner.state.read().losses.has_incomplete();
         let named = match update {
@@ -169,7 +171,8 @@ impl Core {
         self.owner.state.write().losses.tell_change(named)
     }
 
-    /// `None` if the name leads nowhere: the update that uses the name then reports why.
+    /// The inode with this name. `None` if the lookup is refused: the update that uses the name then reports
+    /// why.
     async fn inode_behind(&self, parent: InodeId, name: Name) -> Result<Option<InodeId>, ClientError> {
         match self.query(&Cred::root(), Query::Steps { start: parent, names: vec![name] }).await {
             Ok(reply) => Ok(reply.attrs().first().map(|attr| attr.inode)),
@@ -290,8 +293,8 @@ impl Core {
         }
     }
 
-    /// Like [`Core::query_published`], but the answer shows all that owners did before the call. With
-    /// `only_names`, that holds only for the subject of the query.
+    /// Like [`Core::query_published`], but the answer includes all changes that owners made before the call.
+    /// With `only_names`, this holds only for the subject of the query.
     pub(in crate::client) async fn query_past_owners(
         &self,
         cred: &Cred,

@@ -1,4 +1,4 @@
-//! One grant of this client: its records, its clock, and what a kernel may keep of it.
+//! One grant of this client: its records, its clock, and which of its inodes a kernel may have cached.
 //!
 //! Holds: each change of the records enters the log in the same call. [`Grant::end`] logs the last step.
 
@@ -19,9 +19,10 @@ use crate::types::{
     Timestamp, Update, UpdateReply, UpdateResult, codec,
 };
 
-/// A grant ends after this time without a change, so that an idle mount that dies holds nobody up.
+/// A grant ends after this time without a change, so that the death of an idle mount delays no other client.
 const IDLE_MAX: Duration = Duration::from_secs(5);
-/// A grant ends when its records take more memory. What is still in use is taken again.
+/// A grant ends when its records take more bytes than this. Inodes that are still in use are then taken
+/// again.
 const MEMORY_MAX: usize = 64 << 20;
 
 #[derive(Debug)]
@@ -30,7 +31,7 @@ pub(in crate::client) struct Grant {
     pub(super) session: Arc<Session>,
     pub(super) number: u64,
     pub(super) packs: Packs,
-    /// The epoch of the cluster map to which the records of groups belong, once they are here.
+    /// The epoch of the cluster map to which the records of groups belong; `None` until they have arrived.
     pub(super) epoch: Option<Epoch>,
     /// How many ids were reserved last.
     pub(super) id_count: u16,
@@ -38,11 +39,11 @@ pub(in crate::client) struct Grant {
     pub(super) is_ending: bool,
     /// Inodes whose release is in the log.
     pub(super) leaving: BTreeSet<InodeId>,
-    /// The time of the cluster at some moment.
+    /// The cluster's time, and the local instant at which it was estimated.
     clock: (Timestamp, Instant),
-    /// The time and the moment of the last change.
+    /// The cluster's time and the local instant of the last change.
     changed: (Timestamp, Instant),
-    /// Until when a kernel may keep something of an inode.
+    /// For each inode: until when a kernel may cache an answer about it.
     shown: Mutex<BTreeMap<InodeId, Instant>>,
 }
 
@@ -85,8 +86,9 @@ impl Grant {
             || self.epoch.is_some_and(|own| own < epoch)
     }
 
-    /// Sets the clock by a reply. The cluster's time was `at` at some moment between `sent` and now, which
-    /// bounds its time now. Within these bounds, the clock of this machine is the best guess.
+    /// Sets the grant's clock from a reply. The cluster's time was `at` at some moment between `sent` and
+    /// now, which gives a lower and an upper bound for its time now. The local wall clock is clamped to these
+    /// bounds.
     pub(super) fn set_clock(&mut self, at: Timestamp, sent: Instant) {
         self.clock = (runtime::wall_clock().clamp(at, later(at, sent)), runtime::now());
     }

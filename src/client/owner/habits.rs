@@ -1,7 +1,8 @@
 //! Guesses which inodes are worth taking: those that this client changes again and again, and that nobody
 //! else has needed lately.
 //!
-//! Taking costs a command and a read. Holds: only speed depends on this file. Methods take `now`.
+//! Taking an inode costs a command and a read.
+//! Holds: only speed depends on this file, not correctness. Methods take `now`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,14 +10,14 @@ use std::time::Duration;
 use crate::runtime::Instant;
 use crate::types::{InodeId, ROOT_INODE};
 
-/// So many changes in a row are sent one by one; the next one takes the inode.
+/// This many changes of an inode in a row are sent one by one; the next change takes the inode.
 const CHANGES_MIN: u32 = 3;
 /// Changes are in a row if they follow each other within this time.
 const GAP_MAX: Duration = Duration::from_secs(1);
-/// After so many removals in a row, a program probably removes a tree.
+/// After this many removals in a row, a program is probably removing a tree.
 const REMOVALS_MIN: u32 = 8;
-/// An inode that was given up is not taken for this long. So clients that work in turns seldom wait for a
-/// recall.
+/// An inode that was given up is not taken again for this long, so that clients which take turns seldom wait
+/// for a recall.
 const AVOIDED: Duration = Duration::from_secs(5);
 /// Nothing is taken for this long after a grant had to end.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -78,9 +79,9 @@ impl Habits {
         self.avoid_until(inode, now + AVOIDED);
     }
 
-    /// Notes an inode that this client gives up for an update of its own. Only the second time in a row keeps
-    /// the client from taking it again: an avoided file makes a rename give up its directory, and that
-    /// directory every file that is linked into it.
+    /// Notes that this client releases an inode for an update of its own. The inode is avoided only after the
+    /// second release in a row. Avoiding it at once would spread: a rename of an avoided file releases its
+    /// directory, and an avoided directory releases every file that is linked into it.
     pub(super) fn gave_up(&mut self, inode: InodeId, now: Instant) {
         let is_repeated = self.avoided_until.get(&inode).is_some_and(|until| now < *until + GAP_MAX);
         self.avoid_until(inode, if is_repeated { now + AVOIDED } else { now });

@@ -9,13 +9,14 @@ use std::time::Duration;
 use crate::runtime::{self, Instant};
 use crate::types::{InodeId, Logged, OwnerUpdate};
 
-/// Steps gather for this long, unless a call waits for them.
+/// Steps are collected for this long before they are sent, unless a call waits for them.
 pub(super) const GATHER: Duration = Duration::from_millis(100);
 /// Further changes wait while a step is older than this. So a crash loses at most this much work.
 const AGE_MAX: Duration = Duration::from_secs(1);
 /// Most bytes of steps in a batch: half of the longest request.
 pub(super) const BATCH_LEN_MAX: usize = 512 << 10;
-/// Further changes wait while the steps have more bytes. Servers commit that much well within a second.
+/// Further changes wait while the log has more bytes than this. Servers commit that much well within a
+/// second.
 const LEN_MAX: usize = 8 * BATCH_LEN_MAX;
 /// Most bytes by which an extent grows when the stored block replaces its stand-in.
 const STAND_IN_GROWTH: usize = 32;
@@ -30,7 +31,7 @@ pub(super) struct Entry {
     /// The stand-ins that the step publishes, and their bytes.
     pub(super) packed: Range<usize>,
     pub(super) packed_len: usize,
-    /// When the step was done. A release counts as done when no kernel keeps the inode any more.
+    /// When the step was done. A release counts as done only when no kernel caches the inode any more.
     pub(super) at: Instant,
 }
 
@@ -50,9 +51,9 @@ impl From<Logged> for Entry {
 #[derive(Debug, Default)]
 pub(super) struct Log {
     entries: VecDeque<Entry>,
-    /// How many steps have ever left the log. Positions count from the first of them.
+    /// Total number of steps that have left the log. Positions count from the first step ever logged.
     left: u64,
-    /// Somebody waits for the steps before this position.
+    /// A call waits for the steps before this position.
     wanted: u64,
     len: usize,
     packed_len: usize,
@@ -97,7 +98,8 @@ impl Log {
             || self.packed_len >= PACKED_LEN_MAX / 4
     }
 
-    /// The next batch. Its contents fit into a block of `block_len` bytes, or without one into the request.
+    /// The next batch. Its file contents fit into a block of `block_len` bytes, or into the request itself if
+    /// `block_len` is `None`.
     pub(super) fn batch(&self, block_len: Option<usize>) -> Vec<Entry> {
         let (mut len, mut packed_len) = (0, 0);
         let fitting = self.entries.iter().take(OwnerUpdate::STEPS_MAX).take_while(|entry| {

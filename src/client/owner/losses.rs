@@ -1,8 +1,8 @@
 //! Tells programs that the log was lost, long after their calls have returned.
 //!
-//! Holds: after a loss, each of these fails once: the next change of a name, the next sync, the next sync
-//! through each descriptor that was open, and the next sync and the next rename or link of each inode that
-//! the log had changed.
+//! Holds: after a loss, each of these calls fails once: the next change of a name; the next sync; the next
+//! sync through each descriptor that was open; and, for each inode that the log had changed, the next sync
+//! and the next rename or link.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::super::ClientError;
 use crate::types::InodeId;
 
-/// If more inodes than this are unreported, the next loss replaces them.
+/// If more inodes than this have an unreported loss, the next loss clears the list first.
 const INODES_MAX: usize = 1 << 18;
 
 /// How many losses of written-back changes an opener knows of. See
@@ -75,7 +75,8 @@ impl Losses {
         fail_if(self.is_any_since(mark) && self.inodes.contains(&inode))
     }
 
-    /// `named`: the inode to which the change gives a new name.
+    /// Fails once after a loss, for a change of a name. `named` is the inode to which the change gives a new
+    /// name.
     pub(super) fn tell_change(&mut self, named: Option<InodeId>) -> Result<(), ClientError> {
         let is_incomplete = named.is_some_and(|inode| self.incomplete.remove(&inode));
         fail_if(is_incomplete | std::mem::take(&mut self.fails_change))

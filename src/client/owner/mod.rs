@@ -34,7 +34,8 @@ pub use self::losses::SyncMark;
 use crate::runtime;
 use crate::types::{Claim, InodeId, Logged, Update};
 
-/// After so many recalls the whole grant ends: another client probably walks through all of it.
+/// After this many recalls the whole grant ends, because another client is probably walking through all its
+/// inodes.
 const RECALLS_MAX: u32 = 16;
 
 /// How a client writes back.
@@ -47,7 +48,7 @@ pub struct WriteBackUse {
     pub changes: u64,
     /// Batches that the cluster has committed.
     pub batches: u64,
-    /// Inodes that the cluster has asked back.
+    /// Inodes that the cluster has recalled.
     pub recalled: u64,
     /// Changes that are not durable yet.
     pub unsent: u64,
@@ -78,7 +79,7 @@ struct State {
     log: Log,
     habits: Habits,
     losses: Losses,
-    /// Inodes that calls want to have taken. A call wakes up when its channel is dropped.
+    /// Inodes that calls want the sender to take. Each call wakes up when its channel is dropped.
     wishes: VecDeque<(Vec<InodeId>, oneshot::Sender<()>)>,
     counts: WriteBackUse,
 }
@@ -126,7 +127,7 @@ impl Ownership {
         self.is_on.load(Ordering::Relaxed)
     }
 
-    /// The grant, if its records are true now. The records do not change while the guard exists.
+    /// The grant, if its records are certain to be current. The records do not change while the guard exists.
     pub(super) fn usable(&self) -> Option<MappedRwLockReadGuard<'_, Grant>> {
         let state = self.is_on().then(|| self.state.read())?;
         RwLockReadGuard::try_map(state, |state| state.grant.as_ref().filter(|grant| grant.is_usable())).ok()
@@ -146,7 +147,7 @@ impl Ownership {
         let is_new = grant.records.has(recalled.inode);
         grant.recalls += u32::from(is_new);
         state.counts.recalled += u64::from(is_new);
-        // An id that no inode has yet stays reserved as long as the grant stands.
+        // A reserved id that no inode has yet can be released only by ending the whole grant.
         let is_whole = recalled.inode == Claim::ALL_INODES || grant.records.reserves(recalled.inode);
         if is_whole || grant.recalls >= RECALLS_MAX {
             state.habits.pause(runtime::now());

@@ -15,7 +15,7 @@ const STAND_IN: SessionId = SessionId(0);
 #[derive(Debug, Default)]
 pub(super) struct Packs(Vec<ExtentSource>);
 
-/// The bytes that a publish brings with it.
+/// The number of inline bytes in a publish.
 pub(super) fn inline_len(publish: &Publish) -> usize {
     let len =
         |extent: &Extent| if let ExtentSource::Inline(bytes) = &extent.source { bytes.len() } else { 0 };

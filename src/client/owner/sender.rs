@@ -1,7 +1,8 @@
 //! The task that takes inodes and sends the log, one request at a time.
 //!
-//! Holds: a batch is sent until it is answered or its session is gone, whoever waits for it. Its block is
-//! durable first. Only this task begins and drops grants, and removes steps from the log.
+//! Holds: a batch is sent until it is answered or its session is gone, even if no call waits for it. Its
+//! block is durable before it is sent. Only this task begins and drops grants, and removes steps from the
+//! log.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -31,9 +32,9 @@ const ID_COUNT_MIN: u16 = 64;
 const ID_COUNT_MAX: u16 = 4096;
 /// Longest wait for data servers, because other clients may be waiting for the batch.
 const UPLOAD_PATIENCE: Duration = Duration::from_secs(5);
-/// Contents are packed only if a group has this much room: more than the log holds.
+/// Contents are packed only if some group has this much room, which is more than the log can hold.
 const ROOM_MIN: u64 = 64 << 20;
-/// Pause before a request is sent again that no server has taken.
+/// Pause before a request that no server has accepted is sent again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Sends the log until the stop signal.
@@ -54,7 +55,7 @@ pub(in crate::client) async fn serve(core: Arc<Core>, stop: StopSignal) {
 }
 
 impl Core {
-    /// Returns when a batch is due or inodes are wished for. Meanwhile ends a grant whose time is over.
+    /// Returns when a batch is due or a call wants inodes taken. Meanwhile ends a grant whose time is over.
     async fn next_work(&self) {
         loop {
             let next_look = {
@@ -133,7 +134,7 @@ impl Core {
         Ok(())
     }
 
-    /// The next batch, and the block with its contents. Closes have already reported these contents as
+    /// The next batch, and the block with its file contents. `close` has already reported these contents as
     /// written. So if no block can be stored, the contents travel inside the batch and stay in the metadata.
     async fn store_contents(&self, session: &Session) -> (Vec<Entry>, Option<BlockRef>) {
         let entries = self.owner.state.read().log.batch(Some(self.map().layout.block_len as usize));
@@ -148,7 +149,7 @@ impl Core {
                     self.with_grant(|grant| grant.packs.stored(&packed, block));
                     return (entries, Some(block));
                 }
-                // The batch fails next.
+                // The session is gone, so sending the batch will fail and report that.
                 Err(_) if session.is_gone() => {}
                 Err(error) => {
                     tracing::warn!(%error, "the contents of closed files go to the metadata servers instead");
@@ -157,7 +158,7 @@ impl Core {
             }
         }
         let mut state = self.owner.state.write();
-        // The grant would keep these contents in memory, so it ends.
+        // End the grant, because it would keep these contents in memory.
         state.end();
         (state.log.batch(None), None)
     }
@@ -234,7 +235,7 @@ impl Core {
         let Some(session) = self.live_session() else { return Ok(()) };
         let needs_ids = self.begin_grant(session);
         if needs_ids {
-            // New ids replace the old ones, which steps in the log may still need.
+            // Send the log first: its steps may still need the old ids, which the new ids replace.
             self.send_log().await;
         }
         let (session, take, with_cluster) = {
@@ -261,7 +262,8 @@ impl Core {
             };
         let state = &mut *self.owner.state.write();
         let Some(grant) = state.grant.as_mut().filter(|grant| !grant.is_ending) else { return Ok(()) };
-        // The cluster's records of these inodes are old: the log has released or removed them.
+        // Ignore the cluster's records of inodes in the log: they are outdated, because the log has released
+        // or removed these inodes.
         let logged = state.log.inodes();
         grant.records.learn(records, |inode| !logged.contains(&inode));
         if !namespace::level(&grant.records).is_ok_and(|(level, _)| level <= Level::NEWEST) {
@@ -281,7 +283,8 @@ impl Core {
         if self.owner.recall(recalled) {
             return;
         }
-        // The cluster has refused a batch without ending its grant.
+        // This client has lost the grant, but the cluster still has it: it refused a batch without ending the
+        // grant.
         let end = OwnerUpdate::Batch {
             grant: recalled.number & !Claim::GRANT,
             block: None,

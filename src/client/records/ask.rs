@@ -1,9 +1,9 @@
-//! Asks the leader for records, and hears from it which ones to forget.
+//! Fetches records from the leader, and receives its recalls.
 //!
-//! Holds: a question is sent to the leader once, and does not wait long. If there is no leader, or it gives
-//! no leases, any server is asked instead. While records are used, one question for recalls is always open at
-//! the leader: its answer brings recalls at once and prolongs the leases. A client that asks nothing lets its
-//! leases end, and then no update waits for it.
+//! Holds: a request for records goes to the leader once, with a short timeout. If there is no leader, or it
+//! gives no leases, any server is asked instead. While records are in use, one watch request is always open
+//! at the leader: its reply delivers recalls at once and extends the leases. An idle client lets its leases
+//! end, so that no update waits for it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,21 +21,21 @@ use super::{Asked, Local};
 /// Longest wait for the leader's records. The leader reads them from memory; if that takes longer, a majority
 /// is asked instead.
 const PATIENCE: Duration = Duration::from_millis(50);
-/// Pause after an answer that came too late or not at all: another leader may be on its way.
+/// Pause after an answer that came too late or not at all, because an election may be under way.
 const SILENT_PAUSE: Duration = Duration::from_millis(500);
 /// Pause after the cluster refused: an older server is a member, or the records are newer than this program.
 const REFUSED_PAUSE: Duration = Duration::from_secs(5);
 
-/// How long an open question for recalls waits at the leader: a third of a lease, so that one question may
-/// get lost.
+/// How long a watch request waits at the leader: a third of a lease, so that the lease survives one lost
+/// request.
 const WATCH_SPAN: Duration = Duration::from_millis(100);
-/// Longest wait for the answer to such a question.
+/// Longest wait for the reply to a watch request.
 const WATCH_PATIENCE: Duration = Duration::from_millis(300);
-/// Pause after a question for recalls failed.
+/// Pause after a watch request failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 impl Core {
-    /// Answers a question from records that are here or that the leader gives. `None`: ask any server
+    /// Answers a query from cached records, or from records fetched from the leader. `None`: ask any server
     /// instead.
     pub(in crate::client) async fn answer_by_records(
         &self,
@@ -60,7 +60,8 @@ impl Core {
             Local::Other => return None,
             Local::Ask(asked) => self.fetch_records(asked, cred, query).await?,
         };
-        // The fetched records are here now, with their lease, unless other clients are changing them.
+        // Try the cache again: it now has the fetched records with a lease, unless other clients are changing
+        // them.
         match self.answer_here(cred, query, true) {
             Local::Answer(reply, ttl) => Some((reply, ttl)),
             _ => Some((fetched, Duration::ZERO)),
@@ -144,7 +145,7 @@ pub(in crate::client) async fn watch(core: Arc<Core>, stop: StopSignal) {
         let usage = core.records.usage();
         let prolongs = usage.answered + usage.asked > used;
         used = usage.answered + usage.asked;
-        // Rounded up, because the next question confirms a recall only if no kernel keeps its records any
+        // Round up, because the next watch request confirms a recall only if no kernel caches its records any
         // more.
         let wait_ms = u32::try_from(wait.min(WATCH_SPAN).as_millis()).unwrap_or(0) + 1;
         let request = MetaRequest::Watch { holder: asked.holder, wait_ms, prolongs };

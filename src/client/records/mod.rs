@@ -1,4 +1,4 @@
-//! Records that this client may rely on: it answers questions about them without the cluster.
+//! Cached records under a lease. The client answers queries from them without asking the cluster.
 //!
 //! ```text
 //!   question ──> known here, lease holds? ── yes ──> answer
@@ -7,9 +7,9 @@
 //!   own update ──> the cluster answers for what it touches, until the reply brings the new records
 //! ```
 //!
-//! Holds: a lease ends here before it ends at the leader, because its time counts from before the request
-//! left, less the possible difference between two clocks. If a record was recalled, or changed by this
-//! client, after a question left, the answer's copy of that record is not kept.
+//! Holds: a lease ends here before it ends at the leader, because the client counts its time from before the
+//! request was sent, and subtracts the possible clock drift. A record in a reply is not cached if it was
+//! recalled, or changed by this client, after the request was sent.
 //! Not here: the leader's side, which decides how long a lease lasts (`meta::recalls`). (Decision 0026.)
 
 mod ask;
@@ -36,22 +36,23 @@ use self::shown::Shown;
 /// Most bytes of memory for records. Beyond that, all records are forgotten, and those in use are fetched
 /// again.
 const LEN_MAX: usize = 64 << 20;
-/// Most inodes whose last change is remembered, for answers that are on their way. Beyond that, all inodes
-/// count as changed.
+/// Most inodes whose last change is remembered, to judge replies that are still in flight. Beyond that, all
+/// inodes count as changed.
 const CHANGES_MAX: usize = 16_384;
 /// After it has unlinked, renamed or taken this many inodes, the client forgets its records and draws a new
-/// id. No update recalls the lease on a removed inode, so the leader keeps such leases as long as the id.
+/// client id. This bounds the leader's table: no update recalls the lease on a removed inode, so the leader
+/// keeps such leases as long as the id is in use.
 const REMOVED_MAX: usize = 32_768;
 /// Two clocks may differ in speed by one part in this many.
 const DRIFT: u32 = 64;
 
-/// The records, and what is on its way about them.
+/// The cached records, and the updates and recalls in flight that concern them.
 #[derive(Debug)]
 pub(super) struct KeptRecords {
     state: RwLock<State>,
     /// Notified when records are used: [`watch`] then prolongs their leases.
     wanted: Notify,
-    /// Questions answered here; those that went to the leader.
+    /// Number of queries answered from the cache; `misses` counts those that went to the leader.
     hits: AtomicU64,
     misses: AtomicU64,
 }
@@ -59,7 +60,7 @@ pub(super) struct KeptRecords {
 #[derive(Debug, Default)]
 struct State {
     part: Partial,
-    /// The client's newest session. A record that shows the claim of another session answers nothing.
+    /// The client's newest session. A record with a claim of another session is not used for answers.
     session: SessionId,
     /// Epoch of the cluster map to which the records of groups belong.
     epoch: Epoch,
@@ -72,17 +73,16 @@ struct State {
     clock: u64,
     /// By inode: the last event in which its records were recalled or changed by this client.
     changed: HashMap<InodeId, u64>,
-    /// The same for directories in which this client changed a name.
+    /// By directory: the last event in which this client changed a name in it.
     renamed: HashMap<InodeId, u64>,
-    /// For a question that left before this event, all inodes count as changed.
+    /// For a request that was sent before this event, all inodes count as changed.
     all_changed: u64,
     own: OwnUpdates,
     /// See [`REMOVED_MAX`].
     removed: usize,
-    /// What kernels may still keep of answers.
+    /// The answers that kernels may still cache.
     shown: Mutex<Shown>,
-    /// Recalls that are confirmed later: each with the moment from which no kernel keeps anything of its
-    /// records.
+    /// Recalls whose confirmation is delayed, each with the moment from which no kernel caches its records.
     late: VecDeque<(u64, Instant)>,
     /// See [`RecordUse::recalled`].
     recalled: u64,
@@ -101,7 +101,7 @@ pub struct RecordUse {
     pub recalled: u64,
 }
 
-/// The moment before a request left, and what the request says of this client.
+/// The moment before a request was sent, and this client's state at that moment.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Asked {
     at: Instant,
@@ -110,14 +110,14 @@ pub(super) struct Asked {
     epoch: Epoch,
 }
 
-/// What the records here say to a question.
+/// The result of looking up a query in the cached records.
 #[derive(Debug)]
 enum Local {
     /// The answer, and how long a kernel may keep it.
     Answer(FsResult<QueryReply>, Duration),
-    /// The leader is to be asked for records.
+    /// Ask the leader for records.
     Ask(Asked),
-    /// The question goes on as if nothing were kept here.
+    /// Send the query as if there were no cache.
     Other,
 }
 
@@ -156,8 +156,8 @@ impl State {
         }
     }
 
-    /// Takes over what the leader says about the leases. False if the answer is about leases that this client
-    /// no longer has.
+    /// Applies the lease terms and recalls in a reply of the leader. False if the reply is about leases that
+    /// this client no longer has.
     fn take_terms(&mut self, asked: &Asked, terms: &Terms) -> bool {
         if asked.holder.client != self.holder.client {
             return false;
@@ -166,7 +166,7 @@ impl State {
             if asked.holder.life != self.holder.life {
                 return false;
             }
-            // Another leader, or one that has forgotten this client: no lease holds any more.
+            // The leader has changed, or has forgotten this client: all leases are void.
             self.forget_all();
             (self.holder.life, self.holder.told) = (terms.life, 0);
             self.late.clear();
@@ -190,7 +190,7 @@ impl State {
         true
     }
 
-    /// How much may be kept of the records of each inode that an answer brings.
+    /// For each inode in a reply: how many of its records may be cached.
     fn keeps(&self, asked: &Asked, brought: &RecordsReply) -> HashMap<InodeId, Keeps> {
         let since = |changes: &HashMap<InodeId, u64>, inode: &InodeId| {
             changes.get(inode).is_some_and(|at| *at > asked.clock)
@@ -255,7 +255,7 @@ impl KeptRecords {
                     return Local::Other;
                 }
                 Ok((reply, _)) => {
-                    // The clock is read again: if this process stood still meanwhile, its leases may have
+                    // Read the clock again: if this process was suspended meanwhile, its leases may have
                     // ended.
                     let now = runtime::now();
                     if let Some(until) = state.until.filter(|until| now < *until) {
@@ -281,7 +281,7 @@ impl KeptRecords {
         Local::Ask(asked)
     }
 
-    /// Takes the records that came for a question, and answers the question from them.
+    /// Caches the records of a reply as far as allowed, and answers the query from them.
     fn take(
         &self,
         owned: Option<&Owned>,
@@ -306,7 +306,7 @@ impl KeptRecords {
             .filter(|reply| !alone.meets_claim(owned, reply, session))
     }
 
-    /// Forgets inodes that this client has taken: no recall tells of their changes.
+    /// Forgets inodes that this client now owns, because no recall reports their changes.
     pub(super) fn forget(&self, inodes: &[InodeId]) {
         let mut state = self.state.write();
         for inode in inodes {
@@ -321,14 +321,14 @@ impl KeptRecords {
         self.state.write().session = session;
     }
 
-    /// Asks the leader for no records for this long.
+    /// Stops asking the leader for records for this long.
     fn pause(&self, so_long: Duration) {
         self.state.write().pause = Some(runtime::now() + so_long);
     }
 
-    /// Call this before an update of this client is sent. Until the update has ended, questions about what it
-    /// touches are not answered from here. `None` if there are no leases, or if it is not known here what the
-    /// update touches: then the leader treats this client like one that keeps no records.
+    /// Call this before an update of this client is sent. Until the update has ended, the cache answers no
+    /// query about the records that it touches. Returns `None` if there are no leases, or if the cache cannot
+    /// tell which records the update touches. The leader then treats this client like one without a cache.
     pub(super) fn updating(self: &Arc<Self>, update: &Update) -> Option<Updating> {
         let mut state = self.state.write();
         let is_leased = state.until.is_some_and(|until| runtime::now() < until);
@@ -342,8 +342,8 @@ impl KeptRecords {
         Some(Updating { kept: self.clone(), asked, touching, is_over: false })
     }
 
-    /// What a question for recalls says about this client, and how long the question may wait at the leader.
-    /// `None` while there are no leases.
+    /// This client's state for a watch request, and how long the request may wait at the leader. `None` while
+    /// there are no leases.
     fn leased(&self) -> Option<(Asked, Duration)> {
         let state = self.state.read();
         let asked = state.asked();
@@ -361,7 +361,7 @@ impl KeptRecords {
         self.state.read().shown.lock().is_kept(inode, runtime::now())
     }
 
-    /// Takes over the leader's answer to a question for recalls.
+    /// Applies the leader's reply to a watch request.
     fn told(&self, asked: &Asked, terms: &Terms) {
         self.state.write().take_terms(asked, terms);
     }
@@ -421,8 +421,8 @@ impl Updating {
         self.is_over = true;
         let mut state = self.kept.state.write();
         state.own.end(&self.touching);
-        // Decides which of the new records may be kept. This comes first, because below the update itself is
-        // noted as a change.
+        // Decide first which of the new records may be cached. The code below notes the update itself as a
+        // change, which would rule them all out.
         let keeps = brought.filter(|brought| state.take_terms(&self.asked, &brought.terms)).map(|brought| {
             let keeps = state.keeps(&self.asked, &brought);
             (brought, keeps)
@@ -458,7 +458,7 @@ impl Drop for Updating {
     }
 }
 
-/// True for questions that are answered by records of inodes. Locks are asked for at the cluster.
+/// True for queries that the records of inodes can answer. Queries about locks always go to the cluster.
 const fn is_about_records(query: &Query) -> bool {
     !matches!(
         query,

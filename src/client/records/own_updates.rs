@@ -1,4 +1,4 @@
-//! Updates of this client on their way, and which answers they may make untrue.
+//! This client's updates in flight, and which cached answers they may invalidate.
 
 use std::collections::HashMap;
 
@@ -38,7 +38,7 @@ impl Touching {
         Some(touching)
     }
 
-    /// Inodes of which this client takes care itself: the leader does not recall their records from it.
+    /// Inodes whose records this client invalidates itself, so the leader need not recall them from it.
     pub(super) fn own(&self) -> Vec<InodeId> {
         self.inodes.iter().copied().chain(self.slots.iter().map(|(dir, _)| *dir)).collect()
     }
@@ -82,12 +82,12 @@ impl OwnUpdates {
         }
     }
 
-    /// True if one of them may change any record of an inode.
+    /// True if an update in flight may change any record of an inode.
     pub(super) fn touch(&self, inode: InodeId) -> bool {
         self.inodes.contains_key(&inode)
     }
 
-    /// True if one of them may change a name in a directory.
+    /// True if an update in flight may change a name in a directory.
     pub(super) fn touch_names(&self, dir: InodeId) -> bool {
         self.slots.contains_key(&dir)
     }

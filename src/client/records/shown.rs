@@ -1,10 +1,10 @@
-//! What a kernel may keep of answers, and how that delays recalls.
+//! Which answers a kernel may cache, and how that delays recalls.
 //!
-//! A mount tells the kernel names and attributes with a short time to live, so that one call of a program
-//! does not ask for the same directory several times. The mount cannot take them back without locks that
-//! other calls hold. So a recall of such records is confirmed only when their time is over. For a while after
-//! that, kernels may keep nothing of this directory: otherwise clients that change it in turns would wait for
-//! each other's kernels with every update.
+//! A mount gives the kernel names and attributes with a short time to live, so that one system call does not
+//! ask for the same directory several times. The mount cannot invalidate them without kernel locks that other
+//! calls hold. So a recall of such records is confirmed only when their time to live is over. For a while
+//! after that, the kernel must not cache anything of this directory. Otherwise clients that change it in
+//! turns would wait for each other's kernels at every update.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -14,12 +14,13 @@ use crate::types::{InodeId, Query, QueryReply};
 
 /// How long a kernel keeps an answer: longer than one call of a program takes.
 pub(in crate::client) const TTL: Duration = Duration::from_millis(10);
-/// How long the kernel may really keep an answer: it counts from the moment when its caller takes the answer,
-/// and in ticks of up to 10 ms.
+/// How long the kernel may really keep an answer. This exceeds [`TTL`] because the kernel counts from the
+/// moment when its caller takes the answer, and in ticks of up to 10 ms.
 pub(in crate::client) const KEPT: Duration = Duration::from_millis(25);
-/// After other clients have changed something in a directory, kernels may keep nothing of it for this long.
+/// After other clients have changed something in a directory, the kernel must not cache anything of it for
+/// this long.
 const QUIET: Duration = Duration::from_secs(5);
-/// Most inodes remembered. Beyond that, kernels may keep nothing new until the time of some inodes is over.
+/// Most inodes remembered. Beyond that, the kernel must not cache new answers until some inodes have expired.
 const INODES_MAX: usize = 1 << 16;
 
 /// What a kernel may be keeping.
@@ -27,8 +28,8 @@ const INODES_MAX: usize = 1 << 16;
 pub(super) struct Shown {
     /// By inode: until when a kernel may keep something of it, and the directory in which it was shown.
     until: HashMap<InodeId, (Instant, InodeId)>,
-    /// Directories and inodes that other clients have changed, and until when kernels may keep nothing of
-    /// them.
+    /// Directories and inodes that other clients have changed, each with the time until which the kernel must
+    /// not cache it.
     quiet: HashMap<InodeId, Instant>,
 }
 
@@ -65,8 +66,8 @@ impl Shown {
         self.until.get(&inode).is_some_and(|(until, _)| *until > now)
     }
 
-    /// Notes that the records of an inode were recalled. Returns the moment from which no kernel keeps
-    /// anything of them; `None`: no kernel does now.
+    /// Notes that the records of an inode were recalled. Returns the moment from which no kernel caches them;
+    /// `None` if no kernel caches them now.
     pub(super) fn recall(&mut self, inode: InodeId, now: Instant) -> Option<Instant> {
         if self.quiet.len() >= INODES_MAX {
             self.quiet.retain(|_, until| *until > now);

@@ -71,7 +71,7 @@ async fn errors_have_the_kinds_of_std_and_keep_their_cause() {
     assert_eq!(kind(client.read("/g").await), ErrorKind::OutOfMemory);
 }
 
-/// Reads and flushes that the caller gives up are among the calls.
+/// The random calls include reads and flushes that the caller cancels.
 #[tokio::test]
 async fn random_calls_on_a_cursor_give_the_results_of_one_in_memory() {
     let fake = Fake::start(1, 3).await;
