@@ -1,6 +1,7 @@
-//! Which callers a metadata server answers, and when it answers none.
+//! Decides which callers a metadata server answers, and when it answers nobody.
 //!
-//! `service` asks here before every request except those for the status, which gives the reason to everybody.
+//! `service` asks here before every request, except requests for the status, which tells every caller the
+//! reason for a refusal.
 //! Not here: the hello of a connection (`net`), which is checked once, when the connection begins.
 
 use super::pulse::{DOUBLE, Pulses};
@@ -14,7 +15,8 @@ pub(super) const REMOVED: &str = "it was removed from the cluster: stop it, and 
 /// Admits a caller that says it belongs to the cluster `caller`.
 ///
 /// # Errors
-/// When the caller belongs to another cluster, or this server is not a member of its cluster, or not yet.
+/// When the caller belongs to another cluster, or this server is not yet or no longer a member of its
+/// cluster.
 pub(super) fn admit(
     caller: Option<ClusterId>,
     reader: &StateReader,
@@ -32,9 +34,9 @@ pub(super) fn admit(
     if pulses.is_double() { not_ready(DOUBLE) } else { Ok(()) }
 }
 
-/// The hello was checked when the connection began, and this server may not have known its cluster then. So
-/// each request is checked again. Otherwise a data server could reach a new cluster at the addresses of its
-/// old one, and would hear that nothing refers to its blocks.
+/// Checks the caller's cluster at each request. The check of the hello is not enough, because this server may
+/// not have known its cluster when the connection began. Otherwise a data server could reach a new cluster at
+/// the addresses of its old one, and would be told that nothing refers to its blocks.
 fn belongs_here(caller: Option<ClusterId>, ours: impl FnOnce() -> Option<ClusterId>) -> Result<(), RpcError> {
     let Some(caller) = caller else { return Ok(()) };
     match ours() {

@@ -1,10 +1,10 @@
-//! When queued operations leave as a log entry.
+//! Decides when queued operations are proposed as a log entry.
 //!
 //! An entry costs each of three servers a write, an fsync and some messages, however many operations it
-//! holds. So `proposer` asks here before it makes one. A single caller never waits for others. Callers that
-//! send their next request as soon as they have an answer all return when an entry is done. If entries take
-//! long (a busy machine, a slow disk), the next entry waits for most of these callers; otherwise it would
-//! leave with the first of them, and the rest would need another one.
+//! holds. So `proposer` asks here before it makes an entry. A single caller never waits for others. Callers
+//! that send their next request right after an answer all come back when an entry is done. If entries are
+//! slow (a busy machine, a slow disk), the next entry waits for most of these callers. Otherwise it would
+//! leave with the first caller, and the rest would need another entry.
 //!
 //! Holds: while operations are queued, either an entry is in flight or the wait has an end, so nothing waits
 //! for ever.
@@ -17,9 +17,9 @@ use crate::runtime::Instant;
 pub(super) const ENTRY_OPS_MAX: usize = 512;
 /// Most entries in flight. Two keep the disk busy while the network works; the others absorb a burst.
 const IN_FLIGHT_MAX: usize = 4;
-/// An entry waits until this part of the recent operations has returned: all but an eighth.
+/// An entry waits until the queue holds this fraction of the operations that were recently in flight.
 const COMPANY: (usize, usize) = (7, 8);
-/// Longest wait for them. The clock of the runtime can add up to a millisecond.
+/// Longest wait for those operations. The clock of the runtime can add up to a millisecond.
 const PATIENCE: Duration = Duration::from_millis(1);
 /// If the last entry took less than this, the next one does not wait: there is little to win, and the clock
 /// is too coarse.
@@ -28,11 +28,11 @@ const ROUND_MIN: Duration = Duration::from_millis(1);
 /// What to do with the queued operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Next {
-    /// They leave, as many as fit into one entry.
+    /// Propose them now, as many as fit into one entry.
     Leaves,
-    /// They stay until more are queued or an entry is done.
+    /// Wait until more are queued or an entry is done.
     Stays,
-    /// The same, but they stay no longer than until this time.
+    /// As `Stays`, but wait no longer than until this time.
     StaysUntil(Instant),
 }
 
@@ -56,7 +56,8 @@ impl Pace {
             return Next::Stays;
         }
         if self.entries_in_flight > 0 {
-            // A further entry is worth its cost if it holds as many operations as are on their way.
+            // A further entry is worth its cost only if it holds at least as many operations as are in
+            // flight.
             return if queued >= self.ops_in_flight.min(ENTRY_OPS_MAX) { Next::Leaves } else { Next::Stays };
         }
         let (part, whole) = COMPANY;
@@ -77,7 +78,7 @@ impl Pace {
     pub(super) fn left(&mut self, ops: usize) {
         self.entries_in_flight += 1;
         self.ops_in_flight += ops;
-        // The number shrinks slowly, so that callers who are late once are waited for again.
+        // `around` shrinks slowly, so that the next entry still waits for callers that were late once.
         self.around = self.ops_in_flight.max(self.around - self.around / 16);
         self.since = None;
     }
@@ -131,7 +132,7 @@ mod tests {
         assert_eq!(pace.next(1, now), Next::Leaves, "a fast round is not worth a wait");
     }
 
-    /// Callers that went away cost the others one wait in vain, and no more.
+    /// Callers that went away cost the others only one useless wait.
     #[test]
     fn callers_that_do_not_return_are_waited_for_once() {
         let now = runtime::now();

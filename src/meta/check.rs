@@ -6,7 +6,7 @@ use crate::runtime;
 use crate::wire::RpcError;
 use crate::wire::message::{BLOCKS_MAX, MetaReply};
 
-/// Checks `state`. The caller has seen to it that the state is complete and new enough.
+/// Checks `state`. The caller has made sure that the state is complete and new enough.
 pub(super) async fn check(state: State) -> Result<MetaReply, RpcError> {
     let checked = runtime::blocking("check", move || {
         state.frozen(|at, view| {

@@ -1,4 +1,4 @@
-//! Brings together the client that has claimed a file and the clients that need the file.
+//! Mediates between the client that has claimed a file and the clients that need the file.
 //!
 //! ```text
 //!   writer                leader                      reader
@@ -9,7 +9,7 @@
 //!
 //! Holds: only liveness depends on this file. The claims themselves are in the namespace, which refuses
 //! updates that meet one. Waiting clients repeat their requests, so a lost answer or a new leader only costs
-//! time. The end of a claim recalls no lease: a client answers nothing from a record that shows another
+//! time. The end of a claim recalls no lease, because a client never answers from a record that shows another
 //! session's claim. (Decision 0028.)
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,7 +44,8 @@ pub(super) struct Claims {
     signals: Box<[Notify]>,
     /// Notified when claims have ended.
     ended: Notify,
-    /// Updates that wait for a file take their turns in order, so that its writer cannot claim it for ever.
+    /// For each file, a queue of the updates that wait for it. They run in order, so that the writer cannot
+    /// renew its claim for ever.
     queues: Mutex<BTreeMap<InodeId, Weak<Queue<()>>>>,
 }
 
@@ -83,14 +84,14 @@ impl Claims {
         }
     }
 
-    /// The claim of another session than `own` on a file.
+    /// The claim on a file, unless it belongs to the session `own`.
     pub(super) fn foreign(&self, inode: InodeId, own: SessionId) -> Result<Option<Claim>, RpcError> {
         let claim = self.reader.read(|view, _| namespace::claim_on(view, inode))?;
         Ok(claim.filter(|claim| claim.session != own))
     }
 
-    /// Waits until no other session has a claim on the file. None can begin one while the returned guard
-    /// exists. `None`: the wait took too long, and the update must come again.
+    /// Waits until no other session has a claim on the file. No other session can claim it while the returned
+    /// guard exists. `None`: the wait took too long, and the client must send the update again.
     pub(super) async fn take_turn(
         &self,
         inode: InodeId,

@@ -1,5 +1,5 @@
-//! Requests of data servers: to register, to report how they are, and to learn which blocks they need and
-//! which they may delete.
+//! Answers the requests of data servers: registration, status reports, and questions about which blocks to
+//! keep and which to delete.
 //!
 //! `service` passes these requests on. Holds: a server of another cluster is registered only if the state of
 //! its cluster was restored into this one; a block is called garbage only when no extent refers to it and
@@ -29,7 +29,7 @@ use crate::wire::{Program, RpcError};
 /// waits.
 const SCANNED_MAX: usize = 64 << 10;
 
-/// Most data servers whose programs are remembered: more than such a cluster has.
+/// Most data servers whose programs are remembered. No cluster is expected to have more.
 const CALLERS_MAX: usize = 4096;
 
 /// Answers the requests of data servers.
@@ -73,8 +73,7 @@ impl DataServers {
         Ok(grace::running(newest, self.reclaim_grace_ms, runtime::wall_clock()))
     }
 
-    /// Notes how much a data server keeps for the grace, if it has counted that, and tells it the current
-    /// grace.
+    /// Notes how much a data server keeps for the grace, if it reports that, and returns the current grace.
     pub(super) fn keeps(
         &self,
         leader: &Leader,
@@ -114,7 +113,8 @@ impl DataServers {
         let unchanged = known.is_some_and(|k| {
             (&k.name, &k.address, &k.http, &k.domain) == (&spec.name, &spec.address, &spec.http, &spec.domain)
         });
-        // A server that is refused is no sign of life of the one whose id it uses.
+        // A server that registers under another server's id is refused, so it must not count as that server's
+        // heartbeat.
         if known.is_none_or(|known| known.name == spec.name) {
             leader.heartbeat(
                 NodeReport {
@@ -201,9 +201,9 @@ impl DataServers {
         Ok(MetaReply::Homes(blocks.iter().zip(uses).map(home).collect()))
     }
 
-    /// Blocks in the reclaim queue that the groups of `node` hold. Looks at [`SCANNED_MAX`] entries at most,
-    /// and reads the state for one page at a time: while a data server is down, the queue of its groups may
-    /// hold millions.
+    /// The blocks in the reclaim queue that belong to the groups of `node`. While a data server is down, the
+    /// queue may hold millions of blocks. So this scans at most [`SCANNED_MAX`] entries, and reads the state
+    /// one page at a time.
     pub(super) async fn reclaim_list(
         &self,
         node: NodeId,
@@ -223,9 +223,9 @@ impl DataServers {
                 map.groups.get(&entry.group).is_some_and(|g| g.members.contains(&node))
             };
             let mut ours: Vec<Unreferenced> = page.into_iter().filter(is_ours).collect();
-            // An empty answer means that nothing is left. If there may be more, the answer is the last entry
-            // that was looked at, so that the caller knows where to go on. That is safe: nothing refers to
-            // the block, and a server without a replica just says so.
+            // An empty answer means that nothing is left. So if the scan stops early without a match, return
+            // the last entry scanned, to tell the caller where to continue. That is safe: nothing refers to
+            // the block, and a server without a replica just reports it as deleted.
             if ours.is_empty() && is_full && scanned >= SCANNED_MAX {
                 ours.extend(last);
             }

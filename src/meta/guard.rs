@@ -1,4 +1,4 @@
-//! Decides whether the caller's key may make a request, and signs the tokens that the answer earns.
+//! Decides whether the caller's key may make a request, and signs the tokens that go with the answer.
 //!
 //! The server that a client asks decides, before it answers or forwards the request. Only a server's key may
 //! forward, so the leader does not decide again. Holds: every decision follows from the key, the tokens and
@@ -85,8 +85,8 @@ impl Guard {
         }
         let sessions = sessions_of(request);
         if !self.are_own(key, &sessions)? {
-            // This server may lag. A session that does not exist is not passed on, because its number may be
-            // given to another key a moment later.
+            // Catch up first, because this server may lag. A request with an unknown session is not
+            // forwarded, because another key may get that session id a moment later.
             self.linearizer.linearize(deadline).await?;
             // Anybody may end the claims of a session that has ended.
             if !self.are_own(key, &sessions)?
@@ -199,7 +199,7 @@ impl Guard {
         Ok(Admitted::Confined(Box::new(pass)))
     }
 
-    /// True for an update that was sent before. The log repeats its answer and does nothing else.
+    /// True for an update that was answered before. Applying it again only repeats the answer.
     fn is_answered(&self, request: &MetaRequest) -> Result<bool, RpcError> {
         let MetaRequest::Update(update) = request else { return Ok(false) };
         self.reader.read(|view, _| Ok(namespace::remembered(view, update.session, update.request)?.is_some()))
@@ -212,7 +212,8 @@ impl Guard {
 
     /// The answer for a confined key, with the tokens for what it names.
     pub(super) fn sign(&self, pass: &Pass, reply: MetaReply) -> Result<(MetaReply, Vec<Token>), RpcError> {
-        // The answer may come from a later state than the verdict, in which a directory has moved.
+        // Judge again: the answer may come from a later state than the first verdict, and a directory may
+        // have moved meanwhile.
         if let Some(used) = pass.query.as_ref().and_then(Query::uses) {
             match self.reader.read(|view, _| namespace::judge(view, &pass.key, &[used], &pass.reached))? {
                 Verdict::Allowed => {}

@@ -17,8 +17,8 @@
 //!      .   4  crc32c of all before
 //! ```
 //!
-//! The format level is in this file because it is read first: a program that does not know the level touches
-//! nothing.
+//! The format level is in this file because the file is read first. So a program that does not know the level
+//! stops before it touches anything.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -152,7 +152,8 @@ fn read(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
     disk.open(path)?.read_at(0, LEN_MAX + 1)
 }
 
-/// A name in a directory without an identity that no interrupted first start can have left there.
+/// In a directory without an identity: the name of an entry that cannot be a leftover of an interrupted first
+/// start.
 fn foreign(disk: &dyn Disk, dir: &Path) -> Result<Option<String>, StoreError> {
     let failed = |e: io::Error| StoreError::new(format!("listing {}", dir.display()), e);
     let names = disk.list(dir).map_err(failed)?.into_iter();

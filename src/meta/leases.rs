@@ -1,8 +1,8 @@
 //! Leases on answers: an answer stays true for a short time on the client that asked.
 //!
-//! Mounts of the first release and programs that use the library keep such answers. So the leader notes what
-//! an answer says, for which session, and until when. An update that makes any of it untrue is acknowledged
-//! only after that time.
+//! Mounts of the first release and programs that use the library cache such answers. So the leader notes the
+//! facts that an answer states, for which session, and until when. An update that changes any of these facts
+//! is acknowledged only after that time.
 //!
 //! ```text
 //! client A                leader                               client B
@@ -38,7 +38,7 @@ use crate::wire::message::{LeaseRequest, MetaReply};
 
 /// Most facts noted at a time, of a few hundred bytes each. Beyond them, answers come without a lease.
 const FACTS_MAX: usize = 200_000;
-/// How often an answer is read if it changes between two readings.
+/// Most attempts to read an answer that keeps changing between two reads.
 const READS_MAX: usize = 4;
 
 /// One thing that an answer says.
@@ -74,9 +74,9 @@ fn said(query: &Query, answer: &FsResult<QueryReply>) -> Option<Vec<Fact>> {
     }
 }
 
-/// The facts that an update may make untrue, as far as the update itself tells. A create touches its name
-/// even if the name is free: an unlink of that name may have been applied but not acknowledged yet, and a
-/// client that relies on the old inode must not meet the new one first.
+/// The facts that an update may change, as far as the update itself tells. A create touches its name even if
+/// the name is free. An unlink of that name may be applied but not acknowledged yet, and a client that still
+/// relies on the old inode must not see the new one first.
 #[derive(Debug, Default)]
 pub(super) struct Touched {
     facts: Vec<Fact>,
@@ -165,7 +165,7 @@ impl Touched {
 
 #[derive(Clone, Copy, Debug)]
 struct Holder {
-    /// The only session that relies on the fact; none: several do.
+    /// The session that relies on the fact; `None` if several do.
     session: Option<SessionId>,
     until: Instant,
 }
@@ -234,8 +234,8 @@ impl Leases {
 }
 
 impl Leases {
-    /// Answers a query on the leader, with a lease if possible. The state shows every update that was
-    /// acknowledged before `began`. The inner error has the grants that must be recalled first.
+    /// Answers a query on the leader, with a lease if possible. The state must show every update that was
+    /// acknowledged before `began`. The inner error lists the grants that must be recalled first.
     pub(super) fn answer(
         &self,
         request: LeaseRequest,
@@ -259,7 +259,7 @@ impl Leases {
             if !self.hold(session, &facts, runtime::now(), until) {
                 break;
             }
-            // The answer holds if nothing was applied between its reading and the note.
+            // The answer holds if nothing was applied between reading it and noting its facts.
             let mut stands = reader.read_at(|now, _, _| Ok(now))? == at;
             if !stands {
                 (at, result, grants) = read()?;

@@ -1,8 +1,9 @@
 //! Clients that wait for a lock: their query is answered when something has changed.
 //!
-//! `service` calls it once the read is linearizable. Holds: the answer comes as soon as the state here shows
-//! that the client no longer waits, or before the client would take the silence for a failure; then the
-//! client asks again. Not here: which request gets the lock (`namespace`).
+//! `service` calls it once the read is linearizable.
+//! Holds: the answer is sent as soon as this server's state shows that the client no longer waits. Otherwise
+//! it is sent before the client would time out, and the client asks again.
+//! Not here: which request gets the lock (`namespace`).
 
 use std::time::Duration;
 
@@ -18,8 +19,8 @@ use crate::wire::message::MetaReply;
 /// left, whichever is shorter.
 const LOCK_PATIENCE: Duration = Duration::from_secs(10);
 
-/// Answers a client that waits for a lock: as soon as the state here shows that it no longer waits, or
-/// shortly before it would take the silence for a failure.
+/// Answers a client that waits for a lock: as soon as this server's state shows that the wait is over, or
+/// else before the client would time out.
 pub(super) async fn lock_waits(
     state: &State,
     reader: &StateReader,
@@ -36,7 +37,7 @@ pub(super) async fn lock_waits(
             |place| Ok(Some(place)),
         )?;
         if let Some(place) = known {
-            // Before the first look, so that no later change is missed.
+            // Watch before the first check, so that no later change is missed.
             let mut changes = locks.watch(asked, place);
             let waits =
                 || reader.read(|view, _| namespace::still_waits_at(view, inode, place, session, request));

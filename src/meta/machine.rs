@@ -21,7 +21,7 @@ pub struct StoreError {
     pub context: String,
     /// What happened, and what to do about it.
     pub reason: String,
-    /// True if the disk is full: the same may succeed once it has room.
+    /// True if the disk is full: the operation may succeed once there is room.
     pub is_full: bool,
 }
 
@@ -77,9 +77,9 @@ pub struct Room {
     pub total: u64,
     /// Free now.
     pub free: u64,
-    /// What the next snapshot will take, and the log that grows meanwhile.
+    /// Space for the next snapshot, and for the growth of the log while it is built.
     pub needed: u64,
-    /// What it may take to remove all files, one after the other, until that frees space. With less free
+    /// The space that removing all files, one after the other, may need before it frees any. With less free
     /// space than this, no files are made.
     pub reserve: u64,
     /// A number for the disk, the same on all servers that share it; 0 if it is not known.
@@ -93,7 +93,7 @@ impl Room {
         self.free < self.needed
     }
 
-    /// True if the disk is so full that the log should soon be cut: removed files free their space then.
+    /// True if the disk is so full that the log should soon be cut, which frees the space of removed files.
     /// `reserve` is the sum for all servers that share the disk.
     #[must_use]
     pub const fn is_low(self, reserve: u64) -> bool {
@@ -109,7 +109,7 @@ pub trait Machine: Send + Sync + 'static {
 
     /// Applies entries in order and returns one list of replies for each (empty for entries without
     /// commands). When it returns, every query sees the changes. It reads only cold records from the disk,
-    /// and waits while too much memory is not yet in the database.
+    /// and waits while too many changes in memory are not yet written to the database.
     ///
     /// # Errors
     /// When the state can no longer follow the log: the node must stop.
@@ -121,7 +121,7 @@ pub trait Machine: Send + Sync + 'static {
     /// When the disk does not report it.
     fn room(&self) -> Result<Room, StoreError>;
 
-    /// Deletes what this disk keeps only for safety, because there is no room for the next snapshot.
+    /// Deletes files that are kept only for safety. Called when there is no room for the next snapshot.
     fn make_room(&self) {}
 
     /// Builds a snapshot of a consistent cut while entries are applied. It is durable when this returns. Of
@@ -131,9 +131,9 @@ pub trait Machine: Send + Sync + 'static {
     /// When the disk is full or fails: the previous snapshot stays.
     fn build_snapshot(&self) -> Result<SnapshotFile, StoreError>;
 
-    /// The newest durable snapshot. If this process has neither made nor read it before, the whole file is
-    /// read and verified. That takes long, and consensus asks again and again while a server that needs a
-    /// snapshot is away.
+    /// The newest durable snapshot. The whole file is read and verified only if this process has neither made
+    /// nor read it before. Verifying takes long, and consensus calls this again and again while a server that
+    /// needs a snapshot is away.
     ///
     /// # Errors
     /// When the directory cannot be read.

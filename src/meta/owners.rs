@@ -1,8 +1,9 @@
 //! What a metadata server does about owners: it recalls their inodes for other clients, and gives owners the
 //! records of their inodes.
 //!
-//! A grant is recalled like a claim (`claims`). Most clients recall the grants that their queries meet. The
-//! server recalls for all updates, and for the queries of older clients and of confined keys.
+//! A grant is recalled like a claim (`claims`). Most clients themselves recall the grants that their queries
+//! meet. The server does the recalls for all updates, and for the queries of older clients and of confined
+//! keys.
 //! Holds: an answer that rests on an owned inode names the grant, and comes without a lease.
 //! (Decision 0031.)
 
@@ -52,8 +53,8 @@ impl Service {
             return Err(too_much());
         }
         self.has_owners.store(true, Ordering::SeqCst);
-        // Programs were told that these changes are done, so full disks refuse no batch. The grant ends
-        // instead.
+        // Accept a batch even if the disks are full, because programs were told that its changes are done.
+        // Recall the whole grant instead.
         if let OwnerUpdate::Batch { grant, .. } = update
             && self.pulses.is_full()
         {
@@ -63,7 +64,8 @@ impl Service {
     }
 
     /// Call this right before an update is proposed. `Some`: the caller must recall these grants, and begin
-    /// the update again. The list is empty if only the inodes behind the update's names have changed.
+    /// the update again. The list is empty if the only obstacle is that the update's names now lead to other
+    /// inodes.
     pub(super) fn owners_in_the_way(
         &self,
         update: &Update,
@@ -114,8 +116,8 @@ impl Service {
         }
     }
 
-    /// The request for one more round of recalls. After `until`, the client is told to ask again: it would
-    /// take a longer wait for a failure of this server.
+    /// The request for one more round of recalls. After `until`, the client is told to ask again, because it
+    /// would treat a longer wait as a failure of this server.
     fn recall_before(&self, until: Instant, mut grants: Vec<Claim>) -> Result<ClaimsRequest, RpcError> {
         if runtime::now() >= until {
             return Err(RpcError::Busy { peer: self.own.address.clone() });

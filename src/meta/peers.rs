@@ -109,8 +109,8 @@ impl Peers {
         decode(&reply)
     }
 
-    /// Asks a member which program it runs. The hello of a connection says so, and the question shows that
-    /// the connection works.
+    /// Asks a member which program it runs. The answer comes from the hello of the connection; the request
+    /// only proves that the connection is current.
     ///
     /// # Errors
     /// When the exchange failed.

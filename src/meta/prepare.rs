@@ -1,8 +1,9 @@
 //! Turns the requests of clients into operations, and gives every command its time.
 //!
-//! Called by the proposer of the leader. Holds: everything that depends on a clock is decided here, once;
-//! each command has a later time than the one before it, whichever server led then. (Inode, session and group
-//! ids come from counters in the replicated state; block ids from their writers.)
+//! Called by the proposer of the leader.
+//! Holds: everything that depends on a clock is decided here, once; each command has a later time than the
+//! previous one, even across a change of leader. (Inode, session and group ids come from counters in the
+//! replicated state; block ids from their writers.)
 
 use std::time::Duration;
 

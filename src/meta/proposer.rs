@@ -37,13 +37,13 @@ struct Item {
 /// What waits for the answer to an operation.
 struct Waiter {
     reply: oneshot::Sender<Result<Reply, RpcError>>,
-    /// Ends once the outcome is known, though the caller may have gone away.
+    /// Released when the outcome is known, even if the caller has gone away.
     turn: Option<Turn>,
 }
 
 impl Waiter {
     fn answer(self, reply: Result<Reply, RpcError>) {
-        // First: the caller may rely at once on what it has changed.
+        // End the turn before replying, because the caller may rely on its change at once.
         drop(self.turn);
         // A caller that has gone away (its connection broke) asks again elsewhere, by its request id.
         let _ = self.reply.send(reply);
@@ -88,7 +88,8 @@ impl Proposer {
     /// Proposes `op` and awaits the reply of the namespace: a majority has it on disk then.
     ///
     /// # Errors
-    /// Not the leader (any more), or too much is queued. What may have been applied says the error.
+    /// This server does not lead (any more), or too much is queued. The error says whether the operation may
+    /// have been applied.
     pub async fn submit(&self, op: Op) -> Result<Reply, RpcError> {
         self.submit_in_turn(op, None).await
     }
@@ -156,7 +157,7 @@ async fn run(consensus: Consensus, state: State, mut items: mpsc::Receiver<Item>
     }
 }
 
-/// Returns when it is time to look again, though nothing came.
+/// Returns when the wait that `next` asks for is over. Without a time limit, it never returns.
 async fn moment(next: Next) {
     match next {
         Next::StaysUntil(until) => runtime::sleep_until(until).await,
@@ -176,8 +177,8 @@ fn fill(prepare: &mut Prepare, queued: &mut Vec<Item>) -> (Vec<Command>, Waiters
     queued.drain(..count).map(|Item { op, waiter }| (prepare.command(op), waiter)).unzip()
 }
 
-/// The newest time that the namespace has given out. A state that cannot be read stops this server when it
-/// applies the entry.
+/// The newest time that the namespace has given out. A read error is ignored here, because it stops this
+/// server anyway when the entry is applied.
 fn newest(state: &State) -> Timestamp {
     state.read(namespace::superblock).ok().flatten().map_or(Timestamp(0), |superblock| superblock.newest)
 }
@@ -202,7 +203,8 @@ fn weight(op: &Op) -> usize {
             })
             .sum(),
         Op::Client { update: Update::SetXattr(set), .. } => set.value.len() + set.name.len(),
-        // Refused when it is applied, if it is longer than a name or a label may be.
+        // These may be of any length here: a name or label that is too long is refused only when it is
+        // applied.
         Op::Client { update: Update::RemoveXattr(remove), .. } => remove.name.len(),
         Op::Client { update: Update::OpenSession(open), .. } => open.label.len(),
         Op::Client { update: Update::SetLabel(set), .. } => set.label.len(),

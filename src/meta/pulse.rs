@@ -1,10 +1,11 @@
 //! What the metadata servers tell each other every second: the room on their disks, their clocks, and which
 //! process runs at which address.
 //!
-//! With it `service` refuses requests that make the namespace grow, and `status` names what is wrong. Every
-//! server asks all others, so that a new leader knows at once what the last one knew. Holds: no request waits
-//! for these answers; a server whose program is too old to answer counts as one with enough room. Not here:
-//! how much room one server needs (`state/snapshots`).
+//! `service` uses the answers to refuse requests that make the namespace grow, and `status` to report
+//! problems. Every server asks all others, so that a new leader knows at once what the last one knew.
+//! Holds: no request waits for these answers; a server whose program is too old to answer counts as having
+//! enough room.
+//! Not here: how much room one server needs (`state/snapshots`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -24,9 +25,9 @@ use crate::wire::message::{DiskRoom, Process, Pulse};
 
 /// Time between two rounds of questions.
 const PERIOD: Duration = Duration::from_secs(1);
-/// The same while a disk may be full within a few seconds.
+/// Time between two rounds while a disk may be full within a few seconds.
 const PERIOD_TIGHT: Duration = Duration::from_millis(100);
-/// A disk with this much more free than its reserve is not full within a few seconds: all servers of a
+/// A disk with this much free space beyond its reserve cannot fill up within a few seconds: all servers of a
 /// machine together write some 30 MB/s.
 const PLENTY: u64 = 256 << 20;
 /// Longest wait for an answer.
@@ -48,8 +49,8 @@ pub(super) const DOUBLE: &str = "another server with the same id answers at the 
 struct Answer {
     pulse: Pulse,
     at: Instant,
-    /// How many nanoseconds its clock is ahead of ours, at least and at most: it was read between question
-    /// and answer.
+    /// Lower and upper bound of how many nanoseconds its clock is ahead of ours. Its clock was read at some
+    /// moment between question and answer.
     ahead: (i64, i64),
 }
 
@@ -60,17 +61,18 @@ struct Caller {
     from: IpAddr,
     first: Instant,
     last: Instant,
-    /// While this process ran, another one answered where this server calls its id.
+    /// True if, while this process ran, another process answered at the address that this server has for the
+    /// same id.
     is_double: bool,
 }
 
-/// A server that runs where the cluster does not call it.
+/// A server that runs at another address than the cluster has for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Elsewhere {
     pub(super) node: NodeId,
     /// Where it runs.
     pub(super) address: NodeAddress,
-    /// Another process answers where the cluster calls this id.
+    /// True if another process answers at the address that the cluster has for this id.
     pub(super) is_double: bool,
 }
 
@@ -86,7 +88,8 @@ pub(super) struct Called {
 pub(super) struct Pulses {
     own: Process,
     heard: Mutex<Heard>,
-    /// This server is a copy of the one that the cluster calls.
+    /// True if this server is a copy: another process with the same id answers at the cluster's address for
+    /// that id.
     is_double: AtomicBool,
     /// The disks were full at the last look.
     are_full: AtomicBool,
@@ -110,12 +113,14 @@ impl Pulses {
         Self { own, heard: Mutex::default(), is_double: no(), are_full: no() }
     }
 
-    /// True if this server is a copy of the one that the cluster calls. Then it answers nothing.
+    /// True if this server is a copy of the process that the cluster calls under its id. It then answers
+    /// nothing.
     pub(super) fn is_double(&self) -> bool {
         self.is_double.load(Ordering::Relaxed)
     }
 
-    /// Notes that `process` asked at `now`. True if another process answers where this server calls its id.
+    /// Notes that `process` asked at `now`. True if another process answers at the address that this server
+    /// has for the same id.
     pub(super) fn asked(&self, process: Process, from: IpAddr, now: Instant) -> bool {
         let mut heard = self.heard.lock();
         heard.callers.retain(|_, caller| now.saturating_duration_since(caller.last) < FRESH);
@@ -124,8 +129,8 @@ impl Pulses {
         let Heard { answers, callers, .. } = &mut *heard;
         let caller = callers.entry(key).or_insert_with(new);
         caller.last = now;
-        // A restart makes no copy: the old process no longer answers once the new one has asked, and no
-        // longer asks once the new one has answered.
+        // A restart is not mistaken for a copy, because the two processes do not overlap: the old one neither
+        // answers after the new one has asked, nor asks after the new one has answered.
         caller.is_double = answers.get(&key.0).is_some_and(|answer| {
             answer.pulse.process.life != key.1
                 && answer.at > caller.first
@@ -167,7 +172,7 @@ impl Pulses {
         }
     }
 
-    /// Servers that run where the cluster does not call them.
+    /// Servers that run at another address than the cluster has for them.
     pub(super) fn elsewhere(&self, now: Instant) -> Vec<Elsewhere> {
         let heard = self.heard.lock();
         let is_fresh = |at: Instant| now.saturating_duration_since(at) < FRESH;
@@ -231,8 +236,8 @@ impl Pulses {
     }
 }
 
-/// The clocks that are off, compared with the one in the middle. Each of `clocks` is ahead of the same clock
-/// by at least and at most the given nanoseconds.
+/// The clocks that are off, compared with the median clock. Each entry of `clocks` gives a lower and an upper
+/// bound, in nanoseconds, of how far that clock is ahead of a common reference.
 fn odd(mut clocks: Vec<(NodeId, (i64, i64))>) -> Vec<(NodeId, i64)> {
     clocks.sort_by_key(|(node, (least, most))| (least / 2 + most / 2, *node));
     let Some((_, middle)) = clocks.get(clocks.len().saturating_sub(1) / 2).copied() else {
@@ -270,9 +275,9 @@ impl Disks {
         self.told.iter().map(|(node, room)| (*node, room.free, self.reserve(*node, room)))
     }
 
-    /// True if too few voters for a majority have room for more. An entry that most voters cannot write is
-    /// never committed, even if it removes a file. If the disks were full `before`, a little more than the
-    /// reserve must be free; otherwise the answer would change with every file.
+    /// True if the voters that have room are no majority. An entry that most voters cannot write is never
+    /// committed, even if it removes a file. If the disks were full `before`, a little more than the reserve
+    /// must be free; otherwise the answer would flip with every file.
     pub(super) fn are_full(&self, before: bool) -> bool {
         let more = |reserve: u64| if before { reserve.saturating_add(reserve / 16) } else { reserve };
         let full = self.rooms().filter(|(_, free, reserve)| *free < more(*reserve)).count();
@@ -320,8 +325,8 @@ impl Pulses {
     }
 
     fn look_at(&self, consensus: &Consensus, disks: &Disks) {
-        // The servers judge the disks at different moments. Each also starts from the leader's last verdict,
-        // because the leader refuses the updates.
+        // The servers judge the disks at different moments. So each one also counts the leader's last verdict
+        // as its previous state, because it is the leader that refuses the updates.
         let leader = consensus.leader().map(|leader| leader.node);
         let before = self.is_full() || leader.is_some_and(|leader| self.says_full(leader));
         let are_full = disks.are_full(before);
@@ -398,7 +403,8 @@ pub(super) async fn run(pulses: Arc<Pulses>, consensus: Consensus, peers: Arc<Pe
             );
         }
         was_odd = ahead.is_some();
-        // Only after two rounds: one answer of the process that ran here before may have been late.
+        // Believe it only after two rounds: a single answer may be a late one from the process that ran here
+        // before.
         let called = pulses.called(runtime::now());
         let is_double = called.is_double && was_double;
         was_double = called.is_double;

@@ -1,15 +1,16 @@
 //! Linearizable reads without the leader: a majority of the voters says how far its logs reach.
 //!
-//! `service` tries this first, and asks the leader for a read index (`raft`) if it fails. An update is
+//! `linearizer` tries this first, and asks the leader for a read index (`raft`) if it fails. An update is
 //! acknowledged once a majority of the voters has its entry, so any majority that is asked later has a member
 //! with this entry in its log. If this server has applied everything up to the end of the longest log in a
 //! majority, it shows all updates that were acknowledged before the majority was asked. (Quorum reads:
 //! Charapko, Ailijiang, Demirbas, "Linearizable Quorum Reads in Paxos", HotStorage 2019.)
 //!
-//! The cost is one message to one of three servers. No round of the leader and no clock is needed, and it
-//! works while there is no leader. Holds: only servers that remember everything they ever accepted are
-//! counted; the voters are those of the applied state, the same before and after the questions. It fails
-//! while an update is on its way; the leader's index does not wait for that update.
+//! With three servers, the cost is one message to one other server. The read needs no round of the leader and
+//! no clock, and works while there is no leader. It fails while an update is in flight, whereas the leader's
+//! read index does not wait for that update.
+//! Holds: only servers that remember everything they ever accepted are counted; the voters are those of the
+//! applied state, the same before and after the questions.
 //! Not here: sharing one round among readers (`runtime/rounds`).
 
 use std::collections::BTreeSet;
@@ -87,10 +88,10 @@ impl Quorum {
     }
 }
 
-/// For a caller that asks the `witnesses` itself: the index as of which this server may answer now. None
-/// unless the witnesses and this server are a majority, and this server has applied its whole log. What it
-/// reads *after* this call shows every update acknowledged before the caller's question, if the caller asks
-/// the witnesses after that question too, and none of their logs reaches beyond the index.
+/// For a client that asks the `witnesses` itself: the index as of which this server may answer now. `None`
+/// unless the witnesses and this server are a majority, and this server has applied its whole log. A read
+/// *after* this call shows every update acknowledged before the client's query began, on two conditions: the
+/// client asks the witnesses after the query began, and none of their logs reaches beyond the index.
 pub fn beside(consensus: &Consensus, witnesses: &[NodeId]) -> Option<LogIndex> {
     // The order matters: if an entry up to this index changes the voters, the voters read after it show the
     // change.

@@ -1,7 +1,7 @@
 //! Reads the applied state for all parts of the server that answer requests.
 //!
-//! Holds: while the state is half of a dump, nothing is answered from it; the cluster map is decoded once an
-//! epoch. Not here: whether the state is new enough for an answer (`linearizer`).
+//! Holds: nothing is answered from a partly restored state; the cluster map is decoded once for each epoch.
+//! Not here: whether the state is new enough for an answer (`linearizer`).
 
 use std::sync::{Arc, OnceLock};
 
@@ -67,7 +67,7 @@ impl StateReader {
         level.map_err(|e| RpcError::StoreFailed { reason: e.to_string() })
     }
 
-    /// [`StateReader::read_at`], whatever the position.
+    /// Like [`StateReader::read_at`], for callers that do not need the position.
     pub(super) fn read<R>(
         &self,
         f: impl FnOnce(&dyn View, Epoch) -> Result<R, ViewError>,
@@ -75,8 +75,9 @@ impl StateReader {
         self.read_at(|_, view, epoch| f(view, epoch))
     }
 
-    /// Runs `f` on the applied position, the state there and the epoch of its map. Refuses while the state is
-    /// half of a dump: every answer after which anybody acts upon the namespace comes from here.
+    /// Runs `f` on the applied position, the state at that position, and the epoch of its map. Refuses while
+    /// a restore is in progress. That is enough to hide a partly restored state, because every answer that
+    /// anybody acts on is read here.
     pub(super) fn read_at<R>(
         &self,
         f: impl FnOnce(LogIndex, &dyn View, Epoch) -> Result<R, ViewError>,
@@ -95,9 +96,8 @@ impl StateReader {
         }
     }
 
-    /// Answers a query of a client that knows the map of `epoch`. `as_of` turns the applied position into the
-    /// one that the answer names. `with_claims`: the client wants to hear of claims on the files in the
-    /// answer.
+    /// Answers a query of a client that knows the map of `epoch`. `as_of` maps the applied position to the
+    /// index that the answer reports. With `with_claims`, the answer lists the claims on its files.
     pub(super) fn answer(
         &self,
         cred: &Cred,

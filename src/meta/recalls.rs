@@ -11,11 +11,10 @@
 //!   Watch(seen) ────────> proposes, applies, unmarks f ───────> done
 //! ```
 //!
-//! Holds: an update is proposed only when no other client relies on a record that it touches: each has said
-//! that it has forgotten the record, or its leases have ended. A lease ends before another server can lead
-//! ([`Consensus::leads_until`]), so a new leader begins without leases;
-//! `raft/promises` sets the longest time. A lease is noted before the records are read. All leases are in
-//! memory only. (Decision 0026.)
+//! Holds: an update is proposed only when no other client relies on a record that it touches: each such
+//! client has confirmed the recall, or its leases have ended. A lease ends before another server can lead
+//! ([`Consensus::leads_until`]), so a new leader begins without leases; `raft/promises` sets the longest
+//! time. A lease is noted before the records are read. All leases are in memory only. (Decision 0026.)
 //! Not here: which client has which lease (`table`), what a client does with records (`client/records`).
 
 mod table;
@@ -38,7 +37,7 @@ use crate::types::{Cred, Epoch, InodeId, Query, Update};
 use crate::wire::RpcError;
 use crate::wire::message::{Holder, MetaReply, RecordsReply, Terms};
 
-/// How often records are read if they change between two readings.
+/// Most attempts to read records that keep changing between two reads.
 const READS_MAX: usize = 4;
 /// Time between two searches for clients that have fallen silent.
 const FORGET_PERIOD: Duration = Duration::from_secs(5);
@@ -103,7 +102,8 @@ impl Recalls {
         }
     }
 
-    /// Notes what a client says about itself, and returns the life of its leases (see `table`).
+    /// Notes the state that a client reports, and returns the `life`, the random id of its set of leases (see
+    /// `table`).
     fn heard(&self, holder: &Holder, term: u64, now: Instant) -> u64 {
         let fresh = runtime::random_u64() | 1;
         let (life, has_seen) = self.table.lock().heard(holder, fresh, term, now);
@@ -141,9 +141,9 @@ impl Recalls {
         let began = runtime::now();
         let deadline = began + self.wait_max;
         if self.consensus.leads_until(began) {
-            // No other server leads, so this one has applied all that was ever acknowledged. But a follower
-            // may apply an entry first, and show it to another reader: so wait for every entry that followers
-            // know to be committed.
+            // No other server leads, so this one has applied every acknowledged update. But a follower may
+            // apply an entry earlier and show it to another reader. So wait for every entry that was
+            // announced to followers as committed.
             self.consensus.wait_applied(self.consensus.announced(), deadline).await?;
         } else {
             self.linearizer.linearize(deadline).await?;
@@ -154,7 +154,7 @@ impl Recalls {
                 let finder = namespace::GrantFinder::new(view);
                 let recorder = Recorder::new(&finder);
                 for query in queries {
-                    // The answer is not sent: the client finds it again from the same records.
+                    // Only the records are sent, not the answer: the client computes the answer from them.
                     let _ = namespace::query(&recorder, cred, query)?;
                 }
                 let mut records = recorder.finish();
@@ -167,8 +167,8 @@ impl Recalls {
         for tries in 1..=READS_MAX {
             let inodes: BTreeSet<InodeId> = namespace::subjects(&records).collect();
             refused = self.table.lock().grant(holder.client, inodes.iter().copied(), runtime::now());
-            // Leases must be noted before the records are read. If nothing was applied since the reading,
-            // these leases are as good.
+            // Leases must be noted before the records are read. Noting them afterwards is equivalent if
+            // nothing was applied in between.
             if self.reader.read_at(|now, _, _| Ok(now))? == at {
                 break;
             }
@@ -206,8 +206,8 @@ impl Recalls {
         Ok(MetaReply::Watched(Terms { life, span_ms: 0, recalls }))
     }
 
-    /// Call this before an update is proposed. Waits until no client but `own` relies on what the update
-    /// touches. No other client begins to rely on it while the returned turn exists.
+    /// Call this before an update is proposed. Waits until no client except `own` relies on the records that
+    /// the update touches. No other client gets a lease on them while the returned turn exists.
     pub(super) async fn recall(
         self: &Arc<Self>,
         update: &Update,

@@ -290,9 +290,9 @@ fn room_to_start(disk: &dyn Disk, directory: &Path) -> Result<(), StoreError> {
 
 /// Refuses to start if this server does not fit the others. Servers that do not answer do not count.
 ///
-/// - Most metadata servers say that they belong to another cluster. Then this directory is the one in the
-///   wrong place, and its server, alone, could lead and serve another namespace. If only one server says so,
-///   it counts no more than this one.
+/// - Most metadata servers say that they belong to another cluster. Then this directory is in the wrong
+///   place, and its server could lead alone and serve another namespace. If only one other server says so, it
+///   is unclear which of the two is wrong.
 /// - The cluster works at a format level that this program does not know. The program could not apply the
 ///   log.
 async fn refuse_misfits(

@@ -1,10 +1,11 @@
 //! Answers requests: reads here, writes through the leader, whichever server was asked.
 //!
-//! `net::Server` calls it for every frame. Holds: when an update is answered, a majority has it on disk. A
-//! query that is not marked stale sees every write that was acknowledged before it began. What only the
-//! leader can do is forwarded to the leader, and after a failure to the next one, while the caller waits;
-//! thanks to the request id, that is harmless. Not here: namespace rules, batching (`proposer`), how the
-//! leader watches over others (`leader`, `worker`).
+//! `net::Server` calls it for every frame.
+//! Holds: when an update is answered, a majority has it on disk. A query that is not marked stale sees every
+//! write that was acknowledged before it began. Requests that only the leader can answer are forwarded to it
+//! while the caller waits, and after a failure to the next leader; the request id makes the repetition
+//! harmless.
+//! Not here: namespace rules, batching (`proposer`), how the leader watches over others (`leader`, `worker`).
 
 use std::net::IpAddr;
 use std::pin::pin;
@@ -54,7 +55,7 @@ use crate::wire::status::{StatusSource, report_reply};
 use crate::wire::upkeep::{Order, Ordered};
 use crate::wire::{Applied, Program, Role, RpcError};
 
-/// Longest wait of a request until this server has taken over after its election.
+/// Longest time that a request waits for this server to take over after its election.
 const TAKE_OVER_MAX: Duration = Duration::from_millis(200);
 
 /// The parts of a metadata server. Each owns its state and was handed what it needs; a request goes to one of
@@ -62,7 +63,7 @@ const TAKE_OVER_MAX: Duration = Duration::from_millis(200);
 pub struct Service {
     /// This server.
     pub(super) node: NodeId,
-    /// The same, with its name and addresses as configured.
+    /// This server's name and addresses, as configured.
     pub(super) own: MetaNode,
     /// Which program it is.
     pub(super) program: Program,
@@ -88,7 +89,7 @@ pub struct Service {
     pub(super) pulses: Arc<Pulses>,
     /// Tables of the leader, while this server leads and has applied everything of earlier terms.
     pub(super) leader: watch::Sender<Option<Arc<Leader>>>,
-    /// The upkeep, during the same time.
+    /// The upkeep, while `leader` is set.
     pub(super) upkeep: RwLock<Option<Arc<Upkeep>>>,
     counts: Counts,
     status: RwLock<Option<Arc<dyn StatusSource>>>,
@@ -189,7 +190,7 @@ impl Service {
         &self.counts
     }
 
-    /// The same, for rounds of reads.
+    /// Rounds of linearizable reads since the start.
     pub(super) fn round_counts(&self) -> &RoundCounts {
         self.linearizer.counts()
     }
@@ -343,7 +344,7 @@ impl Service {
     async fn dump(self: &Arc<Self>, request: DumpRequest, deadline: Instant) -> Result<MetaReply, RpcError> {
         if request == DumpRequest::Begin && self.level()? >= Level::POLICIES {
             let note = MetaRequest::Order(Order::Files(FilesOrder::Dumping));
-            // The dump goes on without the note: a cluster that can no longer commit needs a dump most.
+            // The dump goes on even if the note fails: a cluster that can no longer commit needs a dump most.
             let until = deadline.min(runtime::now() + LEADER_PATIENCE);
             let noting = Box::pin(self.through_leader(encode(&note)?.into(), note, until));
             let noted = runtime::timeout_at(until, noting).await;
@@ -397,7 +398,8 @@ impl Service {
         if let MetaReply::Answered { result: Ok(QueryReply::Totals(totals)), .. } = &mut reply
             && self.pulses.is_full()
         {
-            // However much room the data servers have, nothing can be written.
+            // Report no free space: while the metadata disks are full, nothing can be written, however much
+            // room the data servers have.
             totals.free = 0;
         }
         if let MetaReply::Answered { result: Ok(QueryReply::Map(Some(map))), .. } = &mut reply
@@ -428,8 +430,9 @@ impl Service {
             let failed = match self.consensus.leader() {
                 Some(leader) if leader.node == self.node => {
                     let asked = pin!(self.lead(request.clone()));
-                    // An update may be sent again at once. A change of the members may itself be the reason
-                    // why another server leads.
+                    // Abandon an update when the leader changes, because it may be sent again at once. Do not
+                    // abandon other requests: a change of the members may itself be the reason why another
+                    // server leads.
                     let answer = match request {
                         MetaRequest::Update(_) | MetaRequest::Change(_) | MetaRequest::Claims(_) => {
                             while_leading(&self.consensus, leader, asked).await
@@ -470,9 +473,9 @@ impl Service {
         }
     }
 
-    /// Turns an error of the supposed leader into one for the caller. If a stranger answers at the address of
-    /// the leader, that is not the fault of the caller: it waits for the next leader. If the caller itself
-    /// belongs to another cluster, the error says so and stays as it is.
+    /// Turns an error of the supposed leader into an error for the caller. If a server of another cluster or
+    /// service answers at the leader's address, the caller is not at fault, and waits for the next leader. If
+    /// the caller itself belongs to another cluster, the error is passed on unchanged.
     fn of_leader(&self, error: RpcError) -> RpcError {
         match error {
             RpcError::WrongCluster { caller, .. } if self.cluster() != Some(caller) => error,
@@ -484,7 +487,7 @@ impl Service {
         }
     }
 
-    /// What only the leader answers.
+    /// Answers the requests that only the leader can answer.
     async fn lead(self: &Arc<Self>, request: MetaRequest) -> Result<MetaReply, RpcError> {
         let mut leading = self.leader.subscribe();
         let leader = match runtime::timeout(TAKE_OVER_MAX, leading.wait_for(Option::is_some)).await {
@@ -494,7 +497,8 @@ impl Service {
         let Some(leader) = leader else {
             return Err(RpcError::NotReady { reason: "a new leader is taking over".into() });
         };
-        // This lasts a moment. The namespace would answer that its root is missing.
+        // The founding takes only a moment. Until it is done, the namespace would answer that its root is
+        // missing.
         if self.cluster().is_none() {
             return Err(RpcError::NotReady { reason: "the cluster is being founded".into() });
         }
@@ -617,7 +621,8 @@ const FORGETFUL: &str = "it came with an empty disk and does not remember yet wh
 
 /// True for errors after which another leader, or this one a moment later, may succeed.
 fn worth_waiting(error: &RpcError) -> bool {
-    // A restore takes longer than callers wait, and each update that it refuses is another entry of the log.
+    // Do not wait for a restore: it takes longer than callers wait, and each refused update adds an entry to
+    // the log.
     if matches!(error, RpcError::NotReady { reason } if reason == RESTORING) {
         return false;
     }
@@ -644,8 +649,8 @@ fn json<T: serde::Serialize>(value: &T) -> Result<String, RpcError> {
 pub struct Entrance(pub Arc<Service>);
 
 impl Handler for Entrance {
-    /// Keep-alives and the status wait for nothing, so that a session does not end because its client sends
-    /// much.
+    /// Keep-alives and status requests are exempt from the rate limit, so that a session does not end because
+    /// its client sends many requests.
     fn is_urgent(&self, request: &Request) -> bool {
         // The position of the variant, in one byte (`docs/protocol.md`).
         request.kind == kind::META && matches!(request.meta.first(), Some(2 | 10))

@@ -1,4 +1,5 @@
-//! An update on the leader: what is refused without the log, what is awaited before and after it.
+//! Runs an update on the leader: the checks that refuse it without the log, and the waits before and after
+//! its commit.
 //!
 //! `service` calls it for every update. These are methods of [`Service`], because an update touches most of
 //! its parts: bounds, levels, disks, leases and the log.
@@ -77,7 +78,7 @@ impl Service {
             return Err(RpcError::NotReady { reason: RESTORING.into() });
         }
         if let Ok(reply) = &result {
-            // Leases that this server gave before it was started.
+            // Wait for leases that this server gave before its restart.
             self.consensus.old_promises_over().await;
             self.leases.wait_until_over(session, touched, reply, &self.reader).await?;
         }
@@ -108,8 +109,8 @@ impl Service {
         Ok(MetaReply::Changed { result, epoch, then })
     }
 
-    /// Fails unless clients may rely on records: every server that may come to lead must know how to recall
-    /// them, and the client must be able to read them.
+    /// Fails unless clients may cache records. Every server that may become leader must know how to recall
+    /// records, and the client must be able to read them.
     pub(super) fn allow_records(&self, holder: &Holder) -> Result<(), RpcError> {
         self.allowed(Level::CALLERS)?;
         let level = self.level()?;

@@ -1,4 +1,4 @@
-//! The task that makes a leader of this server when consensus elects it, and ticks while it leads.
+//! The task that takes over the leader's duties when consensus elects this server, and ticks while it leads.
 //!
 //! Holds: the leader's tables exist only after everything committed in earlier terms is applied here, and are
 //! dropped with the term; so no decision rests on an old state. Proposals of a lost term fail, and the next
@@ -25,7 +25,7 @@ use crate::wire::RpcError;
 
 /// Time between two ticks. A tenth of the shortest time that is measured (a suspect data server).
 const TICK: Duration = Duration::from_millis(150);
-/// If a tick comes later than this, the process stood still and heard nobody.
+/// If a tick is later than this, the process was suspended and has missed heartbeats and keep-alives.
 const STOOD_STILL: Duration = Duration::from_secs(2);
 /// Time between two looks at the format level, which rises about once in the life of a program.
 const LEVEL_LOOK: Duration = Duration::from_millis(500);
@@ -73,7 +73,7 @@ pub(super) fn start(
     tasks.spawn("leader-worker", run(service, config, tasks.stopping()));
 }
 
-/// Keeps the channels to the others where the members are.
+/// Keeps the channels to the other servers in step with the membership.
 async fn follow_members(service: Arc<Service>, stop: StopSignal) {
     let mut changes = service.consensus.watch_members();
     loop {
@@ -91,9 +91,9 @@ async fn follow_members(service: Arc<Service>, stop: StopSignal) {
     }
 }
 
-/// Tells the listener, the channels and the directory to which cluster this server belongs, once that is
-/// known, and tells the directory the format level. This is a task of its own: the founder leads from the
-/// first moment on, and must refuse strangers meanwhile.
+/// Once the cluster id is known, passes it to the listener, the channels and the identity file. Afterwards
+/// keeps the format level in that file up to date. This is a task of its own, because the founder leads from
+/// the first moment on, and must refuse servers of other clusters meanwhile.
 async fn learn_cluster(
     service: Arc<Service>,
     server: Server,
@@ -127,8 +127,8 @@ async fn learn_cluster(
     }
 }
 
-/// Lets the log reserve room ahead, once the level in the directory keeps out programs that do not know such
-/// a log.
+/// Lets the raft log preallocate its files, once the level in the identity file keeps out programs that
+/// cannot read such files.
 fn make_room(service: &Service, identity: &Identity) {
     if identity.level() >= Level::PACKED
         && let Err(error) = service.consensus.room_ahead()
@@ -265,14 +265,15 @@ async fn tick_through(
         }
         let rests = runtime::now();
         // Nothing is lost in a branch that is dropped. The loop also wakes up when the leader changes: if it
-        // slept past the end of its term, it would be late for a new one.
+        // slept past the end of its term, it would begin a new term late.
         tokio::select! {
             () = stop.stopped() => {}
             _ = interval.tick() => {}
             _ = changes.changed() => {}
         }
-        // If there are other voters, one of them leads by now. A server that is the only voter leads on, but
-        // gives all sessions and data servers their full time again, as after a crash.
+        // After a suspension, drop the leader's tables. If there are other voters, one of them leads by now.
+        // A single voter leads on, but gives all sessions and data servers their full time again, as after a
+        // crash.
         if runtime::now().saturating_duration_since(rests) > STOOD_STILL {
             tracing::warn!(term, node = %service.node, "stood still");
             break;
@@ -305,7 +306,7 @@ async fn tick(service: &Arc<Service>, config: &LeaderConfig, leader: &Leader) ->
         let map = namespace::map(view)?;
         let (mut ops, unknown) = of_members(&map.meta, &members, &known);
         nameless = unknown;
-        // While the state is half of a dump, the leader decides nothing.
+        // During a restore, the leader decides nothing.
         if namespace::superblock(view)?.is_some_and(|s| s.restoring.is_none()) {
             let kept_below = service.data_servers.grace(view)?.map_or(SessionId(0), |grace| grace.below);
             ops.extend(leader.decide(view, &map, kept_below, now)?);
@@ -330,8 +331,9 @@ fn is_unused(service: &Service) -> bool {
     matches!(superblock, Ok(Some(s)) if s.next_session == SessionId(1) && s.restoring.is_none())
 }
 
-/// What is known of the metadata servers: from the configuration, or else what they said of themselves, with
-/// the address that the operator gave. The leader cannot ask itself, so its own entry comes from `own`.
+/// Names and addresses of the metadata servers. The configuration takes precedence. For other servers, this
+/// is their own introduction with the address that the operator gave. The leader cannot ask itself, so its
+/// own entry comes from `own`.
 fn known(
     own: &MetaNode,
     configured: &[MetaNode],
@@ -347,8 +349,8 @@ fn known(
     known
 }
 
-/// The commands that make the map list exactly the voters, and the voters that are not in the map and of
-/// which nothing is known. Servers that leave come first, so that others may take their names.
+/// The commands that make the map list exactly the voters. Also returns the voters that are neither in the
+/// map nor in `known`. Removals come first, so that new servers may take the names of removed ones.
 fn of_members(
     map: &BTreeMap<NodeId, MetaNode>,
     members: &Members,

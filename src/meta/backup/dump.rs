@@ -97,8 +97,8 @@ impl Dumps {
                     tally: frozen.tally(),
                 };
                 let block_count = u32::try_from(frozen.block_count()).map_err(|e| failed(&e))?;
-                // 53 random bits are enough that a number from before a restart of this server does not come
-                // up again.
+                // With 53 random bits, a dump number from before a restart of this server does not come up
+                // again.
                 let dump = runtime::random_u64() >> 11;
                 let open = Open { frozen: Arc::new(frozen), asked: runtime::now() };
                 self.open.lock().insert(dump, open);

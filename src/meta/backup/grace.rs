@@ -1,22 +1,23 @@
-//! The grace after a restore: for a while, blocks that were written before it are kept although nothing
-//! refers to them.
+//! The grace after a restore: for a while, blocks written before the restore are kept although nothing refers
+//! to them.
 //!
-//! If the restored dump was too old, a newer one can still be restored while the blocks exist to which only
-//! the newer one refers. `data_servers` asks here for every answer after which data servers delete blocks,
-//! `worker` before it frees orphans, `status` for people. Holds: the time of the restore is in the state, so
-//! that neither a restart nor a new leader shortens the grace; what was written or freed after the restore is
-//! reclaimed as always. Not here: the deletion itself (the data servers).
+//! If the restored dump was too old, a newer dump can still be restored, as long as the blocks that only it
+//! refers to exist. `data_servers` asks here before every answer that makes data servers delete blocks,
+//! `worker` before it frees orphans, and `status` to show the grace.
+//! Holds: the time of the restore is in the state, so neither a restart nor a new leader shortens the grace;
+//! blocks written or freed after the restore are reclaimed as usual.
+//! Not here: the deletion itself (the data servers).
 
 use crate::namespace::Restored;
 use crate::types::{SessionId, Timestamp, floor_secs};
 use crate::wire::message::Grace;
 
-/// The grace after the newest restore, unless it has ended at `now`. New session ids begin at the floor of
-/// the restore, so all ids below it were given out before, whichever dump they are in.
+/// The grace of the newest restore, unless it has ended at `now`. New session ids begin at the floor of the
+/// restore, so every id below the floor is older than the restore, whichever dump contains it.
 pub(in crate::meta) fn running(newest: Option<Restored>, grace_ms: u64, now: Timestamp) -> Option<Grace> {
     let newest = newest?;
-    // The clock of the new cluster's leader may have been far behind. The floor has the clock of the machine
-    // that restored, which was compared with the dump.
+    // The clock of the new cluster's leader may have been far behind. So also use the time in the floor: it
+    // comes from the machine that ran the restore, whose clock was checked against the dump.
     let restored = Timestamp::from_parts(floor_secs(newest.floor), 0);
     let until = newest.at.max(restored).plus_millis(grace_ms);
     (now < until).then_some(Grace { below: SessionId(newest.floor), until })

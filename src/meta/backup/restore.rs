@@ -1,8 +1,9 @@
 //! The steps of a restore, on the leader.
 //!
-//! `service` calls it for `MetaRequest::Restore`. Holds: each step is one command, so that all voters do the
-//! same, and a step that is sent again after the death of a leader is not done twice; while the cluster is
-//! being restored, it answers nothing else. Not here: what a step does (`namespace/ops/restore.rs`).
+//! `service` calls it for `MetaRequest::Restore`.
+//! Holds: each step is one command, so all voters do the same, and a step that is resent after the death of a
+//! leader takes effect only once; during a restore, the cluster answers no other request.
+//! Not here: what a step does (`namespace/ops/restore.rs`).
 
 use std::sync::Arc;
 
@@ -39,8 +40,8 @@ impl Restorer {
         step: RestoreStep,
         is_full: bool,
     ) -> Result<Result<RestoreProgress, RestoreRefusal>, RpcError> {
-        // In its first moments the founder raises the format level. A restore would refuse that, and the dump
-        // may need the level.
+        // The founder raises the format level in its first moments. Wait for that: the raise is refused
+        // during a restore, and the dump may need the level.
         let is_new = self.reader.cluster().is_none() || self.membership.is_raising();
         if is_new && matches!(step, RestoreStep::Begin { .. }) {
             return Err(RpcError::NotReady { reason: "the cluster is being founded: wait a moment".into() });
@@ -50,7 +51,7 @@ impl Restorer {
             return Err(RpcError::NotReady { reason: reason.into() });
         }
         let op = Op::Restore(step.clone());
-        // A server whose program does not know the command would stop.
+        // Check the format level first: a server whose program does not know the command would stop.
         self.membership.allowed(op.level())?;
         let reply = self.proposer.submit(op).await?;
         match (&step, &reply) {
@@ -66,7 +67,7 @@ impl Restorer {
     }
 }
 
-/// What the state after a step means for the caller.
+/// The caller's answer to a step, derived from the state after the step.
 fn outcome(
     view: &dyn View,
     step: &RestoreStep,

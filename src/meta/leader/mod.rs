@@ -33,8 +33,8 @@ use sessions::SessionTable;
 /// milliseconds; the next tick continues where this one ended.
 const PAGE: usize = 1024;
 
-/// The keys of `table` above `after` and up to `end` that are missing from `page`: their records no longer
-/// exist. `None` leaves that side open.
+/// The keys of `table` above `after` and up to `end` that are missing from `page`, because their records no
+/// longer exist. A bound of `None` leaves that side open.
 fn gone_since<K: Ord + Copy, V>(
     table: &BTreeMap<K, V>,
     (after, end): (Option<K>, Option<K>),

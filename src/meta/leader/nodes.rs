@@ -1,6 +1,6 @@
 //! When each data server was last heard of, and its newest figures.
 //!
-//! A heartbeat is not a command. A new state of a server is committed, and so are figures that moved
+//! A heartbeat is not a command. The leader commits only a new state of a server, and figures that changed
 //! enough to matter to placement.
 
 use std::collections::BTreeMap;
@@ -60,8 +60,8 @@ impl NodeTable {
         let silent = now.saturating_duration_since(seen.unwrap_or(self.began).max(self.began));
         match (seen, silent) {
             (_, silent) if silent > times.down_after => NodeState::Down,
-            // The time since a new leader began proves nothing: only a heartbeat
-            // improves the state of a server.
+            // Only a heartbeat improves the state of a server. A short silence proves nothing if it is
+            // counted from the start of a new leader.
             (_, silent) if silent > times.suspect_after && node.state.answers() => NodeState::Suspect,
             // The namespace turns Up into Draining if an operator has ordered that.
             (Some(_), silent) if silent <= times.suspect_after && !node.state.answers() => NodeState::Up,
@@ -70,9 +70,9 @@ impl NodeTable {
     }
 }
 
-/// True if the figures moved enough to commit them: free space by 1 % of the total, or the count of blocks by
-/// a tenth. Placement compares servers with each other and needs no finer scale. Also true when the last
-/// block that fits no longer does, or one fits again.
+/// True if the figures changed enough to commit them: free space by 1 % of the total, or the count of blocks
+/// by a tenth. Placement compares servers with each other and needs no finer scale. Also true when the free
+/// space crosses the size of a full block, in either direction.
 fn moved(committed: Capacity, reported: Capacity) -> bool {
     let step = (reported.total / 100).max(1);
     committed.total != reported.total

@@ -30,7 +30,7 @@ struct Waiting {
 #[derive(Default)]
 pub(super) struct OrphanTable {
     waiting: BTreeMap<InodeId, Waiting>,
-    /// The same by session, so that finding a session's questions takes no look at every orphan.
+    /// The open questions by session, so that a keep-alive need not scan all orphans.
     asked: BTreeMap<SessionId, BTreeSet<InodeId>>,
     cursor: Option<InodeId>,
 }
@@ -110,7 +110,8 @@ impl OrphanTable {
         }
     }
 
-    /// What to ask a session next. Orphans that it has just answered for wait until its next keep-alive.
+    /// The orphans to ask a session about next. Those that it has just answered for are left for its next
+    /// keep-alive.
     pub(super) fn questions(&self, session: SessionId, just_answered: &[(InodeId, bool)]) -> Vec<InodeId> {
         let known: BTreeSet<InodeId> = just_answered.iter().map(|(inode, _)| *inode).collect();
         let asked = self.asked.get(&session).into_iter().flatten();

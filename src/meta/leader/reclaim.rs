@@ -1,10 +1,10 @@
 //! Which members of a group have deleted their replicas of a block in the reclaim queue.
 //!
 //! A block leaves the queue when all members have deleted it. The table is volatile: under a new leader the
-//! members find the block in the queue again, have nothing to delete, and report that. Holds: only reports
-//! that can still help are remembered. Those about a block that has left the queue are forgotten, and so are
-//! those about a block whose group has a member that is down: the others report again when that member is
-//! back. Otherwise such reports would fill the table, and no other block could leave the queue.
+//! members find the block in the queue again, have nothing to delete, and report that.
+//! Holds: only useful reports are remembered. A report is forgotten if its block has left the queue, or if a
+//! member of the block's group is down; the other members report again when that member is back. Otherwise
+//! such reports would fill the table, and no other block could leave the queue.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -32,8 +32,8 @@ impl SessionTable {
         is_in_time
     }
 
-    /// The sessions that were silent for longer than their ttl. `sessions` are all that exist: the silence of
-    /// a new one counts from now, and those that ended are forgotten.
+    /// The sessions that were silent for longer than their ttl. `sessions` lists all existing sessions. The
+    /// silence of a new session counts from now; sessions that are not listed are forgotten.
     pub(super) fn expired(&mut self, sessions: &[SessionInfo], now: Instant) -> Vec<SessionId> {
         let alive: BTreeSet<SessionId> = sessions.iter().map(|s| s.session).collect();
         self.seen.retain(|session, _| alive.contains(session));

@@ -31,7 +31,7 @@ const CALL_MAX: Duration = Duration::from_secs(5);
 /// Longest wait for a change to be committed. A majority has just answered.
 const COMMIT_MAX: Duration = Duration::from_secs(10);
 
-/// The metadata servers of the cluster: changes of them, and what they said of themselves.
+/// Changes the set of metadata servers, and remembers their names and addresses.
 pub(in crate::meta) struct Membership {
     /// This server, with its name and addresses as configured.
     pub(super) own: MetaNode,
@@ -44,7 +44,7 @@ pub(in crate::meta) struct Membership {
     pub(super) proposer: Proposer,
     /// Held while the members are being changed.
     turn: tokio::sync::Mutex<()>,
-    /// The request that holds it.
+    /// The request that holds `turn`.
     now: Mutex<Option<MembersRequest>>,
     /// Names and addresses of members, as they told this server.
     introduced: Mutex<BTreeMap<NodeId, MetaNode>>,
@@ -104,10 +104,10 @@ impl Membership {
     }
 
     async fn change(&self, request: &MembersRequest) -> Result<Result<MembersOutcome, Refusal>, RpcError> {
-        // An earlier leader, or one that was elected a moment ago, may not know the last change.
+        // Catch up first: a deposed or newly elected leader may not know the last change.
         match self.consensus.read_index().await {
             Ok(index) => self.consensus.wait_applied(index, runtime::now() + CALL_MAX).await?,
-            // The view shows which servers are silent.
+            // Go on without a majority: the view below shows which servers are silent.
             Err(ConsensusError::NoQuorum) => {}
             Err(e) => return Err(e.into()),
         }
@@ -144,7 +144,7 @@ impl Membership {
             _ => None,
         };
         if goes == Some(self.own.node) {
-            // A server that leaves does not lead: the next leader is asked to remove it.
+            // A leader does not remove itself: it hands over, and the next leader is asked to remove it.
             let to = match rules::successor(&view) {
                 Ok(to) => to,
                 Err(refusal) => return Ok(Err(refusal)),
@@ -182,7 +182,7 @@ impl Membership {
         }
     }
 
-    /// Decides whether a server may be added, also from what it says when it is called.
+    /// Decides whether a server may be added. This includes calling the server and checking its answer.
     async fn decide_add(&self, view: &View, node: NodeId, address: &NodeAddress) -> Result<Step, Refusal> {
         let map = self.reader.map().unwrap_or_default();
         if map.data.contains_key(&node) {
@@ -230,8 +230,8 @@ impl Membership {
         self.introduced.lock().clone()
     }
 
-    /// True if a metadata server has, or had, the id of `spec`, or a member has its name. The map has only
-    /// voters; learners and removed members have ids too.
+    /// True if a metadata server has or had the id of `spec`, or if a member has its name. The map is not
+    /// enough for this check: it lists only voters, but learners and removed members have ids too.
     pub(in crate::meta) fn has(&self, spec: &NodeSpec) -> bool {
         let members = self.consensus.members();
         let is_named =
@@ -289,7 +289,8 @@ impl Membership {
         }
     }
 
-    /// Asks those voters for their names that are neither in the map nor in the configuration.
+    /// Asks `nodes` for their names. These are the voters that are neither in the map nor in the
+    /// configuration.
     pub(in crate::meta) async fn introduce(&self, nodes: &[NodeId]) {
         let asked = nodes.iter().map(|node| self.peers.introduction(*node, ANSWER_MAX));
         for told in join_all(asked).await.into_iter().flatten() {

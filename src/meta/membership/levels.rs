@@ -1,10 +1,12 @@
 //! The format level of the cluster: which levels the members know, when it is raised, and which commands must
 //! wait for it.
 //!
-//! `execute` raises it for an operator. `worker` raises it right after the founding, when there is no older
-//! state to go back to. `service` asks here before a command goes to the leader, and the leader asks again.
-//! Holds: every member said that it knows the level, while no server could join; no command above the level
-//! is proposed. Not here: what a level brings (`types/level`), and its record (`namespace`).
+//! `execute` raises the level for an operator. `worker` raises it right after the founding, when there is no
+//! older state to go back to. `service` checks the level here before a command goes to the leader, and the
+//! leader checks again.
+//! Holds: the level is raised only after every member has said that it knows the new level, and no server can
+//! join meanwhile; no command above the level is proposed.
+//! Not here: what a level brings (`types/level`), and its record (`namespace`).
 
 use std::sync::atomic::Ordering;
 
@@ -114,7 +116,8 @@ impl Membership {
         self.allowed(needed)
     }
 
-    /// The same, as far as this server has applied the log. On the leader, that is exact.
+    /// Like `allow`, but without catching up: uses the level that this server has applied. On the leader,
+    /// that is exact.
     pub(in crate::meta) fn allowed(&self, needed: Level) -> Result<(), RpcError> {
         if needed <= Level::FIRST {
             return Ok(());
@@ -127,7 +130,8 @@ impl Membership {
         }
     }
 
-    /// Which servers keep the level below `needed`, as far as this is known without asking, and what to do.
+    /// A text that names the servers known to keep the level below `needed`, and says what to do. Asks no
+    /// server.
     fn why(&self, needed: Level) -> String {
         let map = self.reader.map().unwrap_or_default();
         let own = (self.own.node, Some(self.program.clone()));
@@ -146,8 +150,8 @@ impl Membership {
         )
     }
 
-    /// Lets the leader of a cluster without clients try to raise the level for the next ticks. Nothing is in
-    /// the cluster yet that an older program would have to read.
+    /// Makes the leader of a cluster without clients try to raise the level during the next ticks. That is
+    /// safe, because the cluster holds nothing yet that an older program would have to read.
     pub(in crate::meta) fn begin_to_raise(&self) {
         self.raises.store(RAISES_MAX, Ordering::Relaxed);
     }

@@ -1,9 +1,9 @@
 //! Which changes of the members are allowed. The decisions only look at a view of the members: nothing is
 //! asked or done here.
 //!
-//! `execute` gathers the view on the leader and acts on the decision. Holds: a change that is made already is
-//! no error, so that a command may be sent again; the voters that remain can go on at once, without those
-//! that are silent.
+//! `execute` gathers the view on the leader and acts on the decision.
+//! Holds: a change that was already made is no error, so a request may be sent again; after a change, the
+//! voters that answer form a majority.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -74,8 +74,8 @@ impl View {
         }
     }
 
-    /// The voters after the change must have a majority that can go on. So must those before it, or the
-    /// change cannot be committed.
+    /// Fails unless a majority of the voters answers, both after the change and before it. Without a majority
+    /// before it, the change cannot be committed.
     fn can_go_on(&self, without: Option<NodeId>, with: Option<NodeId>) -> Result<(), Refusal> {
         let after = self
             .members
@@ -188,7 +188,7 @@ pub(super) fn may_replace(view: &View, old: NodeId, new: NodeId) -> Decision {
         return Err(Refusal::SameNode);
     }
     let is_in = view.members.get(&new).is_some_and(|seen| seen.is_voter);
-    // The server that leaves is checked first: an operator asks before adding the new one.
+    // Check the leaving server first, because an operator asks before adding the new one.
     let going = match view.learner_or_voter(old) {
         Err(Refusal::Removed { .. }) if is_in => return Ok(Step::Already),
         found => found?,
@@ -205,8 +205,8 @@ pub(super) fn may_replace(view: &View, old: NodeId, new: NodeId) -> Decision {
     view.can_go_on(Some(old), Some(new)).map(|()| Step::Go)
 }
 
-/// The server that should lead instead of `from`, which led when the operator looked. None if another one
-/// leads already.
+/// The server that should lead instead of `from`, the leader that the operator saw. `None` if the wanted
+/// change of leader has already happened.
 pub(super) fn may_transfer(view: &View, from: NodeId, to: Option<NodeId>) -> Result<Option<NodeId>, Refusal> {
     if to == Some(view.leader) || (to.is_none() && from != view.leader) {
         return Ok(None);

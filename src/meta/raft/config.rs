@@ -123,12 +123,12 @@ impl RaftConfig {
             enable_pre_vote: Some(true),
             // A wiped server comes back with an empty log under the same id (`join`).
             allow_log_reversion: Some(true),
-            // A leader sends entries to its followers while it still writes them itself. So two followers may
-            // commit an entry that this node had not written when it was killed. If this node then led on in
-            // the same term, it would give that index to another command, under the same log id, and the two
-            // could not be told apart. In a new term the log ids differ.
+            // A leader sends entries to its followers while it is still writing them itself. So two followers
+            // may commit an entry that this node had not written when it was killed. If this node resumed
+            // leading in the same term, it would give that index to another command under the same log id,
+            // and the two could not be told apart. In a new term the log ids differ.
             enable_leader_restore: Some(false),
-            // The first pause is as short as connecting to a server that has just come back takes.
+            // The first pause is about the time it takes to connect to a server that has just come back.
             backoff: "20ms 40ms ...1s".into(),
             ..openraft::Config::default()
         }

@@ -8,13 +8,14 @@
 //! - No configured server has ever seen a leader: nothing can have been committed. If this node is a founder,
 //!   it makes the cluster. Others may be a step ahead and campaign already. This node then refuses the terms
 //!   that they have used, because it may have voted in them.
-//! - The newest membership that any server knows lists this node as a voter: it was wiped. It waits until
-//!   *all* other voters have answered, and refuses all terms up to the highest that any of them knows. (It
-//!   cannot have voted in a higher one, because a candidate stores its term before it asks.) Then it joins:
-//!   it takes entries or a snapshot, but neither votes nor campaigns until it has applied everything that was
-//!   in its leader's log when it asked. That leader was elected without the forgotten log, or had sent this
-//!   node all that was in it. No newer membership can be in force: an entry that changes the voters is in the
-//!   logs of a majority of the previous voters, so at least one of those asked has it.
+//! - The newest membership that any server knows lists this node as a voter: the node was wiped. It waits
+//!   until *all* other voters have answered, and refuses all terms up to the highest that any of them knows.
+//!   (It cannot have voted in a higher term, because a candidate stores its term before it asks.) Then it
+//!   joins: it takes entries or a snapshot, but neither votes nor campaigns until it has applied everything
+//!   that its leader's log held when it asked. That is enough, because this leader either was elected without
+//!   the forgotten log, or had itself sent all of that log. No newer membership can be in force: an entry
+//!   that changes the voters is in the logs of a majority of the previous voters, so at least one of the
+//!   asked voters has it.
 //! - A leader that a majority has confirmed lists this node as a learner: the node has promised nothing that
 //!   counts, and joins in the same way.
 //! - Such a leader does not list this node as a member. If the node was removed, it stops here; otherwise it
@@ -103,9 +104,9 @@ impl Consensus {
     /// configuration, once it listens for its peers. A node that is part of the cluster already does nothing.
     /// `founds`: if there is no cluster, these servers make it; this node must be one of them.
     ///
-    /// A node with an empty disk asks these servers who the members are. It makes a cluster only after all of
-    /// them have answered that there is none, so the first start needs all configured servers at once. A node
-    /// that is not a member waits until it is added.
+    /// A node with an empty disk asks these servers who the members are. It founds a cluster only after all
+    /// of them have answered that there is none, so the first start needs all configured servers at once. A
+    /// node that is not a member waits until it is added.
     ///
     /// # Errors
     /// The log cannot be written, consensus was stopped meanwhile, or this founder is not in the list.
@@ -189,7 +190,7 @@ impl Consensus {
         note.await.map_err(|e| failed(e.to_string()))
     }
 
-    /// Asks all servers that this node hears of, again and again, until it is clear what this node must do.
+    /// Asks all servers that this node learns of, again and again, until the answers give a verdict.
     async fn ask_until_clear(&self, servers: &BTreeMap<NodeId, NodeAddress>, founds: bool) -> Verdict {
         let me = self.shared.config.node;
         let mut known = servers.clone();

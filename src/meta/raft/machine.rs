@@ -57,8 +57,8 @@ fn stop(error: StoreError) -> io::Error {
 }
 
 impl StateMachine {
-    /// `applied` is told each index that the state reaches; before that, `members` is told the members as of
-    /// that index. Snapshots wait for `transfers` and `room`.
+    /// `applied` receives each index that the state reaches; before that, `members` receives the members as
+    /// of that index. Snapshots wait for `transfers` and `room`.
     pub(super) fn new(
         machine: Arc<dyn Machine>,
         applied: watch::Sender<LogIndex>,
@@ -123,8 +123,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     {
         let mut batch = Batch::default();
         loop {
-            // Gathers the entries that are there. While more are read from the log,
-            // applies those that have come.
+            // Collect the entries that are ready. If the next one must first be read from the log, apply the
+            // collected ones meanwhile.
             let next = match entries.next().now_or_never() {
                 Some(next) => next,
                 None => {

@@ -30,8 +30,8 @@ use crate::wire::{Applied, RpcError};
 
 /// Time between two checks whether a leader still speaks to this node.
 const LOOK: Duration = Duration::from_millis(250);
-/// When all leaders have been silent for this long, a member asks whether it is still one.
-/// Longer than most elections.
+/// After this long without a message from any leader, a member asks whether it was removed. Most elections
+/// are shorter.
 const SILENCE: Duration = Duration::from_secs(2);
 /// When all leaders have been silent for this long, a follower counts as cut off. Much longer than a
 /// heartbeat, an election, or a delay on a busy machine.
@@ -202,9 +202,9 @@ impl Consensus {
         }
     }
 
-    /// On the leader: hands leadership over to `to`, a voter that answers. True when another
-    /// node leads; false if none took over in time. In both cases this node takes no more
-    /// proposals until the next election.
+    /// On the leader: hands leadership over to `to`, a voter that answers. Returns true when another node
+    /// leads; false if none took over in time. In both cases this node takes no more proposals until the next
+    /// election.
     ///
     /// # Errors
     /// Consensus has not started or has stopped.
@@ -215,12 +215,12 @@ impl Consensus {
         let term = raft.metrics().borrow_watched().current_term;
         self.shared.promises.give_up(term);
         let mut leader = self.watch_leader();
-        // Enough for an election that begins at once, which takes a few fsyncs; and for one after the
-        // election timeout, should `to` have died just now.
+        // Allow time for an immediate election, which takes a few fsyncs, and for another one after the
+        // election timeout, in case `to` has just died.
         let until = runtime::now() + self.shared.config.timers.election_max * 3;
         loop {
-            // `to` refuses while its disk lags behind, and openraft asks only once. If asked twice,
-            // `to` still campaigns once.
+            // Repeat the request: `to` refuses while its disk lags behind, and openraft asks only once. A
+            // repeated request causes no second campaign.
             raft.trigger().transfer_leader(to.0).await.map_err(|e| stopped(&e, Applied::No))?;
             // If `to` has died, this node may be elected again. It then keeps its new term.
             let over = leader.wait_for(|l| l.is_some_and(|l| l.node != me || l.term > term));
@@ -345,7 +345,7 @@ impl Consensus {
     }
 
     /// True if this node leads and a majority has acknowledged that lately. Leading alone is not enough: a
-    /// leader that proposed its own removal and was then cut off would take itself for the leader for ever,
+    /// leader that proposed its own removal and was then cut off would consider itself the leader for ever,
     /// because its successor sends it nothing.
     fn is_followed(&self) -> bool {
         let Some(raft) = self.shared.raft.get() else { return false };

@@ -68,8 +68,8 @@ type RaftOf = Raft<TypeConfig, StateMachine>;
 type Metrics = openraft::RaftMetrics<TypeConfig>;
 type MetricsWatch = openraft::alias::WatchReceiverOf<TypeConfig, Metrics>;
 
-/// After this many leases without an acknowledgement from a majority, a leader no longer says that it leads.
-/// Its followers elect another one and a half to two leases after they last heard from it.
+/// After this many lease periods without an acknowledgement from a majority, a leader no longer says that it
+/// leads. Its followers elect another leader 1.5 to 2 lease periods after they last heard from it.
 const LEASES_UNHEARD: u32 = 3;
 
 /// Who leads, and since which term.
@@ -249,13 +249,15 @@ impl Consensus {
         Ok(this)
     }
 
-    /// Lets the log continue after a snapshot of the state, if the state is ahead of the log.
+    /// If the state is ahead of the log, builds a snapshot of the state, so that the log can continue after
+    /// it.
     ///
-    /// An entry is applied when a majority has it on disk. If the disk of this server failed before, the
-    /// entry is in the state, but not in the log. Without a snapshot, openraft would take the log as purged
-    /// up to the state, and a power cut could then lose the state and every way to rebuild it. Or openraft
-    /// would refuse the log, because it ends with entries that only an earlier leader had. Applied entries
-    /// are committed, so a snapshot of them is as good as one from the leader.
+    /// An entry is applied when a majority has it on disk. If this server's own disk failed before writing
+    /// the entry, the entry is in the state but not in the log. Without a snapshot, one of two things goes
+    /// wrong. Either openraft treats the log as purged up to the state, and a power cut could then lose the
+    /// state and every way to rebuild it. Or openraft refuses the log, because it ends with entries that only
+    /// an earlier leader had. Applied entries are committed, so a snapshot of them is as good as one from the
+    /// leader.
     async fn cover_state(&self) -> Result<(), StoreError> {
         let (machine, log) = (self.shared.machine.clone(), &self.shared.log);
         let position = machine.position();
@@ -280,8 +282,8 @@ impl Consensus {
 
     /// Forgets the log if the state ends before the log begins.
     ///
-    /// This happens when a power cut takes the view, the newest snapshot is damaged, and the previous one
-    /// ends before the purged part of the log does. The entries in the log are useless without those in the
+    /// This happens when a power cut destroys the view, the newest snapshot is damaged, and the previous
+    /// snapshot does not cover all purged entries. The entries in the log are useless without those in the
     /// gap. So this server gets a snapshot from the leader, like a server whose disk was replaced; but it
     /// still knows its promises.
     async fn forget_log(&self, standing: Standing) -> Result<Standing, StoreError> {
@@ -367,8 +369,8 @@ impl Consensus {
                 let now = metrics.borrow_watched();
                 (leader_of(&now), failure_of(&now), now.running_state.is_ok())
             };
-            // openraft says why it ends, unless it panics. Without an error of its own, a panic would leave
-            // this server answering "not ready" for ever.
+            // openraft reports why it ends, unless it panics. So make up an error for a panic; otherwise this
+            // server would answer "not ready" for ever.
             let panicked = || StoreError::new("consensus", "it panicked: see the log before this line");
             let failure = failure.or_else(|| (closed && is_running).then(panicked));
             if self.shared.leader.send_if_modified(|before| std::mem::replace(before, leader) != leader) {
@@ -479,9 +481,9 @@ impl Consensus {
         self.shared.config.node
     }
 
-    /// The last entry in the log of this node, committed or not. Every committed entry that this node ever
-    /// accepted is covered. None while the node cannot know, because it started with an empty disk and has
-    /// not caught up; and none after it was removed.
+    /// The last entry in the log of this node, committed or not. It covers every committed entry that this
+    /// node ever accepted. `None` after the node was removed, and while it cannot know, because it started
+    /// with an empty disk and has not caught up.
     #[must_use]
     pub fn accepted(&self) -> Option<LogIndex> {
         if *self.shared.standing.lock() != Standing::Member || self.is_removed() {
@@ -512,10 +514,10 @@ impl Consensus {
 
     /// The leader, as far as this node knows.
     ///
-    /// openraft's leader does not step down when it loses its majority, and another node may lead by then.
-    /// So this node no longer says that it leads when a majority has been silent for longer than a lease
-    /// and an election take. A session or a data server is thus told that it is alive only by the leader
-    /// that could declare it dead.
+    /// openraft's leader does not step down when it loses its majority, although another node may lead by
+    /// then. So this node stops saying that it leads when a majority has been silent for longer than a lease
+    /// plus an election. Thus only the leader that could declare a session or a data server dead can confirm
+    /// that it is alive.
     #[must_use]
     pub fn leader(&self) -> Option<Leader> {
         let metrics = self.shared.raft.get()?.metrics();
@@ -582,7 +584,7 @@ impl Consensus {
         self.shared.network.set_cluster(cluster);
     }
 
-    /// From now on, log files get room ahead of the entries. Programs older than
+    /// From now on, log files are preallocated with zeros. Programs older than
     /// [`crate::types::Level::PACKED`] cannot read such files.
     ///
     /// # Errors

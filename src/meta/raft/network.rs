@@ -41,9 +41,9 @@ use crate::wire::{Class, Hello, RpcError};
 /// cluster's network has in flight.
 const PIPELINE_MAX: usize = 16;
 
-/// Longest pause between two attempts to connect to a peer, except for snapshots. A server that has
-/// just started is a voter too, and the next leader may need its answer at once: until the two are
-/// connected, nothing is committed.
+/// Longest pause between two attempts to connect to a peer, except for snapshots. It is short because the
+/// next leader may need the answer of a restarted voter at once, and then commits nothing until the two are
+/// connected.
 const RECONNECT_MAX: Duration = Duration::from_millis(50);
 
 /// What a connection is for.
@@ -218,8 +218,9 @@ struct StuckStream {
 }
 
 impl StuckStream {
-    /// Fails at the second empty request that follows a purged entry. The first one must pass: it tells a
-    /// peer that is getting a snapshot what is committed, and it is the only request of a heartbeat.
+    /// Fails at the second empty request that follows a purged entry. The first one must pass, for two
+    /// reasons: it tells a peer that is receiving a snapshot what is committed, and a heartbeat consists of
+    /// just one such request.
     fn check(&mut self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), ReadError> {
         if !request.entries.is_empty() {
             return Ok(());
@@ -242,7 +243,7 @@ impl Client {
     }
 }
 
-/// Notes what a request that is about to leave says is committed.
+/// Notes the commit index that an outgoing request announces.
 fn announce(announced: &AtomicU64, request: &AppendEntriesRequest<TypeConfig>) {
     announced.fetch_max(super::types::log_index_of(request.leader_commit.as_ref()).0, Ordering::SeqCst);
 }
@@ -259,8 +260,8 @@ impl RaftNetworkV2<TypeConfig> for Client {
         Ok(append(self.append.clone(), self.kind, request, self.timers.append).await?.into())
     }
 
-    /// Ignores the timeout in the option, which is one heartbeat. The worker that sends heartbeats enforces
-    /// it itself; for an append that waits for a disk, it is far too short.
+    /// Ignores the timeout in the option, which is one heartbeat interval. That is far too short for an
+    /// append that waits for a disk, and the worker that sends heartbeats enforces the timeout itself.
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,

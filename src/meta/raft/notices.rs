@@ -1,4 +1,5 @@
-//! Delays the news of what is committed for a moment, so that it can travel with the next entries.
+//! Delays the notice of a new commit index for a moment, so that the next entries can carry the index
+//! instead.
 //!
 //! When a majority has an entry, openraft at once tells the followers so, in an append without entries: a
 //! notice. The notice would leave before the caller's reply, and costs the leader and each follower as much

@@ -87,10 +87,10 @@ impl Consensus {
         }
     }
 
-    /// openraft answers an append, and so a heartbeat, when everything that it accepted is on disk. Entries
-    /// need that. But a heartbeat only asks whether this node still follows the sender: if a disk takes
-    /// longer to sync than the heartbeat interval, waiting for it would cost the leader its lease. So this
-    /// answers as soon as openraft's core has processed the heartbeat and follows the sender.
+    /// openraft answers an append, including a heartbeat, only when everything that it accepted is on disk.
+    /// Entries need that. But a heartbeat only asks whether this node still follows the sender, and waiting
+    /// for a slow sync would cost the leader its lease. So this function answers as soon as openraft's core
+    /// has processed the heartbeat and follows the sender.
     async fn heartbeat(
         &self,
         raft: &RaftOf,

@@ -1,10 +1,10 @@
-//! For how long this node is sure to lead. Clients rely on records for a moment (leases), and the leader may
+//! How long this node is certain to lead. Clients rely on records for a moment (leases), and the leader may
 //! promise that only while no other node can answer updates.
 //!
-//! `meta::recalls` and `meta::leases` ask for a promise. A node that follows a leader votes for nobody else
-//! during the leader's lease ([`super::Timers::election_max`]). So if a majority has just acknowledged this
-//! node, no other node is elected for that time, and a promise ends before that time does. Three things could
-//! end the term sooner, so each of them waits:
+//! `meta::recalls` and `meta::leases` ask for a promise. A follower votes for no other node during its
+//! leader's lease ([`super::Timers::election_max`]). So if a majority has just acknowledged this node, no
+//! other node is elected during that lease, and a promise ends before the lease does. Three things could end
+//! the term sooner, so each of them waits:
 //!
 //! - A hand-over waits until all promises are over. Nothing more is promised in that term.
 //! - A vote of this node for another one waits as well.
@@ -28,8 +28,8 @@ impl Timers {
         self.election_max - self.election_max / 32
     }
 
-    /// Longest promise, and so the longest lease on a record. The promise and the age of the last
-    /// acknowledgement must fit together into what that acknowledgement covers.
+    /// Longest promise, and so the longest lease on a record. The promise plus the age of the last
+    /// acknowledgement must be shorter than the time that the acknowledgement covers.
     #[must_use]
     pub fn promise_max(&self) -> Duration {
         self.election_max * 3 / 4
@@ -49,8 +49,8 @@ pub(super) struct Promises(Mutex<Promised>);
 #[derive(Debug, Default)]
 struct Promised {
     until: Option<Instant>,
-    /// Number of [`Hold`]s. Each stands for another node that may lead soon: until it is known that the node
-    /// does not, nothing is promised.
+    /// Number of [`Hold`]s. Each means that another node may lead soon, so nothing is promised while one
+    /// exists.
     holds: usize,
     /// The last term in which this node began to hand over the lead, even if that failed.
     given_up: u64,
@@ -113,14 +113,14 @@ impl Consensus {
     }
 
     /// True if no other node can lead before `until`, whatever happens: this node leads, and a majority has
-    /// acknowledged that recently. False says nothing.
+    /// acknowledged that recently. False only means that this is not certain.
     #[must_use]
     pub fn leads_until(&self, until: Instant) -> bool {
         let Some(raft) = self.shared.raft.get() else { return false };
         let metrics = raft.metrics();
         let term = metrics.borrow_watched().current_term;
-        // The promise is noted before the state of raft is read. So whoever made another node lead has either
-        // waited for this promise, or is seen below.
+        // Note the promise before reading the state of raft. Then any hand-over or vote either waits for this
+        // promise, or is seen below.
         if !self.shared.promises.promise(until, term) {
             return false;
         }
@@ -151,7 +151,7 @@ impl Consensus {
         }
     }
 
-    /// What a vote for another node waits for.
+    /// Waits until this node may vote for another one. Nothing is promised while the result lives.
     pub(super) async fn may_vote(&self) -> Hold<'_> {
         runtime::sleep_until(self.shared.began + self.shared.config.timers.election_max).await;
         self.shared.promises.over().await

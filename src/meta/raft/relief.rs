@@ -29,7 +29,8 @@ const ADVANCES_MIN: u32 = 3;
 /// How far the disk of this node lags behind the others.
 #[derive(Debug)]
 struct Lag {
-    /// The last entry on this disk, and since when it is the last one although more is committed.
+    /// The last entry on this disk. `since` is the moment from which it has lagged behind the commit index
+    /// without advancing.
     own: Option<u64>,
     since: Instant,
     /// The last committed entry, and how often it has advanced since then.
@@ -88,8 +89,8 @@ impl Consensus {
                 () = self.transfer_leader() => {}
                 () = stopping.stopped() => return,
             }
-            // Consensus may stop here until the disk holds the vote for the next leader. Nothing waits for
-            // that: a leader without acknowledgements soon no longer says that it leads.
+            // Consensus on this node may now block until the disk has stored the vote for the next leader.
+            // That delays nobody: a leader without acknowledgements soon stops saying that it leads.
             lag = Lag::new(own, committed, runtime::now());
         }
     }

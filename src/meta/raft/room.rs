@@ -1,9 +1,9 @@
 //! Keeps the raft log from filling the disk, and snapshots from taking the room that the log needs.
 //!
-//! All voters have about the same log and state, and often the same disks: what fills one disk fills all. A
-//! server that cannot write its log takes no part. So this node checks every second how long its log is and
-//! how much room the disk has. Started by `take_part`. `machine` waits for room before it builds a snapshot,
-//! and the status shows the room.
+//! All voters have about the same log and state, and often the same size of disk, so their disks fill up
+//! together. A server that cannot write its log takes no part. So this node checks every second how long its
+//! log is and how much room the disk has. Started by `take_part`. `machine` waits for room before it builds a
+//! snapshot, and the status shows the room.
 //!
 //! Holds: a log longer than [`super::RaftConfig::log_len_max`] is cut as far as a snapshot covers it; if none
 //! covers any of it, one is built.
@@ -20,13 +20,13 @@ use crate::runtime::{self, Failures, Instant};
 
 /// Time between two checks.
 const LOOK: Duration = Duration::from_secs(1);
-/// The same, while the disk may fill up within seconds.
+/// Time between two checks while the disk may fill up within seconds.
 const LOOK_LOW: Duration = Duration::from_millis(100);
-/// Longest pause between snapshots on a disk that is low, if anything has changed. What was removed takes
-/// room until the next snapshot.
+/// Longest pause between snapshots on a nearly full disk, if anything has changed. Removed records take room
+/// until the next snapshot.
 const SNAPSHOT_LOW: Duration = Duration::from_secs(60);
-/// A smaller snapshot is built sooner: the pause is the time in which a disk at this many
-/// bytes a second would write it.
+/// Bytes a second. A smaller snapshot is built sooner: the pause is the time that writing it would take at
+/// this rate.
 const SNAPSHOT_PACE: u64 = 1 << 20;
 /// On a small disk, segments have this fraction of its length, but no less than `SEGMENT_LEN_MIN` bytes.
 const SEGMENTS: u64 = 64;
@@ -58,10 +58,10 @@ const fn cut(len: u64, len_max: u64, snapshot: u64, purged: u64) -> Cut {
     }
 }
 
-/// How many bytes the log may have. On a small disk, an eighth of the disk. On a disk that is low, a
-/// quarter of the room that a snapshot needs, so that the entries about removed files soon go. On a disk
-/// without room for a snapshot, as little as possible. The log is cut by whole segments, so it may
-/// otherwise have at least two.
+/// How many bytes the log may have. On a small disk: an eighth of the disk. On a nearly full disk: a quarter
+/// of the room that a snapshot needs, so that the entries about removed files are soon purged. In both cases
+/// at least two segments, because the log is cut by whole segments. On a disk without room for a snapshot: as
+/// little as possible.
 fn len_max(config: &RaftConfig, room: Option<Room>, is_low: bool) -> u64 {
     let least = 2 * u64::from(config.segment_len);
     match room {

@@ -98,7 +98,8 @@ pub(super) fn status(
         term: metrics.current_term,
         leader: metrics.current_leader.map(NodeId),
         last_log: metrics.last_log_index.map_or(LogIndex(0), log_index),
-        // The leader's word counts too: otherwise a follower that lacks entries could not show that it does.
+        // Include the commit index that the leader announced. Otherwise the status could not show that a
+        // follower lacks entries.
         committed: log_index_of(metrics.cluster_committed.as_ref().max(metrics.local_committed.as_ref())),
         applied: log_index_of(metrics.last_applied.as_ref()),
         purged: log_index_of(metrics.purged.as_ref()),

@@ -1,10 +1,10 @@
 //! Snapshots on their way to other servers. The next snapshot of this node waits for them.
 //!
 //! The log keeps only some entries from before the newest snapshot. If a new snapshot were built while an
-//! older one travels, the receiver of the older one would find the entries after it purged, and would
-//! begin again: with a large state under full load, for ever. `network` notes what is sent, and `machine`
-//! waits before it builds a snapshot. Holds: the log grows for at most [`HELD_MAX`], and for less if
-//! `room` finds it too long.
+//! older one is being sent, the receiver would find the entries after the older one purged, and would need
+//! another snapshot. With a large state under full load, that would repeat for ever. `network` notes what is
+//! sent, and `machine` waits before it builds a snapshot.
+//! Holds: a snapshot is delayed by at most [`HELD_MAX`], and by less if `room` finds the log too long.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,8 +24,8 @@ pub(super) struct Transfers(Arc<watch::Sender<Sent>>);
 struct Sent {
     /// Snapshots that are being sent now.
     count: usize,
-    /// Until then, the receiver of the last one has time to get the entries after it: as
-    /// long as the transfer took.
+    /// Until this time, the receiver of the last snapshot may fetch the entries after it. It gets as much
+    /// time as the transfer took.
     until: Option<Instant>,
     /// The log is too long to wait for transfers.
     is_hurried: bool,

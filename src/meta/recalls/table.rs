@@ -21,13 +21,13 @@ use crate::wire::message::{self, Recall};
 
 /// Most leases of all clients together, of about 100 bytes each. Beyond them, answers come without a lease.
 const LEASES_MAX: usize = 1_000_000;
-/// Most recalls that a client may leave unanswered. A client that has missed more begins anew once its leases
-/// have ended.
+/// Most recalls that a client may leave unconfirmed. A client with more is forgotten once its leases have
+/// ended.
 const RECALLS_MAX: usize = 4096;
 /// For this long after a recall, nobody gets a lease on the inode. Otherwise clients that change a file or
 /// directory in turns would wait for a recall with every update.
 const COOLING: Duration = Duration::from_millis(250);
-/// A client that was silent for longer than this begins anew.
+/// A client that was silent for longer than this is forgotten.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// The leases of one client.
@@ -46,7 +46,7 @@ struct Holder {
     recalls: VecDeque<Recall>,
     /// Number of the newest recall.
     recalled: u64,
-    /// Wakes the client's open question for recalls.
+    /// Wakes the client's open watch request.
     news: Arc<Notify>,
 }
 
@@ -63,13 +63,13 @@ pub(super) struct Wait {
 #[derive(Debug)]
 struct Marked {
     count: u32,
-    /// The client that makes all these updates and takes care of the inode itself; none if there is no such
-    /// client.
+    /// The client that makes all these updates and invalidates its own copy of the inode; `None` if there is
+    /// no such client.
     by: Option<u64>,
 }
 
-/// A client that makes an update, and the inodes of which it takes care itself: it does not rely on their
-/// records until the reply has arrived.
+/// The client that makes an update, and the inodes whose records it invalidates itself: it does not rely on
+/// them until the reply has arrived.
 pub(in crate::meta) type Own<'o> = Option<(u64, &'o [InodeId])>;
 
 /// Marks of an update on its way.
@@ -87,8 +87,8 @@ pub(super) struct Table {
     lease_count: usize,
     /// Updates on their way, by inode.
     marked: HashMap<InodeId, Marked>,
-    /// Hashes of the names that updates on their way may change. If two names have the same hash, their
-    /// updates take turns without need.
+    /// Hashes of the names that updates in flight may change. A hash collision only makes two updates take
+    /// turns needlessly.
     names: HashSet<u64>,
     hasher: RandomState,
     /// Recalls that clients may not have confirmed yet, by inode. Every update of the inode waits for them,
@@ -99,8 +99,8 @@ pub(super) struct Table {
 }
 
 impl Table {
-    /// Notes what a client says about itself. Returns the life of its leases (`fresh` if the client was not
-    /// known in this `term`), and whether the client has carried out a recall.
+    /// Notes the state that a client reports. Returns the life of its leases (`fresh` if the client was not
+    /// known in this `term`), and whether the client has confirmed a recall.
     pub(super) fn heard(
         &mut self,
         told: &message::Holder,
@@ -123,7 +123,7 @@ impl Table {
             (holder.life, holder.term) = (fresh, term);
         }
         let before = holder.recalls.len();
-        // Numbers of another life say nothing here.
+        // Confirmations count only if they are about the current life.
         while holder.life == told.life
             && holder.recalls.front().is_some_and(|recall| recall.number <= told.seen)
         {
@@ -170,8 +170,8 @@ impl Table {
         holder.recalls.iter().copied().collect()
     }
 
-    /// Notified when there is something new to recall from the client. `None` if there already is, or if the
-    /// client is not known.
+    /// A signal for the next recall from this client. `None` if the client has not heard of the newest recall
+    /// yet, or is unknown.
     pub(super) fn news(&self, told: &message::Holder) -> Option<Arc<Notify>> {
         let holder = self.holders.get(&told.client)?;
         let is_known = holder.recalls.back().is_none_or(|recall| recall.number <= told.told);

@@ -1,7 +1,8 @@
 //! When the rewriter looks at a changed file, and when it surveys all files.
 //!
-//! Holds: nothing here must outlive this leader, because each term begins with a survey. What does not fit
-//! into memory is left to a survey, too. Not here: clocks; methods take `now`.
+//! Holds: nothing here needs to outlive this leader, because each term begins with a survey. Changes that do
+//! not fit into memory are left to a survey too.
+//! Not here: clocks; methods take `now`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use crate::types::InodeId;
 
 /// Most changed files that are remembered: about 10 MiB.
 const CHANGED_MAX: usize = 200_000;
-/// A file that never comes to rest is due after this many delays.
+/// A file that keeps changing is due after this many delays, counted from its first change.
 const RESTLESS: u32 = 10;
 /// The pause after a survey is this many times as long as its reading took.
 const SURVEY_REST: u32 = 100;
@@ -51,7 +52,7 @@ impl Agenda {
         due.take(limit).map(|(file, _)| file).collect()
     }
 
-    /// Asks for a survey because of something that happens at `at`. Reasons within one delay share a survey.
+    /// Asks for a survey because of an event at `at`. Events within one delay share a survey.
     pub(super) fn want_survey(&mut self, at: Instant) {
         let at = at + self.delay;
         self.survey_at = Some(self.survey_at.map_or(at, |known| known.min(at)));

@@ -21,11 +21,12 @@ use crate::runtime::{self, Instant};
 use crate::types::{BlockRef, Claim, ClusterMap, ExtentSource, FsError, Job, RewriteStep, StorageClass};
 use crate::wire::RpcError;
 
-/// Rewrites that take more space leave a twentieth of each data server to writers, but at most this much.
+/// A rewrite that takes more space than it frees must leave a twentieth of each data server free for writers,
+/// but at most this many bytes.
 const RESERVE_MAX: u64 = 10 << 30;
-/// A block counts as this long at least, because a small one costs a few fsyncs too.
+/// For the rate limit, a block counts as at least this long, because even a small one costs a few fsyncs.
 const CHARGED_MIN: u64 = 64 << 10;
-/// How often the copier looks whether an owner has released its files, and the pause between two looks.
+/// How often the copier checks whether an owner has released its files, and the pause between two checks.
 const LOOKS_MAX: u32 = 20;
 const LOOK_PAUSE: Duration = Duration::from_millis(50);
 /// Attempts to store a block before its class is left to a later survey, and the pause between them.
@@ -134,7 +135,8 @@ impl Copier<'_> {
         let mut attempts = 1;
         loop {
             match Box::pin(self.client.copy_block(rewrite)).await {
-                // A busy server may answer the next attempt. A newer map may mean that a server is away.
+                // Try again, because a server may only have been busy. But give up if the map has changed: a
+                // server may be away.
                 Err(ClientError::NotDurable { .. })
                     if attempts < ATTEMPTS_MAX && self.client.map().epoch <= self.map.epoch =>
                 {
@@ -155,7 +157,8 @@ impl Copier<'_> {
         format!("a group of {} data servers that are all up and have room", self.map.width(class))
     }
 
-    /// What the rewrite has to wait for. `retains`: replaced blocks may stay for a dump.
+    /// What the rewrite has to wait for, if anything. `retains` is true if replaced blocks may be kept for a
+    /// dump.
     fn obstacle(&self, rewrite: &Rewrite, retains: bool) -> Option<String> {
         let (map, class) = (&self.map, rewrite.class);
         let is_dearer = |source: &ExtentSource| match source {

@@ -184,7 +184,7 @@ impl Finder {
             let Some(next) = next else {
                 self.agenda.surveyed(survey.busy + (self.busy - busy), runtime::now());
                 self.shared_from = survey.shared.rest;
-                // A survey that has left out some shared blocks is followed by one for the others.
+                // If this survey had to leave out some shared blocks, another survey follows for them.
                 if survey.shared.rest.is_some() {
                     self.agenda.want_survey(runtime::now());
                 }
@@ -197,7 +197,7 @@ impl Finder {
         Ok(())
     }
 
-    /// Commits a step that changes no record from which clients answer.
+    /// Commits a step without a recall. The step must change no record that clients answer from.
     pub(super) async fn commit(&self, step: Option<RewriteStep>) -> Result<(), RpcError> {
         let Some(step) = step else { return Ok(()) };
         let refused =

@@ -106,7 +106,7 @@ impl Rewriter {
                 }
                 Ok(false) => {}
                 Err(error) => {
-                    // The round may have dropped changes or work.
+                    // The failed round may have lost changes or work, so survey everything.
                     self.finder.doubt_all();
                     // `NotReady`: the cluster is being restored.
                     if !matches!(error, RpcError::NotReady { .. }) {
@@ -146,7 +146,7 @@ impl Rewriter {
         if seen.0 != self.seen.0 {
             (self.progress.stuck, self.progress.line.waits_for) = Default::default();
         } else if seen != self.seen && self.progress.stuck.block_count > 0 {
-            // The server that the work waits for may be back.
+            // Allow the next survey at once: the server that the work waits for may be back.
             self.finder.agenda.surveyed(Duration::ZERO, runtime::now());
         }
         let batch =
@@ -203,7 +203,7 @@ impl Rewriter {
                 progress.line.waits_for = waits_for;
                 finder.agenda.want_survey(runtime::now());
             } else {
-                // The swap may have left out some ranges, or all.
+                // Check these files again later, because the swap may have skipped some or all ranges.
                 files.into_iter().for_each(|file| finder.agenda.note_change(file, runtime::now()));
             }
             let rate = done_len * 1000 / began.elapsed().as_millis().max(1);

@@ -1,9 +1,9 @@
 //! The cache of records in front of sled: the value of a key, or that the key has none.
 //!
-//! `engine` asks it before sled. A record of the usual size lies in the table itself. So a hit in a cache of
-//! gigabytes waits for two places in memory: the mark of the record, and the record. With an index, a list
-//! and separate values, it waited for five, and a lookup among ten million inodes took twice as long
-//! (decision 0005).
+//! `engine` asks it before sled. A record of the usual size lies in the hash table itself. So a hit in a
+//! cache of gigabytes costs two memory accesses that miss the processor's cache: the record's control byte,
+//! and the record. A design with an index, a list and separate values cost five, and a lookup among ten
+//! million inodes took twice as long (decision 0005).
 //!
 //! Holds: tables and long values together keep within the limit; records that were read since the last sweep
 //! stay when others are dropped. Not here: when a record may be cached (`engine`).
@@ -17,7 +17,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::namespace::Key;
 
-/// Bytes of one place in a table: a record and its mark.
+/// Bytes of one slot in a table: a record and its control byte.
 const PLACE: u64 = size_of::<Record>() as u64 + 1;
 /// Bytes that a piece of heap takes besides its content: counters, and what the allocator rounds up.
 const HEAP_OVERHEAD: u64 = 32;
@@ -144,9 +144,9 @@ impl Part {
         if len < self.table.capacity() {
             return self.table.allocation_size() as u64 + heap <= bytes_max;
         }
-        // By itself, a table also grows when it is full of the marks of removed records. Here it grows only
-        // with its records. If it cannot grow, a table of the same size without those marks replaces it, if
-        // that gains enough.
+        // Left to itself, a table also grows when it is full of tombstones. Here it grows only with its
+        // records. If it cannot grow, it is rebuilt at the same size without tombstones, if that frees enough
+        // slots.
         let larger = len + len / 2 + 1;
         if table_bytes(larger) + heap <= bytes_max {
             self.rebuild(larger);
@@ -183,7 +183,8 @@ impl Part {
         let unused = self.table.iter().filter(|record| !record.used.load(Ordering::Relaxed)).count() as u64;
         let all = unused == 0;
         let of = if all { self.table.len() as u64 } else { unused };
-        // If only few records were not read, all of those are dropped, and the others keep their marks.
+        // If only a few records were not read, all of those are dropped, and the others keep their `used`
+        // flag.
         let forget = all || unused >= quota;
         let heap = &mut self.heap;
         self.table.retain(|record| {
@@ -239,7 +240,8 @@ impl ReadCache {
         let hash = xxh3_64(key);
         let part = self.part(hash).read();
         let record = part.find(hash, key)?;
-        // Other threads read this record too, so its memory is written only once between two sweeps.
+        // Check before storing: other threads read this record too, so its cache line is written only once
+        // between two sweeps.
         if !record.used.load(Ordering::Relaxed) {
             record.used.store(true, Ordering::Relaxed);
         }
@@ -361,7 +363,7 @@ mod tests {
         }
     }
 
-    /// The marks of removed records do not fill a table: it stays as full as one without them.
+    /// Tombstones do not fill a table: it holds as many records as a table without them.
     #[test]
     fn a_cache_that_turns_over_all_the_time_stays_nearly_full() {
         let cache = ReadCache::new(BOUND);

@@ -1,4 +1,5 @@
-//! What all parts of the state share, and what is done with it: apply, build a snapshot, install one, close.
+//! The core that all parts of the state share, and its operations: apply, build a snapshot, install one,
+//! close.
 //!
 //! Locks, in the order in which they may be taken together (a reader takes only `memory`):
 //!
@@ -153,8 +154,7 @@ impl Core {
             return Err(StoreError::new("applying to the state", reason));
         }
         let (result, changes, learnt) = decide(&ApplyView { core: self, engine }, std::mem::take(&mut memo))?;
-        // If a read under `decide` failed, its answer must not count, even if `decide`
-        // overlooked the failure.
+        // If a read within `decide` failed, discard its result, even if `decide` overlooked the failure.
         self.usable()?;
         for change in &changes {
             if change.key.is_empty()
@@ -362,7 +362,7 @@ impl Core {
     }
 }
 
-/// Ends a cut, however its reader ends: the writer may be waiting for that.
+/// Ends a cut on drop, even if its reader fails, because the writer may be waiting for the cut.
 struct EndCut<'a>(&'a Core);
 
 impl Drop for EndCut<'_> {

@@ -1,9 +1,9 @@
 //! A consistent cut of sled, read in chunks while the writer continues to write.
 //!
-//! `core` reads it, `writer` keeps it whole. Holds: all chunks together are the records of one stamp. Before
-//! the writer changes a record that the cut has not reached, it puts aside the value as of the cut (its
-//! *pre-image*), and a later chunk takes the value from there. Both hold the disk lock, for one batch or one
-//! chunk at a time.
+//! `core` reads the cut, and `writer` keeps it consistent.
+//! Holds: all chunks together are the records of one stamp. Before the writer changes a record that the cut
+//! has not reached, it saves the value as of the cut (its *pre-image*), and a later chunk uses that value.
+//! Reader and writer hold the disk lock for one chunk or one batch at a time.
 //!
 //! Memory: one pre-image for each record changed ahead of the cut, up to a limit. Above the limit, the
 //! writer waits until the cut has moved on. Meanwhile the overlay takes what is applied; when that is full

@@ -1,5 +1,5 @@
-//! sled and the read cache in front of it: what is already on its way to the disk. Callers see single
-//! records; in sled, neighbours share an entry (`page`).
+//! sled and the read cache in front of it: the records that have left the overlay. Callers see single
+//! records; in sled, neighbouring records share an entry (`page`).
 //!
 //! `writer` writes, views read, `recover` opens and verifies. Holds: each batch ends at one log index and
 //! carries the stamp of that state, so after a crash of the process sled holds the state at some log index.
@@ -113,8 +113,8 @@ impl SledEngine {
         guarded(|| self.db.size_on_disk()).unwrap_or(0)
     }
 
-    /// The value under `key`. Caches the value, or that there is none. The caller makes sure that `key` is
-    /// not being changed meanwhile: it is not in the overlay.
+    /// The value under `key`. Caches the value, or its absence. The caller must have checked that `key` is
+    /// not in the overlay, which guarantees that it is not being written.
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ViewError> {
         if let Some(known) = self.cache.get(key) {
             return Ok(known);
@@ -194,8 +194,7 @@ impl SledEngine {
                     pages.entry(page).or_default().push((number, value.map(AsRef::as_ref)));
                 }
                 (None, value) => {
-                    // sled answers no reads while it applies a batch, so what the batch needs from disk
-                    // is read before.
+                    // Load the entry from disk now, because sled answers no reads while it applies a batch.
                     guarded(|| self.tree.get(key)).map_err(failed)?;
                     match value {
                         Some(value) => batch.insert(key, seal(key, value)),
@@ -206,7 +205,7 @@ impl SledEngine {
         }
         for (key, changes) in pages {
             let key = key.as_bytes();
-            // No other thread writes.
+            // This read-modify-write is safe, because no other thread writes.
             let old = guarded(|| self.tree.get(key)).map_err(failed)?;
             let old = match &old {
                 Some(stored) => {
@@ -265,7 +264,8 @@ impl SledEngine {
                 codec::decode::<Stamp>(bytes).map_err(|e| failed(e.to_string()))?
             }
         };
-        // A number that the files cannot hold is not believed: it will not add up anyway.
+        // Limit the count by the size of the files. A larger count is damage, which the comparison below
+        // finds anyway.
         self.expect(stamp.tally.records.min(self.disk_bytes()));
         let parts = parts(&self.tree, STAMP_KEY, stamp.tally.records).map_err(|e| failed(e.to_string()))?;
         let (next, readers) = (AtomicUsize::new(0), processor_count().min(parts.len()));

@@ -6,9 +6,9 @@
 //! et al., 2007), and a question reads one line of memory for each layer (F. Putze, P. Sanders and J.
 //! Singler, 2007).
 //!
-//! Holds: a key that was ever added is never denied; the layers are made for at most four times as many keys
-//! as there are records. Removed keys stay in the filter until the next start, which fills it anew. So after
-//! very many keys came and went, more questions for absent keys reach sled, and the filter does not shrink.
+//! Holds: the filter has no false negatives; the layers are made for at most four times as many keys as there
+//! are records. Removed keys stay in the filter until the next start, which fills it anew. So after very many
+//! keys came and went, more questions for absent keys reach sled, and the filter does not shrink.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -119,9 +119,9 @@ impl KeyFilter {
         Self { layers: Default::default() }
     }
 
-    /// Makes room for as many keys as there are or will be records. The first layer has room for half as many
-    /// more. Later, when the newest layer is full, a new one has room for twice as many, unless the layers
-    /// have that together.
+    /// Makes room for `records` keys. The first layer is made for 1.5 times that number. Later, when the
+    /// newest layer is full, a new layer is made for twice that number, unless the existing layers together
+    /// already have that capacity.
     pub(super) fn make_room(&self, records: u64) {
         let (mut made, mut keys_max, mut full) = (0, 0_u64, true);
         for layer in self.made() {

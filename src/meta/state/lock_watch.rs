@@ -1,9 +1,10 @@
 //! Wakes the callers that wait for a lock when their requests have changed.
 //!
-//! `core` reports what was applied, `lock_waits` waits. Holds: a change can be read before any caller is
-//! woken. A waiting request has a place among the locks of its file, and only a change of that place wakes
-//! its caller. So when one of a thousand callers gets the lock, one looks, not a thousand. Not here: which
-//! requests wait, and whether they still do (`namespace`).
+//! `core` reports what was applied, `lock_waits` waits.
+//! Holds: a change can be read before any caller is woken. A waiting request has a place among the locks of
+//! its file, and only a change of that place wakes its caller. So when one of a thousand callers gets the
+//! lock, only that one wakes up.
+//! Not here: which requests wait, and whether they still do (`namespace`).
 
 use std::collections::HashMap;
 
@@ -13,7 +14,8 @@ use tokio::sync::watch;
 use crate::namespace::{Change, lock_place};
 use crate::types::{InodeId, RequestId, SessionId};
 
-/// While fewer places and requests are remembered, those without a waiting caller are kept too.
+/// Entries without a waiting caller are dropped only once at least this many places or requests are
+/// remembered.
 const KEPT_MIN: usize = 1024;
 
 /// A file, and a place among its locks.

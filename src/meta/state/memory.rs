@@ -6,8 +6,8 @@
 //! ```
 //!
 //! Holds: a key is in the overlay from the moment its change is applied until sled and the cache have that
-//! change or a later one. So a key that is *not* in the overlay is not being written, and what sled says
-//! about it counts.
+//! change or a later one. So a key that is *not* in the overlay is not being written, and its value in sled
+//! is current.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
@@ -96,8 +96,9 @@ impl View for ReadView<'_> {
     }
 }
 
-/// The state as the one applier sees it. It takes the lock only for single looks into the overlay. Only the
-/// applier changes records, and the writer only moves them, so the state stays the same between these looks.
+/// The state as the applier sees it. It takes the lock only for single lookups in the overlay. The state
+/// stays the same between these lookups, because only the applier changes records; the writer only moves
+/// them.
 pub(super) struct ApplyView<'a> {
     /// The caller holds its applier lock.
     pub core: &'a Core,

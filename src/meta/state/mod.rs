@@ -263,7 +263,8 @@ impl State {
     /// # Errors
     /// The node must stop: the view is damaged or cannot be written, or the position does not move forward.
     pub fn apply_changes(&self, position: Position, changes: ChangeSet) -> Result<(), StoreError> {
-        // These changes may be of any kind, so nothing learnt from earlier runs need be true after them.
+        // Reset the memo: these changes may be of any kind, so they may invalidate what earlier runs have
+        // memoized.
         self.core().apply(position, |_, _| Ok(((), changes, Memo::default())))
     }
 

@@ -1,7 +1,7 @@
 //! Several records in one entry of sled: sixteen at a time, if their keys count up.
 //!
 //! sled takes as long for a record of a few bytes as for one of a kilobyte. Inodes, blocks and remembered
-//! replies are numbered one after the other, so the records that one batch writes are neighbours:
+//! replies have consecutive numbers, so the records that one batch writes are neighbours:
 //!
 //! ```text
 //! records   02 ..1230 -> a    02 ..1231 -> b    02 ..1235 -> c

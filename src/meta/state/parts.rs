@@ -1,8 +1,9 @@
 //! Cuts the keys of a view into parts, which several threads read at the same time.
 //!
-//! `engine` verifies a view in parts when it opens one. Holds: the parts together have all records, and each
-//! record is in one part. How even the parts are is a guess: keys of one kind begin with a number, and these
-//! numbers are taken to be spread evenly between the first and the last.
+//! `engine` verifies a view in parts when it opens one.
+//! Holds: each record is in exactly one part. The parts are only roughly equal in size: keys of one kind
+//! begin with a number, and the cuts assume that these numbers are spread evenly between the first and the
+//! last.
 
 use std::ops::Bound;
 
@@ -10,7 +11,7 @@ use sled::{IVec, Tree};
 
 /// Parts of the records of one kind.
 const PARTS: u64 = 32;
-/// From this many records on, several threads are worth their start.
+/// With fewer records than this, starting several threads does not pay.
 const PARTS_FROM: u64 = 50_000;
 
 /// A range of keys.

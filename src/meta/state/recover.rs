@@ -9,9 +9,10 @@
 //! otherwise: remove it, load the newest snapshot that verifies ──> or an older one ──> or start empty
 //! ```
 //!
-//! A view may be older than the newest snapshot for two reasons. A crash came between receiving a snapshot
-//! and loading it. Or sled lost the end of its log: it takes a damaged stretch for the end, and then holds a
-//! whole but older state. The raft log may begin where the newest snapshot ends, so an older view is useless.
+//! A view may be older than the newest snapshot for two reasons. Either a crash came between receiving a
+//! snapshot and loading it. Or sled lost the end of its log: it mistakes a damaged stretch for the end, and
+//! then holds a consistent but older state. The raft log may begin where the newest snapshot ends, so an
+//! older view is useless.
 
 use std::path::{Path, PathBuf};
 
@@ -59,7 +60,7 @@ pub(super) fn open(config: &StateConfig, boot: &str, snapshots: &Snapshots) -> R
     let reason = match why {
         Some(reason) => reason,
         None => {
-            // From here on the view changes, so it is no longer what was fsynced when it was closed in order.
+            // Clear `clean` in the manifest first: from here on, the view changes without being fsynced.
             manifest.write(disk, dir)?;
             match keep(config, number, snapshots) {
                 Ok((engine, stamp)) => {
@@ -125,8 +126,8 @@ fn rebuild(config: &StateConfig, number: u64, snapshots: &Snapshots) -> Result<(
     Ok((open_engine(config, number)?, Stamp::default()))
 }
 
-/// Loads a snapshot into view `number`, which must not exist yet. The stamp is written last, so half a load
-/// does not add up.
+/// Loads a snapshot into view `number`, which must not exist yet. The stamp is written last, so an
+/// interrupted load fails verification.
 pub(super) fn load(
     config: &StateConfig,
     number: u64,

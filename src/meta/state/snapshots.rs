@@ -18,10 +18,11 @@ use crate::runtime::disk::Disk;
 
 /// How many snapshots are kept.
 const KEPT: usize = 2;
-/// Bytes left for the log while a copy is written, besides as many as the copy itself takes: a larger
-/// copy takes longer.
+/// Bytes kept free for the log while a copy is written. In addition, the log gets as many bytes as the copy
+/// itself, because a larger copy takes longer.
 const LOG_ROOM: u64 = 16 << 20;
-/// Bytes left for the view while everything is removed, besides an eighth of its length.
+/// Bytes kept free for the growth of the view while all files are removed, in addition to an eighth of the
+/// view's length.
 const VIEW_ROOM: u64 = 32 << 20;
 const SUFFIX: &str = ".snap";
 /// A damaged snapshot keeps its bytes under this suffix, so that people can look for the cause.
@@ -57,12 +58,12 @@ impl Snapshots {
         format!("{:020}-{}", stamp.position.index.0, stamp.tally.hash)
     }
 
-    /// The room that there is, that the next snapshot needs, and that removing everything needs. The next
-    /// snapshot will be about as long as the newest. `view_len`: bytes of the view.
+    /// The free space, the space that the next snapshot needs, and the space that removing all files needs.
+    /// The next snapshot is assumed to be about as long as the newest. `view_len`: bytes of the view.
     ///
-    /// Removing files makes the disk fuller at first: the log notes it, and the view writes again what it
-    /// changes. Room comes when a snapshot without those files lets the log be cut. The files of the view
-    /// keep their length, and the view uses them again.
+    /// Removing files makes the disk fuller at first: the log grows, and the view rewrites what changes.
+    /// Space is freed only when a snapshot without those files lets the log be cut. The files of the view
+    /// keep their length, and the view reuses their space.
     pub(super) fn room(&self, view_len: u64) -> Result<Room, StoreError> {
         let failed =
             |e: std::io::Error| StoreError::new(format!("looking for room in {}", self.dir.display()), e);
@@ -207,7 +208,8 @@ impl Snapshots {
         let Fault::Damaged(reason) = fault else { return Err(fault.into_error("reading", path)) };
         tracing::error!(path = %path.display(), reason, "a snapshot is damaged: an older one, or one from the leader, is used instead");
         let failed = |e: std::io::Error| StoreError::new(format!("putting aside {}", path.display()), e);
-        // One damaged file is enough to look at: damage that comes back must not fill the disk.
+        // Keep only the newest damaged file: one is enough for diagnosis, and recurring damage must not fill
+        // the disk.
         for earlier in self.named(DAMAGED)? {
             self.disk.unlink(&earlier).map_err(failed)?;
         }

@@ -6,8 +6,8 @@
 //! set; sets reach sled in the order in which they were applied.
 //!
 //! Batches stay small: sled answers no reads while it applies one (its lock is for the whole process), and a
-//! cold read must not wait longer than a few milliseconds. Why not large ones with an intent:
-//! docs/decisions/0005-view.md.
+//! cold read must not wait longer than a few milliseconds. docs/decisions/0005-view.md explains why large
+//! batches with an intent record were rejected.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
@@ -23,11 +23,12 @@ use super::record::{Merged, Stamp};
 use crate::namespace::{ChangeSet, Key};
 use crate::runtime::{self, Instant};
 
-/// Most records in one batch, unless a single set has more. They take sled's lock, and a processor, for about
-/// 5 ms. Many records that a few thousand creates change are gone when the creates are done (remembered
-/// replies), so batches of a few hundred records write twice as much as batches of a thousand.
+/// Most records in one batch, unless a single set has more. Such a batch takes sled's lock, and a processor,
+/// for about 5 ms. Smaller batches write more in total: many records, such as remembered replies, come and go
+/// within a few thousand creates, so batches of a few hundred records write twice as much as batches of a
+/// thousand.
 const BATCH_RECORDS: usize = 1024;
-/// Most records in one batch when the writer must hurry: then the amount of work in all counts.
+/// Most records in one batch when the writer must hurry, because throughput then matters more than latency.
 const BATCH_RECORDS_HURRY: usize = 2048;
 /// Most keys that a batch touches, including those that come and go within it. Limits memory, and the
 /// time of merging.
@@ -36,16 +37,16 @@ const BATCH_KEYS: usize = 8192;
 /// the same records.
 const BATCH_SETS: usize = 1024;
 /// A set waits this long before it goes to sled. Records that change again meanwhile (attributes of a busy
-/// directory, counters) reach sled once. Those that come and go (remembered replies) never do. Of five
-/// records that a create changes, two are left.
+/// directory, counters) reach sled once. Records that come and go (remembered replies) never reach it. Of the
+/// five records that a create changes, only two need a write.
 const HOLD: Duration = Duration::from_millis(2000);
-/// After a batch, the writer rests this many times as long as the batch took. When less than half of the room
-/// in the queue is left, it rests less and less, and when none is left, not at all. So a steady load finds
-/// the rate that callers and writer can both keep, and the writer takes no processor for itself.
+/// After a batch, the writer rests this many times as long as the batch took. Once the queue is more than
+/// half full, the rest shrinks, down to zero for a full queue. So under a steady load, callers and writer
+/// settle at a rate that both can keep, and the writer does not occupy a whole processor.
 ///
-/// sled needs about 10 µs for a record. Without rest, three servers on a small machine spend half of it on a
-/// view that no caller waits for. With rest, a burst of half a million records costs its callers a thirtieth
-/// of a core, and reaches sled in the minutes after it.
+/// sled needs about 10 µs for a record. Without the rest, three servers on a small machine spend half of its
+/// processor time on a view that no caller waits for. With the rest, a burst of half a million records costs
+/// its callers a thirtieth of a core, and reaches sled in the following minutes.
 const REST: f64 = 29.0;
 /// Longest rest, so that a batch delayed by a slow disk does not stop the writer for long.
 const REST_MAX: Duration = Duration::from_millis(200);
@@ -168,8 +169,8 @@ impl Queue {
         waiting.bytes += bytes;
         let number = waiting.pushed;
         waiting.sets.push_back(Set { number, stamp, changes, bytes, pushed_at: runtime::now() });
-        // Wakes the writer when work begins, because it then sleeps without a limit, and when it must stop
-        // holding sets back.
+        // Wake the writer for the first set, because with an empty queue it sleeps without a timeout. Also
+        // wake it when it must stop holding sets back.
         if waiting.sets.len() == 1 || (!was_pressed && self.is_pressed(&waiting)) {
             self.wake();
         }
@@ -478,7 +479,8 @@ fn work(core: &Core) -> Result<(), Ended> {
 }
 
 fn write_batch(core: &Core) -> Result<(), super::super::StoreError> {
-    // Locked before the sets are taken, so that its holder finds every set either in the queue or in sled.
+    // Lock before taking the sets, so that whoever holds the disk lock finds every set either in the queue or
+    // in sled.
     let mut disk = core.disk.lock();
     let Some(Taken { number, stamp, bytes, mut merged }) = core.queue.take() else { return Ok(()) };
     let touched: Vec<Key> = merged.keys().cloned().collect();

@@ -15,7 +15,7 @@ use crate::wire::status::{
     DataNodeStatus, ElsewhereStatus, GroupTotals, Health, HealthReason, MetaNodeStatus, TroubleStatus,
 };
 
-/// A disk of a metadata server is named once it has less free than this many times its reserve.
+/// The status reports the disk of a metadata server once its free space is below this many times its reserve.
 const IN_GOOD_TIME: u64 = 2;
 
 /// What is wrong now, each with what to do about it. `leader` is the leader that the answering server knows.
@@ -76,7 +76,7 @@ fn of_metadata_server(server: &MetaNodeStatus) -> Vec<HealthReason> {
     reasons
 }
 
-/// Names servers that run where the cluster does not call them, each with both addresses.
+/// Names servers that run at another address than the cluster has for them, each with both addresses.
 pub(super) fn of_copies(
     map: &ClusterMap,
     meta: &[MetaNodeStatus],
@@ -249,8 +249,8 @@ fn of_space(map: &ClusterMap) -> Option<HealthReason> {
         _ if full.is_empty() => None,
         Some(choice) if choice.whole => reason(Health::Ok, format!("{who}: new blocks go to others")),
         Some(_) => reason(Health::Degraded, format!("{who}: new blocks get fewer replicas")),
-        // No group could be chosen even for an empty block, so room is not the only problem. The other one is
-        // named above.
+        // No group could be chosen even for an empty block, so lack of room is not the cause. `reasons`
+        // reports the real one.
         None if placement::choose(map, 0, 0, &[]).is_none() => None,
         None => reason(Health::Down, format!("{who}: writing fails (ENOSPC)")),
     }

@@ -23,7 +23,8 @@ pub(super) struct Recorder {
     history: History,
     /// The counters of the servers that answered the last time.
     before: BTreeMap<NodeId, Tallies>,
-    /// Requests and length of the newest step of the day, whose point is replaced until the step is over.
+    /// The requests and the elapsed time of the day's current step. Its point is replaced until the step is
+    /// over.
     open: Option<(Tallies, Duration)>,
 }
 

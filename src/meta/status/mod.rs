@@ -93,7 +93,8 @@ impl MetaStatusSource {
         self.listener.get_or_init(|| listener);
     }
 
-    /// Gives silent members the HTTP address that they told last: their pages may still be open in a browser.
+    /// Fills in the last known HTTP address of silent members, because their pages may still be open in a
+    /// browser.
     fn remember_pages(&self, meta: &mut [MetaNodeStatus]) {
         let mut pages = self.pages.lock();
         for line in meta.iter_mut().filter(|line| !line.reachable && line.http.is_empty()) {
@@ -376,9 +377,9 @@ impl StatusSource for MetaStatusSource {
     }
 }
 
-/// A server is ready if it knows a leader, has applied what it knows to be committed, and has its vote if it
-/// is a voter. Operators who restart or wipe servers one by one go on when this one is ready: if it had no
-/// vote yet, the majority would be lost with the next server.
+/// A server is ready if it knows a leader, has applied what it knows to be committed, and, if it is a voter,
+/// may vote. Operators who restart or wipe servers one by one go on to the next server when this one is
+/// ready. If this one could not vote yet, stopping the next would lose the majority.
 fn readiness(raft: &super::raft::RaftStatus, superblock: Option<&SuperblockInfo>) -> (bool, String) {
     let lag = raft.committed.0.saturating_sub(raft.applied.0);
     let restoring = superblock.and_then(|s| s.restoring);
@@ -441,7 +442,7 @@ fn come_so_far(restoring: &RestoringInfo) -> String {
 }
 
 /// The status of the leader, if it answered. If several servers say that they lead, the one with the newest
-/// term does.
+/// term is taken.
 fn led_by(own: &ServerStatus, others: &[(NodeId, Result<ServerStatus, RpcError>)]) -> Option<MetaStatus> {
     let answers = others.iter().filter_map(|(_, status)| status.as_ref().ok()).chain([own]);
     let leaders =
@@ -507,7 +508,7 @@ fn meta_line(map: &ClusterMap, node: NodeId, status: Result<ServerStatus, RpcErr
     line
 }
 
-/// The newest level that every member knows, if all answer, and a note about it.
+/// The newest format level that every member knows (`None` unless all answer), and a note for the operator.
 fn levels_of(active: u16, meta: &[MetaNodeStatus]) -> (Option<u16>, Option<String>) {
     let known = || meta.iter().filter_map(|line| Some((line, line.levels?.last)));
     let newest = known().map(|(_, last)| last).max().unwrap_or(active);

@@ -139,7 +139,8 @@ fn merge(sum: &mut ClientStatus, other: &ClientStatus) {
     sum.connection_count = sum.connection_count.saturating_add(other.connection_count);
     sum.rates.add(other.rates);
     sum.total.add(other.total);
-    // A server on the client's own machine sees an address that tells people nothing.
+    // Prefer another server's view of the address: a server on the client's own machine sees only a loopback
+    // address.
     if sum.address.parse::<IpAddr>().is_ok_and(|address| address.is_loopback()) {
         sum.address.clone_from(&other.address);
     }

@@ -78,8 +78,8 @@ fn share(name: String) -> Share {
 fn short_groups(map: &ClusterMap) -> BTreeMap<GroupId, u64> {
     let short = map.groups.values().filter_map(|group| {
         let silent = group.members.len() - map.members(group.group).filter(|s| s.state.answers()).count();
-        // During a move a group has more members than replicas: the new ones may have no block yet.
-        // The shards that a read needs count as one replica.
+        // Count from the stayers: during a move a group has more members than replicas, and the new members
+        // may have no block yet. For a coded group, the shards that a read needs count as one replica.
         let replica_count =
             (map.stayers(group).len() + 1).saturating_sub(silent + group.group.class().needed());
         (silent > 0).then_some((group.group, replica_count as u64))

@@ -2,8 +2,9 @@
 //!
 //! `worker` runs [`Upkeep::run`] while this server leads; `service` passes on reports and orders. `table`
 //! holds what data servers reported, `orders` judges what operators ask for, `progress` makes the status.
-//! Holds: all that must outlive this leader is in the map and in the orders; no decision here deletes a
-//! replica (decision 0027). Not here: the choice of moves (`placement`), and copying (`data`).
+//! Holds: everything that must outlive this leader is in the map and in the orders; no decision here deletes
+//! a replica (decision 0027).
+//! Not here: the choice of moves (`placement`), and copying (`data`).
 
 mod orders;
 mod policies;
@@ -33,7 +34,8 @@ use crate::wire::upkeep::{Duties, Order, Ordered, Report};
 
 /// Pause between two rounds: about as long as between two reports of a server.
 const ROUND_PAUSE: Duration = Duration::from_millis(300);
-/// A round in a large cluster is followed by a pause this many times as long.
+/// A round is followed by an extra pause this many times as long as the round took. That matters in large
+/// clusters.
 const ROUND_REST: u32 = 10;
 /// Blocks that are counted in one read of the state.
 const PAGE: usize = 1024;
@@ -204,7 +206,7 @@ impl Upkeep {
             }
             return Ok(took);
         }
-        // Only empty groups may shrink, and the census may be minutes old.
+        // Count again before shrinking: only empty groups may shrink, and the census may be minutes old.
         let shrinks = |new: &Group| new.members.len() < map.members(new.group).count();
         if plan.moves.iter().any(shrinks) {
             let sizes = self.count().await?;

@@ -1,6 +1,6 @@
 //! Judges the orders of operators.
 //!
-//! Holds: no order is accepted that the servers which are up could not carry out; a refusal has the numbers,
+//! Holds: an order is accepted only if the servers that are up can carry it out; a refusal gives the numbers
 //! and says what to do.
 
 use indicatif::HumanBytes;
@@ -11,7 +11,8 @@ use crate::types::{
 };
 use crate::wire::upkeep::Order;
 
-/// The groups to change first and the step to commit then; none if nothing changes; or the refusal.
+/// `Ok(Some(..))`: the groups to change first, and the step to commit afterwards. `Ok(None)`: nothing
+/// changes. `Err`: the refusal.
 type Verdict = Result<Option<(Vec<Group>, UpkeepStep)>, String>;
 
 pub(super) fn judge(order: Order, map: &ClusterMap, mut facts: Facts) -> Verdict {
@@ -62,7 +63,8 @@ pub(super) fn judge(order: Order, map: &ClusterMap, mut facts: Facts) -> Verdict
     Ok((orders != facts.orders).then_some((groups, UpkeepStep::Order(orders))))
 }
 
-/// The groups that `class` lacks. Only servers that send reports know classes.
+/// The groups that `class` lacks. Only servers that send reports may join them, because older programs do not
+/// know classes.
 pub(super) fn new_groups(map: &ClusterMap, facts: &Facts, class: StorageClass) -> Vec<Group> {
     placement::form_groups_in(map, class, |node| facts.takers.contains_key(&node))
 }

@@ -1,8 +1,8 @@
 //! What data servers have reported to this leader, and the reports that it waits for.
 //!
-//! Holds: a move ends only when each stayer is up and has made a complete comparison under a map that had the
-//! present members. A new leader knows no earlier maps, so it asks for new comparisons. Not here: timers;
-//! every method takes the time.
+//! Holds: a move ends only when each stayer is up and has compared all its blocks with the metadata, under a
+//! map that had the present members. A new leader knows no earlier maps, so it asks for new comparisons.
+//! Not here: timers; every method takes the time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -113,7 +113,8 @@ impl Table {
         self.moves.contains_key(&group)
     }
 
-    /// Notes that these groups are about to get a stayer. The map shows a move only if a member leaves.
+    /// Notes that these groups are about to get a stayer. This is needed because the map shows a move only if
+    /// a member leaves.
     pub(super) fn expect(&mut self, groups: &[Group]) {
         for group in groups {
             self.moves.entry(group.group).or_default();
@@ -205,7 +206,8 @@ impl Table {
         let away_count = away.clone().filter(|server| members.contains(&server.node)).count();
         let is_outage = away_count > 1 && 3 * away_count > members.len();
         let limit = self.patience.repair_after * if is_outage { OUTAGE_FACTOR } else { 1 };
-        // The time in the map outlasts leaders. The leader's own count goes on if a clock was set back.
+        // Take the longer of two durations. The one from the map survives a change of leader; the leader's
+        // own count stays right if a clock was set back.
         let is_lost = |server: &&DataNode| {
             let by_map = u64::try_from(clock.0.saturating_sub(server.since.0)).unwrap_or(0);
             let down_for = Duration::from_nanos(by_map).max(self.in_state(server, now));

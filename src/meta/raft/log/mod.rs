@@ -132,7 +132,7 @@ struct Chunk {
     unlink: Vec<Arc<Segment>>,
 }
 
-/// The boot of the machine with `disk`; 0 if it has no id.
+/// The boot id of the machine that has `disk`; 0 if there is none.
 fn boot_of(disk: &dyn Disk) -> u128 {
     u128::from_str_radix(&disk.boot_id().replace('-', ""), 16).unwrap_or(0)
 }
@@ -175,8 +175,8 @@ impl Log {
         })?;
 
         let found = scan::scan(&*disk, dir, boot)?;
-        // An earlier process may have ended after it named a segment and before it synced the directory. A
-        // crash could then take the name back.
+        // An earlier process may have ended after it renamed a segment and before it synced the directory. A
+        // crash could then undo the rename.
         disk.sync_dir(dir).map_err(io_error("syncing", dir))?;
         let mut state = State {
             hard: found.hard,
@@ -265,7 +265,7 @@ impl Log {
         self.shared().state.lock().hard.last.map_or(LogIndex(0), |last| log_index(last.index))
     }
 
-    /// Bytes of the records in all segment files, without the room ahead.
+    /// Bytes of the records in all segment files, without the preallocated zeros.
     pub(super) fn len(&self) -> u64 {
         let state = self.shared().state.lock();
         state.segments.iter().map(|segment| u64::from(segment.len.load(Ordering::Relaxed))).sum()
@@ -311,9 +311,9 @@ impl Log {
     }
 
     /// Changes the marks, which are everything except entries, and queues the change. With `done`, the change
-    /// is written and synced. Without, it is written with the next append. If a crash loses it before that,
-    /// no promise is broken: the leader says again what is committed, and what was cut off or purged is cut
-    /// off or purged again.
+    /// is written and synced. Without it, the change is written with the next append. Losing it in a crash
+    /// before that breaks no promise: the leader says again what is committed, and truncations and purges are
+    /// repeated.
     pub(super) fn update(&self, change: impl FnOnce(&mut HardState), done: Option<Done>) -> io::Result<()> {
         let mut state = self.shared().state.lock();
         state.check()?;
@@ -322,7 +322,8 @@ impl Log {
         if hard == state.hard && done.is_none() {
             return Ok(());
         }
-        // Before the change: a new segment begins with the marks as they were at the end of the previous one.
+        // Make room before the change, because a new segment must begin with the marks as they were at the
+        // end of the previous one.
         state.make_room(&self.shared().dir, HEADER_LEN + 256, self.shared().options.segment_len);
         state.hard = hard;
         state.trim();
@@ -376,7 +377,7 @@ impl Log {
         Ok(())
     }
 
-    /// From now on, segments have room ahead (decision 0006). A new one begins at once.
+    /// From now on, segments are preallocated with zeros (decision 0006). A new segment begins at once.
     pub(super) fn room_ahead(&self) -> io::Result<()> {
         let mut state = self.shared().state.lock();
         state.check()?;

@@ -9,11 +9,11 @@
 //!
 //! All numbers are little-endian. Holds: every byte is under a checksum.
 //!
-//! The checksum of a record header covers the place of the record, so that an older record in reused disk
-//! space does not count. `synced` is how many bytes of the segment were known to be on disk when the record
-//! was made: damage before that point is not an unfinished write. `zeros` is how many zero bytes end the
-//! body, so that they are not taken for zeros from before an unfinished write. Version 1 has no zeros after
-//! the records, and 0 as the number of zeros in a body.
+//! The checksum of a record header covers the position of the record, so that an older record in reused disk
+//! space is rejected. `synced` is how many bytes of the segment were known to be on disk when the record was
+//! made: damage before that point cannot be an unfinished write. `zeros` is how many zero bytes end the body,
+//! so that they are not mistaken for preallocated zeros that an unfinished write did not reach. Version 1 has
+//! no zeros after the records, and its field `zeros` is always 0.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -66,7 +66,7 @@ impl StoredEntry {
     }
 }
 
-/// A vote of this node: for which node, in which term, and whether a majority gave the same.
+/// A vote of this node: for which node, in which term, and whether a majority voted the same way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StoredVote {
     pub(crate) term: u64,
@@ -279,8 +279,8 @@ pub(super) fn header(bytes: &[u8], number: u64, offset: u32) -> Result<Header, B
 }
 
 /// True if a write did not finish here. `bytes` reach to the end of the file and do not begin with a whole
-/// record; before the write they were zeros. An unfinished write has put down only the beginning of its
-/// bytes, up to the end of a page in the page cache.
+/// record; before the write they were zeros. An unfinished write stores only a prefix of its bytes, which
+/// ends at a page boundary of the page cache.
 pub(super) fn unfinished(bytes: &[u8], number: u64, offset: u32) -> bool {
     let offset_in_page = offset as usize % PAGE_LEN;
     let written = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);

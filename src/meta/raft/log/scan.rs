@@ -1,11 +1,11 @@
 //! Opening: reads every segment from the oldest to the newest, verifies all of it, and says what
 //! the log holds.
 //!
-//! Called once by [`super::Log::open`]. Holds: anything that is not whole is an error that names the file,
-//! with one exception: a write may have stopped at the end of the newest segment. The file is cut there if
-//! bytes are missing, or if they are still the zeros from before. It is also cut if the machine has rebooted
-//! since and no record shows that the damaged bytes had been synced. Zeros up to the end of a file are room
-//! for more records (`writer`).
+//! Called once by [`super::Log::open`].
+//! Holds: any damage is an error that names the file, with one exception: an unfinished write at the end of
+//! the newest segment. The file is cut there if bytes are missing, or are still the preallocated zeros. It is
+//! also cut if the machine has rebooted since and no record shows that the damaged bytes had been synced.
+//! Zeros up to the end of a file are room for more records (`writer`).
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -112,9 +112,9 @@ pub(super) fn scan(disk: &dyn Disk, dir: &Path, boot: u128) -> Result<Found, Sto
         }
     }
     numbers.sort_unstable();
-    // Purged segments are unlinked from the oldest on, but a power cut may undo only some of that. So
-    // segments before a gap are left over. If one of them was needed, the check at the end finds
-    // entries missing.
+    // Purged segments are unlinked from the oldest on, but a power cut may undo some of these unlinks. So
+    // segments before a gap are leftovers. If one of them was needed, the check at the end finds entries
+    // missing.
     let run = (1..numbers.len()).rev().find(|&i| numbers[i - 1] + 1 != numbers[i]).unwrap_or(0);
     for &number in &numbers[..run] {
         let path = path(dir, number);

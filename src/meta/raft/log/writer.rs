@@ -1,18 +1,18 @@
 //! The writer of the log: takes everything that is queued, writes it, syncs once, and reports.
 //!
-//! The next batch gathers while this one is synced, so the writer never waits to gather more: a single
-//! caller pays for one write and one fsync, and many callers share them. If the disk has threads, the writer
-//! is a thread, and another thread unlinks files. Otherwise it is a task, and a batch takes the time that
-//! the disk says.
+//! The next batch collects while the current one is synced, so the writer never waits for more records: a
+//! single caller pays for one write and one fsync, and many callers share them. If the disk has threads, the
+//! writer is a thread, and another thread unlinks files. Otherwise the writer is a task, and each batch takes
+//! the latency that the disk reports.
 //!
 //! Holds: a segment is synced before the next one begins; a new segment gets its name only when its header
 //! and state are on disk; nothing is written after the writer's task is dropped.
 //!
-//! The writer waits for a full disk as for one that does not answer: callers get no report until there is
-//! room, and what was reported before stays true.
+//! The writer treats a full disk like one that does not answer: callers get no report until there is room,
+//! and earlier reports stay true.
 //!
-//! A file grows by [`PAD_LEN`] bytes of zeros at a time, and later batches overwrite them. To sync
-//! bytes within the file costs the disk one write. To sync a longer file costs two more, for the
+//! A file grows by [`PAD_LEN`] bytes of zeros at a time, and later batches overwrite them. Syncing
+//! overwritten bytes costs the disk one write; syncing a file that has grown costs two more, for the
 //! filesystem's journal.
 
 use std::io;
@@ -208,7 +208,7 @@ pub(super) enum Before {
     Unknown,
 }
 
-/// Makes an error final, so that the write is not tried again: some earlier bytes may be lost.
+/// Makes the error of a sync final, so that the write is not retried: earlier bytes may have been lost.
 fn for_good(synced: io::Result<()>) -> io::Result<()> {
     synced.map_err(|e| io::Error::other(format!("syncing: {e}")))
 }
@@ -248,8 +248,9 @@ fn write_behind(
     if chunk.sync { for_good(file.sync()) } else { Ok(()) }
 }
 
-/// Overwrites with zeros what a failed write may have left. No caller was told that it succeeded. The next
-/// start would take parts of it for damage, and would count whole records although they may not be on disk.
+/// Overwrites with zeros the bytes that a failed write may have left; no caller was told that this write
+/// succeeded. Otherwise the next start would mistake partial records for damage, and would accept whole
+/// records that may not be on disk.
 pub(super) fn blank(file: &dyn DiskFile, chunk: &Chunk) {
     let offset = u64::from(chunk.end) - chunk.bytes.len() as u64;
     let blanked = file.write_at(&vec![0; chunk.bytes.len()], offset).and_then(|()| file.sync());
@@ -267,11 +268,12 @@ fn make_room(to: &Place<'_>, file: &dyn DiskFile, chunk: &Chunk) {
     if chunk.segment.behind == Behind::End || chunk.end <= room.load(Ordering::Relaxed) {
         return;
     }
-    // Up to a whole block of the disk, so that a write past the page cache does not make the file longer.
+    // Pad to a whole block of the disk, so that a direct write does not make the file longer.
     let until = chunk.end.saturating_add(PAD_LEN).min(to.segment_len.max(chunk.end));
     let until = until.checked_next_multiple_of(BLOCK_LEN).unwrap_or(until);
     let zeros = vec![0; (until - chunk.end) as usize];
-    // A disk without room for zeros may have room for entries. If it takes none of those, that is reported.
+    // Ignore the error: a disk without room for the zeros may still have room for entries, and a failed write
+    // of entries is reported.
     let until = match file.write_at(&zeros, u64::from(chunk.end)) {
         Ok(()) => until,
         Err(e) => {

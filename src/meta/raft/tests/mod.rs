@@ -76,8 +76,8 @@ async fn run_alone(config: &RaftConfig, machine: &Arc<MemMachine>, commands: &[&
 /// A state that is ahead of its log is covered by a snapshot at the start.
 ///
 /// A server applies what a majority has on disk. If its own disk fails first, its log lacks the last applied
-/// entries. Without the snapshot, openraft takes the log as purged up to the state, and after a power cut
-/// nothing leads to that state. If the log ends with entries that only an earlier leader had, the server
+/// entries. Without the snapshot, openraft treats the log as purged up to the state, and after a power cut
+/// nothing can rebuild that state. If the log ends with entries that only an earlier leader had, the server
 /// cannot even start.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_state_that_is_ahead_of_its_log_is_kept() {
