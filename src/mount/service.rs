@@ -27,8 +27,8 @@ const WRITE_BACK_AGE: Duration = Duration::from_millis(500);
 
 /// After a signal that does not kill the process, an operation may continue for this long. Programs get
 /// signals all the time (timers, child processes) and do not expect `mkdir` to fail because of them. The
-/// cluster needs at most 3 s (measured) to replace a leader or to go on without a data server, so programs
-/// notice neither; after 5 s a program that hangs can be interrupted.
+/// cluster needs at most 3 s (measured) to replace a leader or to go on without a data server, so a signal
+/// does not turn either event into an error. After 5 s, a program that hangs can be interrupted.
 const SIGNAL_GRACE: Duration = Duration::from_secs(5);
 
 /// Why mounting failed.
@@ -157,8 +157,8 @@ impl Service {
         }
     }
 
-    /// Unmounts the directory with which this process started, if it also serves others, which stay mounted.
-    /// Returns false if it serves no others.
+    /// If this process also serves other directories, unmounts only the one with which it started. Returns
+    /// false, and does nothing, if it serves no others.
     pub async fn let_go(&self) -> bool {
         let Behind::Own(server) = &self.behind else { return false };
         let (number, dir) = (server.mount.number(), server.mount.dir());
@@ -214,7 +214,8 @@ impl Server {
     ) -> Result<Self, StartError> {
         let is_confined = client.key().is_some_and(|key| key.info().is_confined());
         if root != ROOT_INODE && !is_confined && rustix::process::geteuid().is_root() {
-            // The kernel then knows the whole cluster, so later mounts can show any of its directories.
+            // Serve the root of the cluster and mount only the subdirectory, so that later mounts can join
+            // for any directory.
             match Self::serve(client, dir, options, ROOT_INODE, &options.subdir).await {
                 Err(StartError::Mount(MountError::Subdir(error))) => {
                     tracing::info!(%error, "other mounts cannot join this filesystem for directories of the cluster outside of this one");

@@ -37,8 +37,8 @@ use crate::types::ClusterId;
 /// How long the program of another mount may take to send its descriptor.
 const DEVICE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long to wait while another mount is starting: longer than that takes if its program and the kernel
-/// work.
+/// Longest wait for another mount that is starting. A start takes less, unless its program or the kernel
+/// hangs.
 const TURN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Pause between two attempts to take the lock.
@@ -144,7 +144,8 @@ pub(super) fn settings(options: &MountOptions) -> BTreeMap<String, String> {
 /// The setting that names a bound key.
 pub(super) const KEY: &str = "key";
 
-/// The serial of a client's key, if the key is bound. A mount that joins another one gets that one's rights.
+/// The serial of a client's key, if the key is bound. It matters because a mount that joins another mount
+/// gets that mount's rights.
 pub(super) fn bound_key(client: &Client) -> Option<String> {
     client.key().map(|key| key.info()).filter(|key| key.is_bound()).map(|key| key.serial.to_string())
 }

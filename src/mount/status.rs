@@ -198,7 +198,8 @@ impl StatusSocket {
             if !matches!(sent.await, Ok(Ok(()))) {
                 tracing::debug!("the status could not be sent");
             }
-            // Closing may take long if the other side has sent data. Then only the next status request waits.
+            // Close on a thread for blocking work, because closing may take long if the other side has sent
+            // data. Only the next status request has to wait for that.
             runtime::blocking("close status", move || drop(stream)).await;
         }
     }

@@ -5,8 +5,8 @@ use std::path::{Component, Path, PathBuf};
 use super::fuse::FS_TYPE;
 use super::fuse::mountinfo::{MountEntry, mounts};
 
-/// The mount that contains `path`, or, if `path` is a symlink outside of any mount, the target of the
-/// symlink.
+/// The mount that contains `path`. If `path` is a symlink outside of any mount, the mount that contains its
+/// target.
 #[must_use]
 pub fn find(path: &Path) -> Option<MountEntry> {
     it_or_its_target(path, innermost)

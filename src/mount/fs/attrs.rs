@@ -21,14 +21,14 @@ const STATFS_UNIT_MIN: u64 = 4096;
 /// The largest count that fits a 32-bit program without large-file support; with a larger count, its
 /// `statfs(2)` fails.
 const COUNT_32_MAX: u64 = u32::MAX as u64;
-/// How many inodes can still be made if the metadata servers name no limit. The ids would last for more, but
-/// programs must be able to add to this number.
+/// The number of free inodes that is reported if the metadata servers name no limit. There are more free ids,
+/// but programs must be able to add to this number without overflow.
 const FILES_FREE: u64 = 1 << 48;
 
 /// The capabilities of a program (`setcap(8)`).
 const CAPABILITY: &[u8] = b"security.capability";
 
-/// The answer to `statfs(2)`, in counts that fit into 32 bits as long as there is a unit for it.
+/// The answer to `statfs(2)`. The unit is chosen so that the counts fit into 32 bits, if possible.
 fn statfs_of(totals: &FsTotals, files_free: Option<u64>) -> Statfs {
     let most = totals.total.max(totals.free);
     let unit = (most / COUNT_32_MAX + 1).next_power_of_two().clamp(STATFS_UNIT_MIN, 1 << 31);
@@ -36,7 +36,8 @@ fn statfs_of(totals: &FsTotals, files_free: Option<u64>) -> Statfs {
     let unit_bytes = u32::try_from(unit).unwrap_or(u32::MAX);
     let used = totals.inode_count;
     let mut files_free = files_free.unwrap_or(FILES_FREE).min(FILES_FREE);
-    // With more used inodes, the bound would make the filesystem look nearly full.
+    // Limit the total to 32 bits only while at most half of that is used. Beyond that, the limit would make
+    // the filesystem look nearly full.
     if used <= COUNT_32_MAX / 2 {
         files_free = files_free.min(COUNT_32_MAX - used);
     }
@@ -62,9 +63,9 @@ fn only_mtime(set: &SetAttr) -> Option<Timestamp> {
 
 /// Credentials for a change that only the owner of an inode may make.
 ///
-/// The kernel has found that the caller may act for the owner it knows, so the change is sent in the name of
-/// that owner. If the inode has another owner by now, the cluster refuses the change. It is then sent once
-/// more with what the mount can see of the caller's own rights.
+/// The kernel has checked the caller against the owner that it knows, so the change is sent in the name of
+/// that owner. If the inode has another owner by now, the cluster refuses the change. The mount then sends it
+/// once more with the caller's own rights, as far as the mount can see them.
 struct ForOwner<'c> {
     caller: &'c Caller,
     cred: Cred,
@@ -214,8 +215,8 @@ impl MountFs {
         Ok(Answer::Statfs(statfs_of(&totals, files_free)))
     }
 
-    /// The file of an inode with unpublished writes. Publishing them takes a program's capabilities away;
-    /// until then the cluster still has them.
+    /// The open file of an inode, if it has unpublished writes. Publishing them removes the file's
+    /// capabilities (`security.capability`); until then the cluster still has that attribute.
     fn unpublished(&self, inode: InodeId) -> Option<File> {
         self.shared.inodes.get(inode).filter(|file| !file.overlay().is_empty())
     }

@@ -15,7 +15,7 @@ use crate::types::Cred;
 /// Pause between two checks whether a process that got a signal is being killed.
 const LOOK_PERIOD: Duration = Duration::from_millis(50);
 
-/// The same pause for a process without a reported signal.
+/// Pause between two such checks for a process for which the kernel has reported no signal.
 const UNHEARD_PERIOD: Duration = Duration::from_secs(2);
 
 /// The number of a user and a group that do not exist: `chown(2)` takes it for "unchanged".
@@ -52,7 +52,7 @@ pub(super) fn writer(caller: &Caller, mode: u32) -> Cred {
 }
 
 /// The caller of a write. `kills` says that the file must lose setuid and setgid. The cluster lets root keep
-/// them, so a root without the capability for that counts as nobody.
+/// these bits, so a root that lacks the capability to keep them is sent as `NOBODY`.
 pub(super) fn without_privileges(caller: Caller, kills: bool) -> Caller {
     if kills && caller.uid == 0 { Caller { uid: NOBODY, ..caller } } else { caller }
 }
@@ -65,9 +65,9 @@ pub(super) fn lister(caller: &Caller) -> Cred {
     if administers { Cred::root() } else { Cred { uid: NOBODY, gid: NOBODY, groups: Vec::new() } }
 }
 
-/// True if a process with this status, for which root asks, may have `CAP_SYS_ADMIN`. If the process belongs
-/// to another user, an overlay filesystem asks in the name of root, who mounted it. The process's own
-/// capabilities say nothing then.
+/// For a request with root's uid: true if the process with this `/proc` status may have `CAP_SYS_ADMIN`. If
+/// the process belongs to another user, the request comes from an overlay filesystem, in the name of root who
+/// mounted it. The process's own capabilities do not matter then.
 fn may_administer(status: &str) -> bool {
     let ids = status.lines().find_map(|l| l.strip_prefix("Uid:"));
     // The last number is the user whose rights apply to files.
@@ -135,8 +135,8 @@ pub(super) async fn dying(pid: u32, is_over: impl Fn() -> bool) {
     }
 }
 
-/// Returns when the process is being killed without a report: over io_uring, the kernel does not report a
-/// signal that came before the mount took the request.
+/// Returns when the process is being killed although the kernel has sent no interrupt. Over io_uring, the
+/// kernel does not report a signal that came before the mount took the request.
 pub(super) async fn dying_unheard(pid: u32) {
     loop {
         runtime::sleep(UNHEARD_PERIOD).await;

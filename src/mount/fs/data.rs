@@ -13,8 +13,8 @@ use super::{MountFs, caller};
 use crate::client::{File, SeekFor};
 use crate::types::{Cred, FallocateMode, FsError, RangeChange, Update};
 
-/// Holes are told in units of this length, as local filesystems do. GNU tar and bsdtar pad the parts of a
-/// sparse file differently unless each part ends at a multiple of 512 bytes, and then damage each other's
+/// Holes are reported in units of this length, as on local filesystems. Unless each part of a sparse file
+/// ends at a multiple of 512 bytes, GNU tar and bsdtar pad the parts differently and misread each other's
 /// archives.
 const HOLE_UNIT: u64 = 4096;
 
@@ -39,8 +39,8 @@ fn fallocate_mode(mode: u32) -> Result<FallocateMode, Errno> {
     }
 }
 
-/// The least space that a range still needs, in a file of `size` bytes that takes `used` bytes: the part of
-/// the range after the end of the file, and at least what the range is longer than `used`.
+/// A lower bound of the space that a range still needs, in a file of `size` bytes that takes `used` bytes. It
+/// is the larger of two amounts: the part of the range after the end of the file, and `len - used`.
 fn lacking(offset: u64, len: u64, size: u64, used: u64) -> u64 {
     let behind = offset.saturating_add(len).saturating_sub(offset.max(size));
     behind.max(len.saturating_sub(used))

@@ -1,8 +1,8 @@
 //! Reads directories in pages of names; the next page is fetched while the current one is read.
 //!
-//! Holds: a reader can continue from every place that it was given (`places`). A reader that goes back to the
-//! start sees the directory as it is then. Attributes are as new as the answer to the kernel: they come from
-//! the client's records, not from the page.
+//! Holds: a reader can continue from every place that it was given (`places`). A reader that rewinds to the
+//! start sees the directory as it is then. Attributes are current when the kernel gets them, because they
+//! come from the client's records, not from the fetched page.
 
 use std::collections::VecDeque;
 
@@ -19,7 +19,7 @@ use crate::types::{Access, Cookie, FileKind, InodeId, Name};
 
 /// Most entries fetched at a time: about 150 KiB with their attributes.
 const PAGE: u32 = 1000;
-/// The next page is fetched when so many entries are left.
+/// The next page is fetched when only this many entries are left.
 const LEFT: usize = 500;
 /// The places after `.` and `..`, which have no cookies.
 const DOT: u64 = 1;
@@ -60,8 +60,8 @@ struct Page {
 }
 
 impl Page {
-    /// A page of entries in order. Unless the directory ends here (`end`), the last entry moves to the next
-    /// page: here it only says what follows the entry before it.
+    /// A page of entries in order. Unless the directory ends here (`end`), the last entry is left for the
+    /// next page: in this page it only supplies the cookie for `next`.
     fn new(mut lines: VecDeque<Line>, end: bool) -> Self {
         let next = match () {
             () if end || lines.is_empty() => Next::End,
@@ -87,9 +87,9 @@ struct Ahead {
     next: Option<(u64, Task<Result<Page, ClientError>>)>,
 }
 
-/// True for a reader that continues in another open directory from a place that it was given in this one. The
-/// kernel's NFS server does so, because it opens the directory anew for each page. It opens without
-/// `O_DIRECTORY`, which the C library and most programs set.
+/// True for a reader that takes a place from this open directory and continues from it in another one. The
+/// kernel's NFS server does so, because it opens the directory anew for each page. It is recognized by
+/// opening without `O_DIRECTORY`, which the C library and most programs set.
 fn goes_on_elsewhere(caller: &Caller, flags: u32) -> bool {
     flags & flag::DIRECTORY == 0 && caller::may_be_kernel(caller.pid)
 }
@@ -178,7 +178,8 @@ impl MountFs {
         let mut reader = dir.reader.lock().await;
         let Reader { places, at, ahead } = &mut *reader;
         if *at != offset || offset == 0 {
-            // The reader continues where it is. The place itself may lie after names that were made since.
+            // A reader that has not moved continues after its last cookie, not after its place: the place may
+            // lie after names that were made since.
             let after = if *at == offset && offset > DOT_DOT {
                 ahead.after
             } else {
@@ -239,8 +240,8 @@ impl MountFs {
     /// Adds an entry, followed by `place`. False if there is no room.
     fn push(&self, page: &mut DirPage, dir: InodeId, line: &Line, place: u64) -> bool {
         let name = line.name.as_bytes();
-        // Without attributes the kernel asks for them later. It must do so if other clients change them, or
-        // if the file is open here, where writes change them.
+        // An entry without attributes makes the kernel ask for them later. That is needed if other clients
+        // are changing them, or if the file is open on this mount, where writes change them.
         let is_told = page.is_plus() && self.shared.inodes.get(line.inode).is_none();
         let told = || self.shared.client.shown_child_from_here(dir, &line.name);
         match is_told.then(told).flatten() {

@@ -1,13 +1,13 @@
-//! The owner of each inode, as the mount told the kernel last.
+//! The owner of each inode, as the mount last reported it to the kernel.
 //!
 //! The kernel lets only the owner change the mode, the times and the access list of an inode. When a program
-//! does that through a descriptor, the kernel goes by the owner it knows, and another mount may have changed
-//! the owner since. So `attrs` sends such a change in the name of the owner the kernel knows, and the cluster
-//! refuses it if the owner is another one now.
+//! does that through a descriptor, the kernel checks the owner that it has cached, but another mount may have
+//! changed the owner since. So `attrs` sends such a change in the name of the cached owner, and the cluster
+//! refuses it if the owner has changed.
 //!
 //! Holds: memory is bounded. The owner of an open file is kept with the file (`open_files`). Other inodes
-//! share the slots here, and one that overwrites another costs precision: the change is then sent with what
-//! the mount can see of the caller's own rights.
+//! share the slots here. If an inode has lost its slot to another one, its change is sent with the caller's
+//! own rights, as far as the mount can see them.
 
 use parking_lot::Mutex;
 
@@ -37,8 +37,8 @@ impl Owner {
         self.inode
     }
 
-    /// The kernel is told of an owner. Answers may pass each other; the kernel keeps the newest, and so does
-    /// this.
+    /// Records an owner that is reported to the kernel. Answers may overtake each other; like the kernel,
+    /// this keeps the newest version.
     pub(super) fn tell(&mut self, told: Self) {
         if told.inode != self.inode || told.version >= self.version {
             *self = told;

@@ -14,9 +14,10 @@
 //! page reads it again. The kernel also drops pages without being told: at open(2), at mmap(2), and when
 //! stat(2) shows a new modification time. sendfile(2) and splice(2) send from the same pages.
 //!
-//! Holds: a file without pages in the kernel costs one look at a flag. The kernel answers a drop only after
-//! the reads, written pages and truncates of that file which it waits for. So handlers of these requests
-//! never wait for a drop, and a handler that waits for one holds no lock that they need.
+//! Holds: for a file without pages in the kernel, all this costs only the check of a flag. The kernel
+//! completes a drop only after pending reads, write-backs and truncates of that file are answered. So the
+//! handlers of these requests never wait for a drop, and a handler that waits for a drop holds no lock that
+//! they need.
 //! Not here: a write(2) into a mapped page (`mapped_writes`).
 
 use std::collections::BTreeSet;

@@ -21,8 +21,8 @@ use super::MountFs;
 use super::mapped::Pages;
 use crate::runtime;
 
-/// Longest wait of a write for a drop. The drop may need a request for which the kernel has no room while
-/// many asynchronous writes wait.
+/// Longest time that a write waits for a drop. The wait is limited because the drop may need a request that
+/// the kernel cannot queue while many asynchronous writes are waiting.
 const DROP_PATIENCE: Duration = Duration::from_secs(5);
 
 /// A write(2) in progress.
@@ -80,7 +80,8 @@ impl MountFs {
         }
         let _writing = Writing::begin(pages, range);
         if pages.any() {
-            // Pages that are being stored do not spare this range, so they go first.
+            // Wait for pages that are being stored right now, because their write does not leave out this
+            // range.
             drop(pages.storing.lock().await);
         }
         let written = self.write(caller, handle, offset, data, flags, false).await?;

@@ -77,7 +77,7 @@ pub struct FsOptions {
 #[derive(Clone, Debug)]
 pub struct MountFs {
     shared: Arc<Shared>,
-    /// During a request with a key that is bound to users: the client with the rights of the caller.
+    /// Set during a request if the key is bound to users: the client with the rights of the caller.
     acting: Option<Client>,
 }
 
@@ -129,7 +129,7 @@ impl MountFs {
         (self.shared.files.len(), self.shared.dirs.len())
     }
 
-    /// The filesystem that asks with the caller's own rights, if the key does not let the mount ask as root.
+    /// A clone of the filesystem that asks with the caller's own rights. `None` if the mount may ask as root.
     fn acting_for(&self, request: &Request) -> Option<Self> {
         let is_checked = self.shared.maps_users && !matches!(request.op, Op::Read { .. } | Op::Write { .. });
         is_checked.then(|| Self {
@@ -176,7 +176,7 @@ impl MountFs {
             }
             Op::Tmpfile { mode, umask, flags } => Box::pin(self.tmpfile(caller, inode, mode, umask, flags)),
             Op::Read { handle, offset, len, lock_owner, .. } => {
-                // read(2) names the owner of its locks. A read without an owner fills pages of the kernel.
+                // A read(2) comes with a lock owner. A read without one fills the kernel's page cache.
                 if lock_owner.is_none()
                     && let Some(open) = self.shared.files.get(handle)
                 {
@@ -236,7 +236,8 @@ impl MountFs {
             | Op::CopyFileRange { .. } => return true,
             // These first fetch bytes that were written through mappings.
             Op::Lseek { .. } | Op::Setlk(_) if self.shared.inodes.may_be_dirty(inode) => return true,
-            // Earlier writes take a program's capabilities away, so extended attributes wait for them.
+            // Publishing earlier writes removes a file's capabilities, so calls about extended attributes
+            // wait for these writes.
             Op::Setattr(_)
             | Op::Lseek { .. }
             | Op::SetXattr { .. }
@@ -264,9 +265,9 @@ impl MountFs {
         runtime::sleep_until(deadline).await;
     }
 
-    /// Makes the kernel forget the attributes of directories in which a request has changed a name, if the
-    /// kernel may keep any. The kernel forgets them by itself too, but would then accept an older answer that
-    /// was still on its way.
+    /// Makes the kernel forget the attributes of directories in which a request has changed a name, if it may
+    /// have cached any. The kernel also forgets them by itself, but would then accept an older answer that
+    /// was still in flight.
     fn forget_dirs(&self, dirs: Vec<u64>) {
         let kept = dirs.into_iter().filter(|number| self.shared.client.is_shown(self.inode(*number)));
         self.shared.notifier.send_all(kept.map(|inode| Notification::Inode { inode, pages: None }));
@@ -346,8 +347,8 @@ impl MountFs {
         if caller::is_dying(pid) {
             return Err(Errno::INTR);
         }
-        // Programs repeat a call that fails with EINTR, but a change may have taken effect, or may do so
-        // later.
+        // Do not answer a change with EINTR: programs repeat such a call, but the change may have taken
+        // effect, or may do so later.
         let given_up = if is_change { Errno::TIMEDOUT } else { Errno::INTR };
         tokio::select! {
             biased;

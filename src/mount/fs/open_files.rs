@@ -131,7 +131,7 @@ pub(super) struct OpenInodes {
     untold: Mutex<BTreeMap<InodeId, Untold>>,
 }
 
-/// Most closed files whose losses are remembered: more than any program looks after.
+/// Most closed files whose losses are remembered: more than any program will check.
 const UNTOLD_MAX: usize = 4096;
 
 impl OpenInodes {
@@ -189,7 +189,7 @@ impl OpenInodes {
             slot.releases += 1;
             return Some(slot.file.clone());
         }
-        // Else it goes with the last release.
+        // If a flush after a close is still running, `settle` removes the slot later.
         if slot.releases == 0
             && let Some(slot) = inodes.remove(&inode)
         {

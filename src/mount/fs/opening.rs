@@ -187,9 +187,9 @@ impl MountFs {
         Ok(Answer::Create(self.entry(&attr), opened))
     }
 
-    /// Opens a file that another mount made after the kernel had found no such name. The kernel has checked
-    /// no permission for it. If the caller owns the file, its mode decides. Otherwise the answer is ESTALE,
-    /// upon which the kernel looks the name up again and checks the file.
+    /// Opens a file that another mount created after the kernel had found no such name. The kernel has
+    /// checked no permission for it. If the caller owns the file, its mode decides. Otherwise the answer is
+    /// ESTALE, which makes the kernel look the name up again and check the permissions.
     async fn open_made(&self, caller: &Caller, made: &Attr, flags: u32) -> Result<(Opening<'_>, u64), Errno> {
         if made.uid != caller.uid || made.kind != FileKind::File {
             return Err(Errno::STALE);
@@ -248,7 +248,7 @@ impl MountFs {
     pub(super) async fn release(&self, handle: u64, flock_owner: Option<u64>) -> Result<Answer, Errno> {
         let Some(open) = self.shared.files.remove(handle) else { return Ok(Answer::Done) };
         let inode = open.file.inode();
-        // First of all: the kernel may reuse these numbers for new owners from now on.
+        // Forget the owners first, because the kernel may reuse their numbers from now on.
         let numbers = std::mem::take(&mut *open.lockers.lock());
         let mut unlocks: Vec<Unlock> =
             numbers.into_iter().flat_map(|number| self.shared.owners.closed(number, inode, handle)).collect();
@@ -277,10 +277,11 @@ impl MountFs {
         let open = self.shared.files.get(handle).ok_or(Errno::BADF)?;
         let inode = open.file.inode();
         open.lockers.lock().remove(&lock_owner);
-        // Begins before the owner is forgotten: if the owner is granted another lock from then on, the grant
-        // waits for this close.
+        // Register the close before the owner is forgotten. If the owner is granted another lock from then
+        // on, the grant waits for this close.
         let ending = open.endings.begin();
-        // First of all, as in `release`. The process may have taken its locks through any of its descriptors.
+        // Forget the owner at once, as in `release`. The process may have taken its locks through any of its
+        // descriptors.
         let owner = self.shared.owners.leave(lock_owner, inode);
         let owner = owner.filter(|owner| self.shared.client.has_locked(inode, *owner));
         let ending = owner.map(|_| ending);
@@ -291,7 +292,8 @@ impl MountFs {
             return self.close_one(open, None).await;
         }
         let (told, answer) = oneshot::channel();
-        // A program that opens the file after its last close finds this close, and waits for the locks.
+        // Keep the shared file, so that a program that opens it after its last close finds this close and
+        // waits for its locks.
         let (is_kept, fs) = (self.shared.inodes.keep(inode), self.clone());
         {
             let _home = self.shared.home.enter();

@@ -1,4 +1,4 @@
-//! Places in an open directory, as numbers that every program can keep.
+//! Places in an open directory, as numbers that are small enough for every program.
 //!
 //! A place comes directly after a name. The cluster knows it by the name's cookie, which has 63 bits. A
 //! 32-bit program without large-file support has 31 bits for a place (`d_off`, `telldir(3)`); if a place
@@ -12,7 +12,7 @@
 //! ```
 //!
 //! Nearly every name is the last one of its group, so the group's number is enough. Only the other cookies
-//! are noted: some 500 in a directory of a million names, one in 200 in a directory of ten million.
+//! are noted: some 500 in a directory of a million names, and one name in 200 in a directory of ten million.
 //!
 //! Holds: a reader that continues from a number of this open directory sees all names after that place, and
 //! none before it, whatever was made and removed meanwhile.
@@ -90,7 +90,7 @@ impl Places {
     /// The cookie directly before the place with this number. None: no reader got this number, or it was too
     /// long ago.
     pub(super) fn cookie(&self, number: u64) -> Option<u64> {
-        // Short numbers are smaller, so this is a cookie from another open directory.
+        // A number this large is no short number, but a cookie from another open directory.
         if self.long || number >= NOTED_FIRST + NOTED_COUNT {
             return Some(number);
         }

@@ -1,5 +1,5 @@
-//! The background work of a mount: publishes written bytes when they are old or too many, and gives up what
-//! was read ahead for readers that do not continue.
+//! The background work of a mount: publishes written bytes when they are old or too many, and frees the
+//! read-ahead data of idle readers.
 
 use std::collections::{HashSet, VecDeque};
 use std::time::Duration;
@@ -35,7 +35,7 @@ impl MountFs {
                     next_look = runtime::now() + period;
                     self.shared.files.all().iter().for_each(|open| open.reader.rest());
                     self.shared.client.trim(&self.shared.inodes.unpublished()).await;
-                    // The files of the last check come first; otherwise some would never be flushed.
+                    // Finish the files of the last check first; otherwise some would never be flushed.
                     if due.is_empty() {
                         due = self.due();
                     }

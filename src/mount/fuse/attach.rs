@@ -132,8 +132,9 @@ pub fn join(dir: &Path, device: OwnedFd, options: &Options) -> Result<MountEntry
         mount_root(&full, &device, options)?;
         None
     };
-    // The program may end at any time. The kernel notices that only when no process holds the device any
-    // more; if this process kept it, every call would wait for an answer.
+    // Close our descriptor of the device. The serving program may end at any time, and the kernel notices
+    // that only when no process holds the device. If this process kept it, every call would wait for an
+    // answer.
     drop(device);
     if let Some(tree) = tree {
         tree.below(&options.subdir, &full).and_then(|part| part.attach(&full)).map_err(MountError::Subdir)?;

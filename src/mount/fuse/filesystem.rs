@@ -24,9 +24,9 @@ pub trait Filesystem: Send + Sync + 'static {
         interrupt: Interrupt,
     ) -> impl Future<Output = Result<Answer, Errno>> + Send;
 
-    /// True if the handler of `op` needs less processor time than waking another thread would, however long
-    /// it may wait. It then stays on the thread that received the request. Tasks that it spawns must not rely
-    /// on that thread, which ends with the mount.
+    /// True if the handler of `op` needs less processor time than waking another thread would; time spent
+    /// waiting does not count. The handler then stays on the thread that received the request. Tasks that it
+    /// spawns must not rely on that thread, which ends with the mount.
     fn is_brief(&self, op: &Op) -> bool {
         let _ = op;
         false

@@ -20,11 +20,11 @@ pub(super) enum Phase {
     Ended,
 }
 
-/// Begins a phase when the last owner drops this.
+/// Moves the mount into `phase` when the last owner drops this.
 pub struct Until {
     pub(super) phase: Phase,
     pub(super) phases: watch::Sender<Phase>,
-    /// What else to do then.
+    /// An extra action to run on the drop.
     pub(super) then: Option<Box<dyn FnOnce() + Send + Sync>>,
 }
 

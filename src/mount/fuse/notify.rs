@@ -1,8 +1,8 @@
 //! Tells the kernel to drop what it has cached.
 //!
 //! Any code may call a [`Notifier`], including handlers, because it only adds to a queue. A separate thread
-//! writes the notifications: the kernel may need a lock for one that is held by a call which waits for a
-//! handler.
+//! writes the notifications, because a notification may need a kernel lock that is held by a call which waits
+//! for a handler.
 //! Holds: the queue is bounded. Only [`Notifier::drop_pages`] waits for the kernel. The kernel may answer
 //! that call only after other requests of the mount are answered, so each such call gets its own thread.
 
@@ -14,8 +14,8 @@ use tokio::sync::oneshot;
 
 use super::error::Errno;
 
-/// Most notifications in the queue. It is full if the kernel drops its caches more slowly than they become
-/// outdated. [`Notifier::send`] reports that, and the caller waits, or relies on times to live.
+/// Most notifications in the queue. The queue fills up if cached data becomes outdated faster than the kernel
+/// drops it. [`Notifier::send`] reports that; the caller then waits, or relies on times to live.
 pub const QUEUE_MAX: usize = 64 << 10;
 
 /// What the kernel should drop.

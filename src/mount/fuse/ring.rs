@@ -84,9 +84,9 @@ impl Ring {
         Ok(())
     }
 
-    /// Gives all entries to the kernel, all at the same time. A request that finds no free entry waits until
-    /// another one is answered; registering an entry does not release it. And the requests that have entries
-    /// may wait for this one.
+    /// Gives all entries to the kernel at once. Adding entries on demand could deadlock: a request that found
+    /// no free entry is released only when another request is answered, not when an entry is registered. And
+    /// the requests that hold the entries may be waiting for that request.
     pub fn register(&mut self, device: &OwnedFd) -> io::Result<()> {
         for index in 0..self.region.count() {
             let command = abi::RingCommand { queue: self.queue, ..Default::default() };

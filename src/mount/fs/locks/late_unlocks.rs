@@ -1,12 +1,12 @@
 //! Locks that are given back late, once the bytes written under them are stored.
 //!
 //! A program may unlock or close a file while the data servers are full or away. The call fails, but the
-//! mount keeps the bytes and stores them later. They could then overwrite what the next lock holder has
-//! written, so the lock stays until they are stored. `locks/mod.rs` and `opening` hand such locks over to
-//! this module.
+//! mount keeps the bytes and stores them later. If the lock were released at once, these bytes could
+//! overwrite what the next lock holder has written. So the lock stays until they are stored. `locks/mod.rs`
+//! and `opening` hand such locks over to this module.
 //! Holds: an owner that locks the same bytes again meanwhile keeps the lock, through any of its descriptors.
-//! An owner that was told that it has a lock has the lock, whatever was given back during its request. A late
-//! unlock happens even if the request that caused it is given up.
+//! An owner that was told that it has a lock really has it, even if a late unlock ran during its request. A
+//! late unlock happens even if the request that caused it is given up.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -83,8 +83,8 @@ impl MountFs {
             if !owed.unlocks.contains(&unlock) {
                 owed.unlocks.push(unlock);
             }
-            // Under the same guard as the entry: an owner that is told of a new lock has cancelled its late
-            // unlocks before.
+            // Do this under the same guard as the push above. Then an owner that is granted a new lock has
+            // always cancelled its late unlocks first.
             if let Some(number) = closed_by {
                 self.shared.owners.stay(number, unlock.owner, inode);
             }
@@ -115,7 +115,7 @@ impl MountFs {
             return true;
         }
         if !due.is_empty() && open.file.flush().await.is_err() {
-            // The bytes may belong to another opener.
+            // While the file is open, keep trying: the bytes may belong to another opener.
             if self.shared.inodes.is_open(inode) {
                 return true;
             }

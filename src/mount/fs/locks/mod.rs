@@ -131,7 +131,7 @@ fn wanted(open: &OpenFile, owner: LockOwner, call: &LockCall, wait: bool) -> Loc
 struct Granted<'a> {
     fs: &'a MountFs,
     open: &'a Arc<OpenFile>,
-    /// None once the caller gets an answer, and if the owner had locked something on the file before.
+    /// `None` once the caller gets an answer, or if the owner already had a lock on the file.
     unlock: Option<Unlock>,
 }
 
@@ -206,7 +206,8 @@ impl MountFs {
             return flock_owner(call.handle);
         }
         let owner = self.shared.owners.locking(call.owner, open.file.inode(), call.handle, range(call));
-        // After `locking`: if a close comes in between, the number stays here, and the last close finds it.
+        // Insert after `owners.locking`: if a close comes in between, the number stays in `lockers`, and the
+        // last close finds it.
         open.lockers.lock().insert(call.owner);
         owner
     }
@@ -222,8 +223,8 @@ impl MountFs {
             start: held.range.first,
             end: held.range.last.min(KernelLock::END),
             kind: if held.write { KernelKind::Exclusive } else { KernelKind::Shared },
-            // On this machine, the process id of a holder elsewhere belongs to another process, which a tool
-            // might kill.
+            // Hide the process id of a holder on another mount. On this machine, that id belongs to another
+            // process, which a tool might kill.
             pid: if Some(held.session) == session { held.pid } else { 0 },
         })))
     }
@@ -296,8 +297,9 @@ impl MountFs {
             return Ok(is_sure && self.shared.client.has_locked(inode, owner));
         }
         let is_open = open.lockers.lock().contains(&call.owner);
-        // An owner with locks on other files stays the same owner. Giving the lock back would also release
-        // locks that other threads of the process take on this file from now on.
+        // An owner that has locks on other files keeps its id after the close. Do not give the lock back
+        // then: that would also release locks that other threads of the process take on this file from now
+        // on.
         if is_open && self.locking(open, call) == owner {
             return Ok(false);
         }
@@ -334,8 +336,8 @@ impl MountFs {
         self.shared.client.unlock(unlock).await.map_err(|e| errno(&e))?;
         drop(open.owed.forgive(owner, range).await);
         if self.is_unlocked(&open, call.handle) {
-            // If locks were lost with a session, only an unlock of the whole file clears that: the program
-            // may still believe that it holds other parts.
+            // If locks were lost with a session, only an unlock of the whole file clears the loss. After a
+            // partial unlock, the program may still believe that it holds other parts.
             open.file.renew().await;
             if range == LockRange::WHOLE || open.keeps_locks() {
                 open.has_unlocked();

@@ -4,10 +4,10 @@
 //! (OFD locks). When an owner is gone, the kernel reuses its number at once. The old owner's locks may still
 //! be held then, because the bytes written under them must be stored first.
 //! Holds: after an owner has closed its files, the next owner with its number is a new owner to the cluster.
-//! For an open file, the kernel reports the end a moment too late for that. If the next open file with the
-//! number has locked something on the same file by then, both count as one owner, and the locks requested
-//! through the next open file stay.
-//! The owner of a `flock` is the open file, whose handle is never reused.
+//! There is one exception, because the kernel reports the end of an open file a moment after it may reuse the
+//! number. If the next open file with that number has locked something on the same file by then, both count
+//! as one owner, and the locks requested through the next open file stay. The owner of a `flock` is the open
+//! file, whose handle is never reused.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -101,8 +101,8 @@ impl Owners {
         leave(&mut self.known.lock(), number, inode)
     }
 
-    /// Notes that an open file is gone through which the owner with this number may have requested locks.
-    /// Returns the locks to give back.
+    /// Notes that the open file `handle` is gone. Returns the locks to give back, if the owner with this
+    /// number has requested any through that file.
     pub(in crate::mount::fs) fn closed(&self, number: u64, inode: InodeId, handle: u64) -> Vec<Unlock> {
         let mut known = self.known.lock();
         let Some(owner) = known.get_mut(&number) else { return Vec::new() };
