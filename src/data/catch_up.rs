@@ -47,8 +47,8 @@ const PERIOD: Duration = Duration::from_secs(600);
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// Most blocks that one pass logs as failed; the rest is only counted.
 const FAILURES_TOLD: u64 = 10;
-/// Wait before a pass, so that a burst of calls starts one pass: a scrub or reader that finds damage soon
-/// finds more.
+/// Delay before a pass, so that a burst of triggers starts only one pass: a scrub or reader that finds damage
+/// soon finds more.
 const GATHER: Duration = Duration::from_millis(100);
 
 /// Blocks compared, fetched and failed in one pass.
@@ -129,7 +129,8 @@ pub(super) async fn pass(core: &Core) -> Result<Pass, RpcError> {
         let map = core.map();
         let mut wanted = lacking_of(core, map.clone(), blocks).await;
         wanted.retain(|block| part(&map, core.node, block) != Part::Leaves);
-        // A block that moves here has its replicas elsewhere, so the cluster does not lack one.
+        // Do not count a block that is moving here or away: its replicas are elsewhere, so the cluster lacks
+        // none.
         let counts = |block: &BlockRef| u64::from(part(&map, core.node, block) == Part::Keeps);
         lacking += wanted.iter().map(counts).sum::<u64>();
         core.catch_up.found(wanted.len() as u64);
@@ -183,7 +184,7 @@ async fn lacking_of(core: &Core, map: Arc<ClusterMap>, blocks: Vec<BlockRef>) ->
     core.with_store("compare", compare).await
 }
 
-/// The part of a server in a group.
+/// The role of a server in a group.
 #[derive(PartialEq, Eq)]
 enum Part {
     Keeps,
@@ -267,7 +268,8 @@ async fn fetch_shard(core: &Core, block: BlockRef, shard: BlockRef) -> Result<()
     }
 }
 
-/// Counts `len` fetched bytes. Returns when they and all earlier ones have had their time.
+/// Charges `len` fetched bytes to the rate limit. Returns the moment from which the limit allows these bytes
+/// and all earlier ones.
 fn book(core: &Core, len: u32) -> runtime::Instant {
     let mut due = core.fetches_due.lock();
     *due = runtime::now().max(*due) + core.time_for(len);
@@ -276,7 +278,7 @@ fn book(core: &Core, len: u32) -> runtime::Instant {
 
 /// Stores a block that was fetched.
 async fn store(core: &Core, block: BlockRef, data: Bytes, from: &str) -> Result<(), String> {
-    // The throttle: a fetch keeps its slot until its bytes and all earlier ones have had their time.
+    // The throttle: a fetch keeps its slot until the rate limit allows its bytes and all earlier ones.
     let due = book(core, block.len);
     let stored = core.with_store("catch-up", move |store| match store.put(block.id, block.checksum, &data) {
         Err(StoreError::Conflict { .. }) => {
@@ -296,8 +298,8 @@ async fn store(core: &Core, block: BlockRef, data: Bytes, from: &str) -> Result<
     }
 }
 
-/// Assembles the block from its sectors, each from any member where it is whole, this server included:
-/// replicas are seldom damaged in the same place.
+/// Assembles the block from its sectors. Each sector comes from any member that has it intact, this server
+/// included: replicas are seldom damaged in the same place.
 async fn put_together(core: &Core, members: &[DataNode], block: BlockRef) -> Option<Bytes> {
     let mut whole = BytesMut::with_capacity(block.len as usize);
     for offset in (0..block.len).step_by(SECTOR_LEN as usize) {

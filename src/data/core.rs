@@ -67,13 +67,13 @@ pub(super) struct Core {
     pub puts: AtomicU64,
     /// Most bytes per second to fetch, as the leader last said.
     pub rate_max: AtomicU64,
-    /// When the bytes fetched so far have had their time at that rate.
+    /// The moment from which the rate limit allows all bytes fetched so far.
     pub fetches_due: Mutex<Instant>,
     pub reclaimed: AtomicU64,
     /// Blocks kept for the grace period after a restore. None: no grace runs, or no sweep has ended since it
     /// began.
     pub kept: Mutex<Option<Kept>>,
-    /// Other servers were asked for this server's blocks up to this id (`new_store_check`).
+    /// `new_store_check` has searched other servers for this server's blocks up to this id.
     pub looked_for: Mutex<Option<BlockId>>,
     pub fetched: AtomicU64,
     pub whole: Mutex<Whole>,
@@ -252,7 +252,7 @@ impl Core {
         let (stays, left): (Vec<&Group>, Vec<&Group>) = moved.partition(|g| now.contains(&g.group));
         // While this server was away, its groups may have been split, and their parts moved.
         let state = |map: &ClusterMap| map.data.get(&self.node).map(|own| (own.state, own.since));
-        // In a coded group, it may have got another place.
+        // In a coded group, this server may now be the keeper of another shard.
         let may_have_left = !left.is_empty()
             || stays.iter().any(|g| g.group.class().code().is_some())
             || state(&old) != state(&map);
@@ -295,7 +295,7 @@ impl Core {
         Duration::from_millis(self.config.timers.request_ms)
     }
 
-    /// Closes the connections to other data servers: those know this server as a member of another cluster.
+    /// Closes the connections to other data servers, because their hellos named another cluster.
     pub(super) fn forget_peers(&self) {
         self.peers.lock().clear();
     }

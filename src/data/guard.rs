@@ -20,7 +20,8 @@ use crate::wire::rights::{Denial, RightsRequest, Trust};
 
 /// Time between two questions to the metadata servers. A revoked key may still be served for this long.
 const ASK_PERIOD: Duration = Duration::from_secs(1);
-/// A request with an unknown signing key causes a question. This pause keeps forged tokens from causing many.
+/// Shortest pause between two questions. A request with an unknown signing key causes a question, and forged
+/// tokens must not cause many.
 const ASK_PAUSE: Duration = Duration::from_millis(50);
 
 /// Which keys and tokens count, as the metadata servers last said.

@@ -119,7 +119,8 @@ async fn register(core: &Core) -> Result<(), Problem> {
         if !new_store_check::is_new(core).await? {
             return Err(Problem::Unmounted);
         }
-        // They know this server as one that belongs to no cluster.
+        // Close the connections to other data servers: their hellos said that this server belongs to no
+        // cluster.
         core.forget_peers();
     }
     match core.meta.register(&spec, cluster, &core.store.formerly()).await? {
@@ -172,7 +173,7 @@ async fn take_back(core: &Core) {
 }
 
 /// Capacity of the store. Does not queue with other store calls: in a long queue the heartbeat would be late,
-/// and the cluster would take this server for silent.
+/// and the cluster would consider this server silent.
 async fn capacity(core: &Core) -> Capacity {
     let store = core.store.clone();
     let look = move || (store.capacity(), store.distrust_failed());

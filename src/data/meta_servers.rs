@@ -107,10 +107,9 @@ impl MetaServers {
     }
 
     /// Registers this server, a member of `cluster`. If no server of that cluster answers and the known
-    /// addresses lead to another cluster, asks that one to admit this server. It does so if the state of
-    /// `cluster` was restored into it, or the state of an earlier cluster of this server (`formerly`): then
-    /// the same dump, or an older one, was restored once more. The earlier clusters themselves are never
-    /// joined again.
+    /// addresses lead to another cluster, asks the other cluster to admit this server. The other cluster
+    /// agrees if it was restored from a dump of `cluster`, or of an earlier cluster of this server
+    /// (`formerly`). The earlier clusters themselves are never joined again.
     ///
     /// # Errors
     /// As [`MetaServers::ask`].
@@ -166,7 +165,8 @@ impl MetaServers {
             if error.retry() == RetryClass::Never && !error.is_by_stranger() {
                 return Err(Failed { error, strangers: Vec::new() });
             }
-            // An answer from a stranger says more than an address without an answer.
+            // Prefer the answer of a server of another cluster or service to "unreachable": it is the more
+            // useful error.
             if !last.is_by_stranger() || !matches!(error, RpcError::Unreachable { .. }) {
                 last = error;
             }

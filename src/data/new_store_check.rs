@@ -1,11 +1,11 @@
-//! Tells whether an empty store is a new disk, or the mount point of a disk that is not mounted. The question
-//! arises when blocks belong to this server's id already.
+//! Tells whether an empty store is a new disk, or only the mount point of a disk that is not mounted. This
+//! matters if the cluster has already placed blocks on this server's id.
 //!
-//! `membership` asks before it registers a store that no cluster has adopted. After a power cut, several
-//! members of a group may start without their disks. If they were admitted, new blocks would be written below
-//! the mount points, and be hidden once the disks are mounted.
-//! Holds: the store counts as new if no block belongs here, or if a server still has one of those that do:
-//! then the store is filled from there.
+//! `membership` runs this check before it registers a store that belongs to no cluster yet. After a power
+//! cut, several members of a group may start without their disks. If they were admitted, new blocks would be
+//! written below the mount points, and be hidden once the disks are mounted.
+//! Holds: the store counts as new if no block belongs on this server, or if some server still has one of the
+//! blocks that belong here. In the second case, the store can be refilled from that server.
 
 use std::time::Duration;
 
@@ -22,15 +22,15 @@ use crate::wire::message::{BLOCKS_MAX, DataReply, DataRequest, MetaReply, MetaRe
 
 /// Blocks that the metadata server scans for one page.
 const PAGE: u32 = 1024;
-/// Most pages for which other servers are asked in one attempt. The next attempt goes on with the next pages,
-/// because the first blocks may be lost for good.
+/// Most pages of blocks that one attempt searches for on other servers. The next attempt continues with the
+/// following pages, because the first blocks may be lost for good.
 const PAGES: usize = 16;
-/// Coded blocks of a page whose shards are looked for.
+/// Most coded blocks of one page whose shards are searched for.
 const CODED_MAX: usize = 8;
-/// Timeout for one page, and for another data server.
+/// Timeout for fetching one page, and for the answer of another data server.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 
-/// True if the store may be taken for a new one. The cluster map must be known.
+/// True if the empty store may be treated as a new disk. The cluster map must be known.
 ///
 /// # Errors
 /// No metadata server answers.
@@ -62,11 +62,12 @@ pub(super) async fn is_new(core: &Core) -> Result<bool, RpcError> {
     Ok(began.is_none() && !belongs_here)
 }
 
-/// Whether this server or another one has any block of a page.
+/// True if this server or another one has any of `blocks`, the page that follows the id `after`.
 async fn is_held(core: &Core, after: Option<BlockId>, blocks: Vec<BlockRef>) -> bool {
     let map = core.map();
     let page: Vec<BlockRef> = blocks.iter().filter_map(|block| map.share(*block, core.node)).collect();
-    // An earlier start may have been interrupted after the registration and before the store was adopted.
+    // Check the own store too: an earlier start may have been interrupted after the registration, before the
+    // store recorded its cluster.
     let own = core.with_store("look", move |store| {
         page.iter().any(|block| replica_state(store, block, false) == ReplicaState::Good)
     });
@@ -94,16 +95,17 @@ async fn has_shards(core: &Core, map: &ClusterMap, block: BlockRef) -> bool {
         >= block.group.class().needed()
 }
 
-/// True if `node` was a member before the group began to move. A stayer that a repair has added takes new
-/// blocks at once, so its blocks do not prove that the old ones are anywhere.
+/// True if `node` was a member before the group began to move. A stayer added by a repair takes new blocks at
+/// once, so its blocks do not prove that the older blocks still exist.
 fn is_old_member(map: &ClusterMap, group: &Group, node: NodeId) -> bool {
     let (stayers, leavers) = group.members.split_at(map.stayers(group).len());
     // For each leaver, a new stayer was put last.
     leavers.contains(&node) || stayers.iter().rev().skip(leavers.len()).any(|stayer| *stayer == node)
 }
 
-/// Whether another server has any of `blocks`. A server that does not answer counts as having none, for now.
-/// The request is a list, because a server that is asked for blocks it lacks would look for them everywhere.
+/// True if `member` has any of `blocks`. In this attempt, a server that does not answer counts as having
+/// none. The function lists the server's blocks instead of reading them, because a server that is asked for a
+/// missing block searches all other servers for it.
 async fn has_any(core: &Core, member: &DataNode, after: Option<BlockId>, blocks: &[BlockRef]) -> bool {
     let limit = u32::try_from(BLOCKS_MAX).unwrap_or(u32::MAX);
     let Ok(meta) = codec::encode(&DataRequest::List { after, limit }) else { return false };

@@ -35,8 +35,8 @@ const UNLINK_PAUSE: Duration = Duration::from_millis(2);
 const QUEUE_PERIOD: Duration = Duration::from_secs(30);
 /// Shortest time between two looks at the queue.
 const HINT_PAUSE: Duration = Duration::from_secs(1);
-/// Heartbeats are ignored for this long after a pass that deleted nothing: the blocks in the queue wait for
-/// another server.
+/// After a pass that deleted nothing, hints in heartbeats are ignored for this long: the blocks in the queue
+/// are waiting for another server.
 const IDLE_PAUSE: Duration = Duration::from_secs(15);
 /// Time between two sweeps. What a sweep finds is rare and costs only space.
 const SWEEP_PERIOD: Duration = Duration::from_secs(600);

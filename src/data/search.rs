@@ -114,7 +114,8 @@ pub(super) async fn relay(
     let map = core.map();
     let (members, rest) = others(core, &map, block);
     let mut outcome = Ok(None);
-    // The block may move from the rest to the members while they are asked.
+    // Ask the members a second time, because the block may move to a member while the other servers are
+    // asked.
     let again = if rest.is_empty() { Vec::new() } else { members.clone() };
     for (servers, is_astray) in [(members, false), (rest, true), (again, false)] {
         match find(core, servers, block, offset, len).await {

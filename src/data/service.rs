@@ -173,11 +173,12 @@ async fn verify(core: &Core, blocks: Vec<BlockRef>, deep: bool) -> Result<Vec<Re
     if blocks.len() > BLOCKS_MAX {
         return Err(RpcError::Refused { reason: format!("more than {BLOCKS_MAX} blocks in one request") });
     }
-    // A caller that knows no shards asks each member for the block.
+    // Map each block to this server's shard of it, because a caller that does not know shards asks each
+    // member for the whole block.
     let map = core.map();
     let blocks: Vec<_> =
         blocks.into_iter().map(|block| map.share(block, core.node).unwrap_or(block)).collect();
-    // Looked at before the replicas: a mark is taken away only after its replica was deleted.
+    // Read the marks before the replicas, because a mark is removed only after its replica was deleted.
     let marked = core.marked.lock().clone();
     let mut states = Vec::with_capacity(blocks.len());
     let batch_len = if deep { DEEP_BATCH } else { BLOCKS_MAX };

@@ -4,8 +4,9 @@
 //! the shards with the wanted bytes -> other shards, and decode -> look for shards on all servers
 //! ```
 //!
-//! Each step begins when the one before fails or takes long. Holds: the server of each shard has verified its
-//! bytes; a whole block is compared with its checksum, so a shard is never rebuilt from wrong bytes.
+//! Each step begins when the previous one fails or takes long.
+//! Holds: the server of each shard has verified its bytes; a whole block is compared with its checksum, so a
+//! shard is never rebuilt from wrong bytes.
 //! Not here: storing, scrubbing and handing over shards, which are blocks to the rest of the server.
 
 use std::collections::BTreeMap;
@@ -148,8 +149,8 @@ async fn gather(
     Ok(known)
 }
 
-/// The error for the reader after one more shard has failed. Damage comes first, because the reader then
-/// tries smaller ranges; then silence, because the reader then asks again.
+/// The error for the reader after one more shard has failed. Damage takes precedence, because the reader then
+/// tries smaller ranges. Silence comes next, because the reader then asks again.
 fn worse(core: &Core, block: BlockRef, so_far: RpcError, error: &RpcError) -> RpcError {
     match (&so_far, error) {
         (RpcError::BlockCorrupt { .. }, _) | (_, RpcError::BlockNotFound { .. }) => so_far,

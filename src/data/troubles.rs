@@ -26,7 +26,7 @@ const PERIOD: Duration = Duration::from_secs(2);
 const AGAIN: u32 = 5;
 /// Timeout for a call to another data server.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
-/// Failed calls in a row before a server is reported: one that restarts answers sooner.
+/// Failed calls in a row before a server is reported. A server that only restarts answers again before that.
 const FAILURES_MIN: u32 = 2;
 
 /// Runs this task until the server stops.

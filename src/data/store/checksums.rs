@@ -31,9 +31,9 @@ pub(super) fn of_whole(sectors: &[u32], len: usize) -> Checksum {
     Checksum(last.iter().fold(BY_SECTOR.join(full), append))
 }
 
-/// A checksum is linear: that of two parts is the first part's, shifted by the length of the second, XOR the
-/// second part's. The shift by one length is looked up byte by byte: computing it for each sector took as
-/// long as the checksum itself.
+/// A CRC is linear: the checksum of two parts is the first part's checksum, shifted by the length of the
+/// second, XOR the second part's checksum. This table looks up the shift for one fixed length, byte by byte.
+/// Computing the shift for each sector took as long as the checksum itself.
 struct Shift([[u32; 256]; 4]);
 
 impl Shift {

@@ -224,7 +224,7 @@ impl Crew {
         drop(old);
     }
 
-    /// Has a thread do `work`, which may take up to `patience` from its begin.
+    /// Runs `work` on a thread of the directory. The work may take up to `patience` from its start.
     pub(super) fn begin<T: Send + 'static>(
         &self,
         patience: Duration,

@@ -45,10 +45,10 @@ use crate::types::{PAGE_LEN, SECTOR_LEN};
 const SYNC_FOLDER: &str = "fsync of the folder";
 /// Why a silent directory is not used.
 pub(super) const NO_ANSWER: &str = "does not answer: check its disk, or the program that serves its mount";
-/// How long a reader of a whole block waits for the reader before it. Blocks that are read in parallel all
-/// arrive at the same time, and are then checked and sent while the disk is idle; if they are read one after
-/// the other, the first is sent while the next is read. A disk that takes longer than this for a block is the
-/// slower part, or works better with several requests at a time.
+/// How long a reader of a whole block waits for the previous reader. Blocks that are read in parallel all
+/// arrive at the same time, and are then checked and sent while the disk is idle. If they are read one after
+/// the other, the first is sent while the next is read. The wait is limited, because a disk that takes longer
+/// for a block is the bottleneck anyway, or works better with several requests at a time.
 const TURN_PATIENCE: Duration = Duration::from_millis(10);
 /// Longest time for a filesystem to report its space, which it has in memory or asks its program for.
 const SPACE_PATIENCE: Duration = Duration::from_secs(3);
@@ -103,7 +103,7 @@ pub(super) struct Files {
     sync_count: AtomicU64,
     /// Bytes of unfinished puts into this directory: they count against its free space.
     pending_bytes: AtomicU64,
-    /// Held by a reader of a whole block past the page cache, so that one reads at a time.
+    /// Held during a direct read of a whole block, so that only one such read runs at a time.
     pub(super) turn: FairMutex<()>,
 }
 
@@ -302,7 +302,7 @@ impl Directory {
         }
     }
 
-    /// True once, after the copies in this directory have stopped counting.
+    /// True exactly once after the copies in this directory have stopped counting.
     pub(super) fn is_newly_failed(&self) -> bool {
         !self.is_trusted() && !self.distrusted.swap(true, Relaxed)
     }

@@ -135,7 +135,7 @@ pub enum StoreError {
         what: &'static str,
         /// To which file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The error of the operating system.
         source: io::Error,
     },
     /// A directory cannot be used as it is: the store does not start.

@@ -62,8 +62,8 @@ pub(super) struct Record {
     /// All directories of the store, including this one, in the order in which they joined.
     pub members: Vec<Member>,
     /// Earlier clusters, the newest last: the state of each was restored into the next. A directory that
-    /// still names one of them belongs to the same server: the directory was away during the move, or the
-    /// machine stopped before the new cluster was written into it.
+    /// still names one of them belongs to the same server. Either it was away during the move, or the machine
+    /// stopped before the new cluster was written into it.
     #[serde(skip)]
     pub formerly: Vec<ClusterId>,
 }

@@ -202,7 +202,8 @@ pub struct BlockStore {
     leaving: AtomicU16,
     /// For each leaving directory that is replaced, the directory that gets its blocks.
     successors: Mutex<BTreeMap<usize, usize>>,
-    /// The directories whose blocks the index has. Any other one only seems to be empty.
+    /// The directories whose blocks are in the index. Any other directory may hold blocks that the index does
+    /// not know.
     listed: AtomicU16,
     /// Held while a drain begins or ends.
     ordering: Mutex<()>,
@@ -406,7 +407,7 @@ impl BlockStore {
         change: impl Fn(&Record, &Directory) -> Result<Option<Record>, StoreError>,
     ) -> Result<(), StoreError> {
         let _changing = self.changing.lock();
-        // A copy, because others ask for the cluster while a disk is slow to write.
+        // Work on a copy, so that other threads can ask for the cluster while a slow disk is written.
         let records = self.records.lock().clone();
         let mut written = Err(StoreError::NoDirectory);
         for (index, directory) in self.directories.iter().enumerate() {
@@ -451,9 +452,8 @@ impl BlockStore {
         self.index.lock().len() as u64
     }
 
-    /// Blocks in a directory that has failed since the last call stop counting as stored: they need a copy
-    /// elsewhere. They are still served from that directory while it can be read. True if there is such a
-    /// directory.
+    /// Marks the blocks of each directory that has failed since the last call as needing a copy elsewhere.
+    /// They are still served from that directory while it can be read. True if there is such a directory.
     pub fn distrust_failed(&self) -> bool {
         let mut any = false;
         for (number, directory) in self.directories.iter().enumerate().filter(|(_, d)| d.is_newly_failed()) {

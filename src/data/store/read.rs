@@ -231,8 +231,9 @@ impl BlockStore {
         }
         let mut surplus: DirectorySet = 0;
         if trusted(copies) == copies && silent == 0 && mended == 0 {
-            // A directory was away or had failed, and came back with copies that others have replaced
-            // meanwhile. A copy that was just written is unread, so it makes no other one surplus.
+            // Drop surplus copies: a directory that was away or had failed may come back with copies that
+            // were replaced meanwhile. A copy that was just written has not been read back, so it makes no
+            // other copy surplus.
             surplus = self.holders(good).skip(wanted).fold(0, |set, (index, _)| set | 1 << index);
             (copies, good) = (copies & !surplus, good & !surplus);
         }

@@ -31,8 +31,8 @@ pub(super) struct Taken {
 }
 
 impl Taken {
-    /// Notes that writes of `ended` bytes have ended, and that `number` is the newest look. If that look is
-    /// new, it was made after the last call of this method, so it has seen the bytes noted then.
+    /// Notes that writes of `ended` bytes have ended, and that `number` is the keeper's newest check of the
+    /// space. A new check was made after the last call of this method, so it includes the bytes noted then.
     pub(super) fn note(&mut self, number: u64, ended: u64) {
         if self.number != Some(number) {
             (self.number, self.before) = (Some(number), self.last);

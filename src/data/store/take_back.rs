@@ -1,9 +1,10 @@
 //! Takes back a directory that was away: it had failed, was silent, or was not mounted when the store was
 //! opened.
 //!
-//! The data server calls this every second, in a task for each directory. Holds: a directory comes back as it
-//! would at a start. It is known to belong to this server, locked, and takes writes; its blocks are listed
-//! and durable. So the store need not remember the calls that were given up during a silence.
+//! The data server calls this every second, in a task for each directory.
+//! Holds: a directory comes back with the same checks as at a start: it belongs to this server, is locked and
+//! takes writes, and its blocks are listed and durable. So the store need not remember the calls that were
+//! given up during a silence.
 //! Not here: creating directories. While a directory of the store is missing, an empty one is most likely the
 //! mount point of a disk that is not mounted; only at a start can an operator say that the disk is lost for
 //! good.
