@@ -1,8 +1,8 @@
 //! Permissions: mode bits, access control lists, ownership, the sticky bit, the loss of setuid and setgid.
 //!
 //! The rules are those of Linux (`generic_permission`, `check_sticky`, `setattr_should_drop_suidgid`) for a
-//! root with all capabilities and other users with none. The kernel of a mount knows more about its callers.
-//! It checks them itself, and the mount vouches for them (decision 0023).
+//! root with all capabilities and other users with none. The kernel of a mount knows more about its callers,
+//! so it checks their permissions itself, and the mount vouches for them (decision 0023).
 
 use super::records::Inode;
 use super::{View, ViewError, ops};
@@ -17,8 +17,8 @@ const ANY_EXEC: u32 = 0o111;
 
 static ROOT: Cred = Cred::root();
 
-/// The rights with which a request of `cred` is done. They are root's if the client vouches for the caller
-/// and the cluster works at format level 3 or above.
+/// The credentials against which a request of `cred` is checked. They are root's if the client vouches for
+/// the caller and the cluster works at format level 3 or above.
 pub(super) fn rights_of<'a>(view: &dyn View, cred: &'a Cred) -> Result<&'a Cred, ViewError> {
     let is_trusted = cred.is_vouched() && ops::level::level(view)?.0 >= Level::CALLERS;
     Ok(if is_trusted { &ROOT } else { cred })

@@ -68,7 +68,7 @@ impl Extended {
         !is_member && wanted & !other == 0
     }
 
-    /// True if a client could have set this list.
+    /// True if the list is valid, so that a client could have set it.
     pub(super) fn is_possible(&self) -> bool {
         let good = |named: &Named| named.perm <= 7 && named.id != NO_ID;
         self.group <= 7 && self.users.iter().all(good) && self.groups.iter().all(good)
@@ -181,7 +181,8 @@ impl Acl {
         (mode, mask.map(|_| Box::new(Extended { users, group, groups })))
     }
 
-    /// What a new inode inherits from this default list, if it is made with `mode`: only what both grant.
+    /// The mode and the access list that a new inode inherits from this default list. The inode gets only the
+    /// permissions that both the list and `mode` grant.
     pub(super) fn inherited(mut self, mode: u32) -> (u32, Option<Box<Extended>>) {
         self.owner &= class(mode, 6);
         *self.mask.as_mut().unwrap_or(&mut self.group) &= class(mode, 3);

@@ -1,8 +1,9 @@
 //! Applies one command: view + command -> reply + changes.
 //!
-//! Determines the time, does what all client updates have in common (sessions, remembered replies) and calls
-//! the operation in `ops`. Holds: time never goes back; a request takes effect only once; an update that is
-//! answered with an error changes nothing but the remembered reply.
+//! Determines the time, handles sessions and remembered replies for all client updates, and calls the
+//! operation in `ops`.
+//! Holds: time never goes back; a request takes effect only once; an update that is answered with an error
+//! changes nothing but the remembered reply.
 
 use super::access;
 use super::command::Caller;

@@ -1,4 +1,4 @@
-//! Which inodes a confined key may use, and which tokens an answer earns it (decision 0030).
+//! Decides which inodes a confined key may use, and which tokens it gets with an answer (decision 0030).
 //!
 //! ```text
 //! /           on the way: attributes, and the next name of the key's path
@@ -38,7 +38,8 @@ pub enum Verdict {
     NoPermission,
 }
 
-/// Judges the `uses` of one request. `reached` are the files for which the caller has shown valid tokens.
+/// Checks whether `key` allows the `uses` of one request. `reached` are the files for which the caller has
+/// shown valid tokens.
 ///
 /// # Errors
 /// When the view cannot be read.
@@ -119,8 +120,8 @@ impl Bounds<'_> {
             return Ok(if is_on_the_way { Verdict::Allowed } else { Verdict::Outside });
         }
         let inode = match usable(self.view, id) {
-            // The token proves that the inode did exist, so its number is not given out again. The request
-            // may pass, and gets its error from the namespace.
+            // The token proves that the inode once existed, so its number is not given out again. Let the
+            // request pass: the namespace answers it with an error.
             Err(Stop::Fs(_)) if has_token => return Ok(Verdict::Allowed),
             found => found?,
         };
@@ -131,7 +132,8 @@ impl Bounds<'_> {
         let may = |access| may(self.users, &inode, access);
         let is_permitted = match used {
             Use::Walk(_) | Use::Checked => true,
-            // A listing earns tokens, as a lookup does.
+            // The reply to a listing includes tokens, as the reply to a lookup does, so require search
+            // permission too.
             Use::Read if inode.is_dir() => may(Access::READ.and(Access::EXEC)),
             // A program must be read to be run.
             Use::Read => may(Access::READ) || may(Access::EXEC),
@@ -162,7 +164,8 @@ fn may(users: KeyUsers, inode: &Inode, access: Access) -> bool {
         let cred = users.map(&Cred { uid, gid, groups: Vec::new() });
         access::owns(inode, &cred) || access::may(inode, &cred, access)
     };
-    // The client may state any caller. So try one of each kind that the inode's permissions tell apart.
+    // The client may claim to be any user. So try one user of each class that the inode's permissions
+    // distinguish.
     permits(0, 0)
         || permits(inode.uid, inode.gid)
         || inode.acl.as_ref().is_some_and(|acl| {
@@ -171,7 +174,7 @@ fn may(users: KeyUsers, inode: &Inode, access: Access) -> bool {
         })
 }
 
-/// The tokens that a confined key earns with the answer to a query.
+/// The tokens that a confined key gets with the answer to a query.
 #[must_use]
 pub fn told_by_answer(reply: &QueryReply) -> Vec<Grant> {
     match reply {
@@ -185,7 +188,7 @@ pub fn told_by_answer(reply: &QueryReply) -> Vec<Grant> {
     }
 }
 
-/// The token that a confined key earns with the answer to an update.
+/// The token that a confined key gets with the answer to an update.
 #[must_use]
 pub fn told_by_update(reply: &UpdateReply) -> Option<Grant> {
     if let UpdateReply::Made { attr, .. } = reply { file_of(attr) } else { None }

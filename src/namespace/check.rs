@@ -63,7 +63,7 @@ pub fn check(view: &dyn View) -> Result<Vec<String>, ViewError> {
     Ok(check.bad)
 }
 
-/// An inode, and what the check has counted for it.
+/// An inode, and the counts that the check has gathered for it.
 struct Counted {
     inode: Inode,
     /// Dentries that lead to it.

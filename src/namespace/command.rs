@@ -1,5 +1,4 @@
-//! What enters the log: commands in which every choice is already made, so that each voter computes the same
-//! bytes.
+//! The commands of the log. A command leaves no choice open, so that each voter computes the same bytes.
 
 use serde::{Deserialize, Serialize};
 
@@ -62,7 +61,7 @@ pub enum Op {
     /// Sessions whose keep-alives stopped: they end, and their locks and remembered replies are deleted.
     ExpireSessions(Vec<SessionId>),
     /// Orphans that no session holds: their extents are freed, at most [`Op::FREE_EXTENTS_MAX`] in one
-    /// command. An orphan that is not finished stays in the orphan table, marked, and a later command goes on
+    /// command. A partly freed orphan is marked and stays in the orphan table, and a later command continues
     /// with it.
     FreeOrphans(Vec<InodeId>),
     /// Blocks that every member of their group has deleted, or whose replicas were given up: they leave the
@@ -115,7 +114,7 @@ impl Op {
     pub const FREE_EXTENTS_MAX: usize = 1024;
 }
 
-/// Answer of `apply`: what the caller of the request gets.
+/// The result of `apply`, which is returned to the caller of the request.
 pub type Reply = UpdateResult;
 
 /// The caller of an update, and the time of the update.

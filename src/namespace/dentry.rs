@@ -1,8 +1,8 @@
 //! The dentries of a directory: where each name is stored, and how it is found.
 //!
-//! A dentry stands in the slot (parent, cookie). The hash of its name is its home cookie; if that slot is
-//! taken, the dentry stands in the next free one. `chain` in a home slot says how many slots further the
-//! names of this home may stand, so that a lookup of a missing name costs one read:
+//! A dentry is stored in the slot (parent, cookie). The hash of its name is its home cookie; if that slot is
+//! taken, the dentry goes into the next free one (linear probing). `chain` in a home slot says how many of
+//! the following slots may hold names with this home, so that a lookup of a missing name costs one read:
 //!
 //! ```text
 //! cookie      h          h+1         h+2        h+3
@@ -22,7 +22,7 @@ use super::txn::{Overlay, Step};
 use super::{View, ViewError};
 use crate::types::{Cookie, FileKind, FsError, InodeId, Name};
 
-/// Cookies below this stand for the start of a listing, `.` and `..`.
+/// Cookies below this are reserved for the start of a listing, `.` and `..`.
 const COOKIE_MIN: u64 = 3;
 /// Number of cookies: 63 bits, as the kernel and NFS need, without the reserved ones.
 const COOKIE_COUNT: u64 = (1 << 63) - COOKIE_MIN;
@@ -149,8 +149,8 @@ mod tests {
         assert!(HashRule { seed: 7, bits: 63 }.home(&name("a")).0 >= COOKIE_MIN);
     }
 
-    /// A name is found exactly while it is there, whatever was removed before. Every name here collides with
-    /// half of the others.
+    /// A lookup finds a name if and only if it exists, whatever was removed before. Every name here collides
+    /// with half of the others.
     #[test]
     fn names_are_found_through_tombstones() {
         let rule = HashRule { seed: 3, bits: 1 };

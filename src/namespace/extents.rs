@@ -106,8 +106,8 @@ pub(super) struct Edit<'r, 'v> {
     blocks: BTreeMap<BlockId, (BlockRef, u64, u64)>,
 }
 
-/// By how much the bytes covered by extents changed. During an edit, this can be more than a file may have:
-/// an extent of the largest size is cut, split or moved by taking it out as a whole and putting its parts in
+/// The change in the number of bytes that extents cover. During an edit, it can exceed the largest file size:
+/// an extent of the largest size is cut, split or moved by removing it as a whole and inserting its parts
 /// again.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Used(i128);
@@ -170,7 +170,7 @@ impl<'r, 'v> Edit<'r, 'v> {
         Ok(())
     }
 
-    /// Puts an extent in place of whatever is there.
+    /// Inserts an extent, and replaces the old contents of its range.
     pub(super) fn insert(&mut self, mut extent: Extent) -> Result<(), ViewError> {
         self.cut(extent.offset, extent.end())?;
         // Pieces of blocks are never joined: each refers to its own block.
@@ -270,8 +270,8 @@ impl<'r, 'v> Edit<'r, 'v> {
                     self.records.put(&key, &new)?;
                 }
             } else {
-                // A later extent of the same publish can hide a new block: the block has no record, but it
-                // has replicas.
+                // A new block has no record if a later extent of the same publish overwrites it. It has
+                // replicas, though, so it is queued for reclaim too.
                 if old.is_some() {
                     self.records.delete(&key)?;
                 }
@@ -282,7 +282,7 @@ impl<'r, 'v> Edit<'r, 'v> {
     }
 }
 
-/// Counts references to a block that no extent holds. The same command must take them away again.
+/// Adds and removes references to a block that do not come from extents.
 pub(super) fn count_references(
     records: &Overlay<'_>,
     block: BlockRef,
@@ -348,8 +348,8 @@ pub(super) fn bit_is_set(bits: &[u8], id: BlockId) -> bool {
     bits.get(byte).is_some_and(|b| b & bit != 0)
 }
 
-/// Takes a block out of the reclaim queue. While its session lives, a bit remembers that the block must not
-/// come back.
+/// Takes a block out of the reclaim queue. While the block's session is open, a bit records that the block
+/// must not be published again.
 pub(super) fn reclaimed(records: &Overlay<'_>, id: BlockId) -> Result<(), ViewError> {
     let key = keys::reclaim(id);
     if records.get(&key)?.is_none() {

@@ -1,8 +1,9 @@
-//! Finds the grants that a query or an update meets.
+//! Finds the grants that a query or an update conflicts with.
 //!
-//! An inode's record names a grant, and counts as owned while the session's grant has that number. So one
-//! write ends a grant for all its inodes. A missing inode is owned if a grant has reserved its id: the owner
-//! may have made it already. Not here: changes of grants (`ops/grant`).
+//! An inode's record holds the session and the number of a grant. The inode counts as owned while the
+//! session's current grant has that number, so one write ends a grant for all its inodes. A missing inode is
+//! owned if a grant has reserved its id: the owner may have made it already.
+//! Not here: changes of grants (`ops/grant`).
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -15,7 +16,7 @@ use super::view::scan;
 use super::{Touched, View, ViewError, keys};
 use crate::types::{Claim, InodeId, SessionId, Update};
 
-/// The grant that an inode bears, in the form in which it is recalled.
+/// The grant that covers an inode, as the `Claim` with which it is recalled.
 ///
 /// # Errors
 /// When the view cannot be read.
@@ -33,7 +34,7 @@ fn in_record(view: &dyn View, inode: InodeId, record: Option<&Bytes>) -> Result<
     Ok(grant.map(|(session, number)| Claim::of_grant(session, number, inode)))
 }
 
-/// The grant that an inode names, if it still stands.
+/// The given grant, or none if it has ended.
 pub(super) fn unless_ended(
     view: &dyn View,
     (session, number): (SessionId, u64),
@@ -42,7 +43,7 @@ pub(super) fn unless_ended(
     Ok(grant.is_some_and(|grant| grant.number == number).then_some((session, number)))
 }
 
-/// The grant among whose unused ids `inode` is.
+/// The grant that has reserved the id `inode` and not used it yet.
 pub(super) fn reserving(view: &dyn View, inode: InodeId) -> Result<Option<(SessionId, u64)>, ViewError> {
     let mut found = None;
     scan(view, &keys::all_grants(), |key, value| {

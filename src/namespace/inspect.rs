@@ -1,4 +1,4 @@
-//! What the servers themselves need to know of the namespace: the map, sessions, orphans, blocks.
+//! Reads the parts of the namespace that the servers themselves need: the map, sessions, orphans, blocks.
 //!
 //! Called by the leader and the workers of `meta`. Pages are in order of ids; `after` is the last id of the
 //! page before it.
@@ -64,7 +64,7 @@ pub struct SessionInfo {
     pub session: SessionId,
     /// How long it lives without a keep-alive, in milliseconds.
     pub ttl_ms: u32,
-    /// What the client calls itself, for people.
+    /// A label for people, chosen by the client.
     pub label: String,
     /// When it was opened.
     pub opened: Timestamp,
@@ -158,7 +158,7 @@ pub fn level_in(key: &[u8], value: &[u8]) -> Result<Option<Level>, ViewError> {
     if key == keys::LEVEL { ops::level::decode(value).map(|(level, _)| Some(level)) } else { Ok(None) }
 }
 
-/// What people call the cluster; empty if it has no label.
+/// The label of the cluster; empty if it has none.
 ///
 /// # Errors
 /// When the view cannot be read.
@@ -166,7 +166,7 @@ pub fn label(view: &dyn View) -> Result<String, ViewError> {
     ops::label::label(view)
 }
 
-/// What operators have ordered for the upkeep.
+/// The orders that operators have given to the upkeep.
 ///
 /// # Errors
 /// When the view cannot be read.
@@ -174,7 +174,7 @@ pub fn orders(view: &dyn View) -> Result<Orders, ViewError> {
     nodes::orders(view)
 }
 
-/// A page of a table: at most `limit` records, as `make` turns them into items.
+/// A page of a table: at most `limit` records, each converted by `make`.
 fn page<T: Record, R>(
     view: &dyn View,
     range: &keys::Range,

@@ -36,15 +36,15 @@
 //! Numbers are big-endian, so that keys sort in the order of their numbers. Tags from 0x80 on are free for
 //! the code that stores the view. Holds: a key is never longer than 9 + 255 bytes.
 //!
-//! Extents stand under their end because a view scans only forward: the first key above an offset belongs to
+//! Extents are keyed by their end because a view scans only forward: the first key above an offset belongs to
 //! the first extent that reaches beyond this offset, however long the extent is.
 
 use crate::types::{BlockId, Cookie, GroupId, InodeId, NodeId, RequestId, SessionId, Timestamp};
 
 pub(super) const SUPERBLOCK: &[u8] = &[1];
 pub(super) const HEALTHY: &[u8] = &[15];
-/// The key of the format level. It must never change: a program that is too old for everything else looks
-/// here.
+/// The key of the format level. It must never change: a program that is too old to read the other records
+/// still reads this one.
 pub(super) const LEVEL: &[u8] = &[18];
 pub(super) const LABEL: &[u8] = &[19];
 pub(super) const LINEAGE: &[u8] = &[20];
@@ -70,8 +70,8 @@ pub(super) const ROUTE: u8 = 21;
 pub(super) const REVOKED: u8 = 24;
 pub(super) const GRANT: u8 = 25;
 
-/// Length of the keys of a table whose last number is handed out in sequence, so that records written
-/// together stand side by side. None for the other tables.
+/// Key length of a table whose keys end in a sequential number, so that records written together are
+/// adjacent. None for the other tables.
 #[must_use]
 pub fn counting_key_len(tag: u8) -> Option<usize> {
     match tag {
@@ -328,7 +328,7 @@ pub(super) fn reclaimed_of(session: SessionId) -> Range {
     Range::prefix(&one(RECLAIMED, session.0))
 }
 
-/// The ranges of keys that hold all records of an inode, but for its locks.
+/// The ranges of keys that hold all records of an inode except its locks.
 pub(super) fn of_inode(id: InodeId) -> [Range; 4] {
     [INODE, DENTRY, XATTR, EXTENT].map(|tag| Range::prefix(&one(tag, id.0)))
 }

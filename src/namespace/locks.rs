@@ -26,8 +26,9 @@ use super::view::{corrupt, scan};
 use super::{View, ViewError, keys};
 use crate::types::{FsError, HeldLock, InodeId, Lock, LockKind, LockOwner, LockRange, RequestId, SessionId};
 
-/// Most locks and waiting requests of one file when a request comes: each change reads the whole table. A
-/// granted request may split a lock of the same owner in two, so the table can grow to twice this number.
+/// A request is refused if its file would have more locks and waiting requests than this, because each change
+/// reads the whole table. A granted request may split a lock of the same owner in two, so the table can grow
+/// to twice this number.
 pub(super) const LOCKS_MAX: usize = 1024;
 /// Most files on which one session has locks: when the session ends, one command looks at all of them.
 pub(super) const FILES_MAX: u64 = 4096;
@@ -36,7 +37,7 @@ const DEADLOCK_STEPS: usize = 64;
 /// Files of a session that are searched for the locks of one owner.
 const SEARCHED_FILES: usize = 16;
 
-/// A lock that is held or waited for. The keys have the order in which the requests came.
+/// A lock that is held or waited for. The keys are ordered by the arrival of the requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct StoredLock {
     pub(super) session: SessionId,
@@ -48,7 +49,7 @@ pub(super) struct StoredLock {
     pub(super) waiting: Option<Waiting>,
 }
 
-/// What the record of a waiting request adds to that of a lock.
+/// The additional fields of a waiting request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Waiting {
     pub(super) request: RequestId,
@@ -142,7 +143,7 @@ impl Table {
         in_the_way.map(StoredLock::held).min_by_key(|held| (held.range, held.session, held.owner))
     }
 
-    /// The owners for which `lock`, which came as number `number`, has to wait.
+    /// The owners for which the request `lock`, with sequence number `number`, has to wait.
     pub(super) fn in_the_way(&self, number: u64, lock: &StoredLock, heeds_waiters: bool) -> BTreeSet<Locker> {
         let holders = self.holders().filter(|held| held.conflicts(lock));
         let earlier = self
@@ -188,7 +189,7 @@ impl Table {
         self.waiters().find(|(_, l)| is_request(l, session, request)).map(|(number, _)| number)
     }
 
-    /// Releases what `locker` holds within `range`. The parts outside stay held.
+    /// Releases the locks of `locker` within `range`. The parts outside stay held.
     pub(super) fn release(&mut self, locker: Locker, range: LockRange) {
         let mine: Vec<(u64, StoredLock)> = self
             .locks
@@ -399,9 +400,9 @@ pub(super) fn holds_nothing(view: &dyn View, locker: Locker) -> Result<bool, Vie
     Ok(true)
 }
 
-/// True if an owner for which `locker` would have to wait already waits for `locker`, directly or through
-/// others. Only locks of processes count: any thread may release the lock of an open file, so that waiting
-/// for one proves nothing. Like Linux, the search gives up after some steps.
+/// True if waiting would deadlock: an owner in `in_the_way` already waits for `locker`, directly or through
+/// others. Only locks of processes count: any thread may release the lock of an open file, so waiting for
+/// such a lock proves no deadlock. Like Linux, the search gives up after some steps.
 pub(super) fn deadlocks(
     view: &dyn View,
     locker: Locker,

@@ -1,7 +1,7 @@
 //! Reads inodes and directories from a view, for queries.
 //!
-//! `query` and `mount_queries` use it. A run of commands reads the same from its own cache (`txn`); `usable`
-//! has the rules for both.
+//! `query` and `mount_queries` use this module. A run of commands reads inodes from its own cache (`txn`)
+//! instead; `usable` has the rules for both.
 
 use std::ops::ControlFlow;
 

@@ -1,9 +1,9 @@
 //! The queries of a mount: the inodes along a path, and the pages of a directory. Each inode comes with the
 //! facts that decide whether a kernel may keep the answer.
 //!
-//! Permissions are those of a lookup and of a listing (`query`). Holds: a directory counts as *open* only if
-//! everybody may search it. So a kernel may keep its names and check no permissions: it admits nobody whom
-//! the namespace would refuse.
+//! Permissions are those of a lookup and of a listing (`query`).
+//! Holds: a directory counts as *open* only if everybody may search it. So a kernel may cache the names of an
+//! open directory without checking permissions: the namespace would refuse nobody.
 
 use super::View;
 use super::lookup::{dentries, hash_rule, named, step, usable, usable_dir};
@@ -45,7 +45,8 @@ pub(super) fn steps(view: &dyn View, cred: &Cred, start: InodeId, names: &[Name]
     Ok(steps)
 }
 
-/// An inode, followed by the inodes of `names`. The answer ends before the first name that leads nowhere.
+/// An inode, followed by the inodes of `names`. The answer ends before the first name that cannot be looked
+/// up.
 pub(super) fn here(view: &dyn View, cred: &Cred, start: InodeId, names: &[Name]) -> Step<Vec<Seen>> {
     let mut all = vec![seen(start, &usable(view, start)?, false)];
     if !names.is_empty() {

@@ -2,9 +2,9 @@
 //! would.
 //!
 //! Holds: an update that succeeds here has the same result when its batch is applied, because it has read
-//! only records that nobody else changes. Whatever needs another record gives no result here. Blocks and
-//! orphans are counted by the servers only. Not here: the log, and for how long the records are true
-//! (`client::owner`).
+//! only records that nobody else changes. An update or query that needs any other record gives no result
+//! here. Blocks and orphans are counted by the servers only.
+//! Not here: the log, and for how long the records are valid (`client::owner`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included};
@@ -25,7 +25,7 @@ use crate::types::{
 
 /// Most bytes of records that are read for one request of an owner.
 const FETCH_LEN_MAX: usize = 4 << 20;
-/// What a record takes in memory beside its bytes.
+/// Memory overhead of a record, in addition to its bytes.
 const RECORD_OVERHEAD: usize = 96;
 /// The tables of the cluster that updates and queries of owned inodes read.
 const CLUSTER_TABLES: [u8; 5] =
@@ -89,8 +89,8 @@ impl Owned {
         Self { session, grant, first_id: None, inodes: BTreeSet::new(), records: BTreeMap::new(), len: 0 }
     }
 
-    /// Runs an update. `None`: the update needs more than is owned, and nothing has changed. An inode that
-    /// loses its last name is no longer owned.
+    /// Runs an update. Returns `None` and changes nothing if the update needs a record that is not owned. An
+    /// inode that loses its last name is no longer owned.
     pub fn change(&mut self, at: Timestamp, cred: &Cred, update: &Update) -> Option<UpdateResult> {
         let rights = access::rights_of(self, cred).ok()?;
         let caller = Caller { at, session: self.session, request: RequestId(0), cred, rights };
@@ -112,14 +112,14 @@ impl Owned {
         Some(Ok(reply))
     }
 
-    /// Answers a query. `None`: the query needs more than is owned.
+    /// Answers a query. Returns `None` if the query needs a record that is not owned.
     #[must_use]
     pub fn answer(&self, cred: &Cred, query: &Query) -> Option<FsResult<QueryReply>> {
         query.subject().filter(|inode| self.has(*inode))?;
         super::query(self, cred, query).ok()
     }
 
-    /// The owned ones among the inodes that an update needs.
+    /// The owned inodes that an update needs.
     #[must_use]
     pub fn needed_by(&self, update: &Update) -> Vec<InodeId> {
         let mut needed = grants::needed_by(update);

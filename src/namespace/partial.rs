@@ -5,8 +5,8 @@
 //!   client: records ──> Partial ──> the same query over them: the same answer, or "not known here"
 //! ```
 //!
-//! Holds: an answer rests on known records only. If a record is not here, it is unknown, unless it is known
-//! that there is no such record.
+//! Holds: an answer is computed from known records only. A record that is not here is unknown, unless its
+//! absence has been recorded.
 //! Not here: for how long a record stays true (`client::records`).
 
 use std::cell::{Cell, RefCell};
@@ -29,7 +29,7 @@ use crate::types::{
 #[derive(Clone, Debug)]
 struct Known {
     value: Option<Bytes>,
-    /// The state that the record was read from.
+    /// The log index of the state from which the record was read.
     as_of: LogIndex,
 }
 
@@ -43,12 +43,12 @@ pub struct Partial {
     cluster: BTreeMap<Key, Option<Bytes>>,
     /// Bytes of all keys and values.
     len: usize,
-    /// True if the knowledge that an inode does not exist may be kept, too. That is right only for a single
-    /// answer, because the next new inode may get this id.
+    /// True if the absence of an inode may be kept, too. That is correct only for a single answer, because
+    /// the next new inode may get this id.
     keeps_missing: bool,
 }
 
-/// The records on which an answer rests.
+/// The records from which an answer was computed.
 #[derive(Debug, Default)]
 pub struct Footprint {
     /// Inodes whose own records were read.
@@ -59,16 +59,16 @@ pub struct Footprint {
     pub listed: Vec<InodeId>,
 }
 
-/// Which record was missing.
+/// The kind of record that was missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lacking {
-    /// One of an inode.
+    /// A record of an inode.
     Inode,
-    /// One of the cluster: groups of data servers, the format level.
+    /// A record of the cluster: groups of data servers, the format level.
     Cluster,
 }
 
-/// What a record takes in memory beside its bytes.
+/// Memory overhead of a record, in addition to its bytes.
 const RECORD_OVERHEAD: usize = 96;
 
 fn weight(key: &[u8], value: Option<&Bytes>) -> usize {
@@ -113,7 +113,7 @@ impl Partial {
         }
     }
 
-    /// True if an answer of this part tells of a file that another session than `own` has claimed.
+    /// True if `reply` includes a file that a session other than `own` has claimed.
     #[must_use]
     pub fn meets_claim(&self, owned: Option<&Owned>, reply: &FsResult<QueryReply>, own: SessionId) -> bool {
         let Ok(reply) = reply else { return false };
@@ -121,7 +121,7 @@ impl Partial {
             .is_ok_and(|claims| claims.iter().all(|c| c.session == own))
     }
 
-    /// The slot where a name belongs, if the rule for it is known.
+    /// The home slot of a name; none if the hash rule is not known.
     #[must_use]
     pub fn slot(&self, parent: InodeId, name: &Name) -> Option<(InodeId, Cookie)> {
         let rule = hash_rule(&self.reader()).ok()?;
@@ -227,13 +227,13 @@ impl Partial {
         whole.insert(first, joined);
     }
 
-    /// Forgets all that is known of an inode.
+    /// Forgets all records of an inode.
     pub fn forget(&mut self, inode: InodeId) {
         self.whole.remove(&inode);
         keys::of_inode(inode).into_iter().for_each(|range| self.remove(&range));
     }
 
-    /// Forgets all that is known of an inode but for the names in it, which only updates of names change.
+    /// Forgets all records of an inode except its dentries, which only updates of names change.
     pub fn forget_but_names(&mut self, inode: InodeId) {
         let names = keys::dentries(inode);
         if let Some(whole) = self.whole.get_mut(&inode) {
@@ -314,7 +314,7 @@ impl Reader<'_> {
         ViewError { reason: "not known here".into() }
     }
 
-    /// The end of the range known whole in which `key` lies.
+    /// The end of the completely known range that contains `key`.
     fn known_until(&self, inode: InodeId, key: &[u8]) -> Option<&Key> {
         let whole = self.part.whole.get(&inode)?;
         let (start, end) = whole.get(whole.partition_point(|(_, end)| end.as_ref() <= key))?;
@@ -361,7 +361,7 @@ impl View for Reader<'_> {
             let of = if from[0] == keys::DENTRY { &mut footprint.listed } else { &mut footprint.inodes };
             of.push(inode);
         }
-        // Ranges that touch are joined, so nothing is known of what follows this range.
+        // Ranges that touch are joined, so the keys right after this range are unknown.
         let Some(end) = self.known_until(inode, from) else { return Err(self.lacking(Lacking::Inode)) };
         let until = if end.as_ref() < to { end.as_ref() } else { to };
         for (key, known) in self.part.records.range::<[u8], _>((Included(from), Excluded(until))) {
@@ -464,8 +464,8 @@ mod tests {
         }
     }
 
-    /// Applies an update, and checks that [`Touched`] names all that the update changes. Returns the
-    /// [`Touched`], the inodes that it names, and whether the update was done.
+    /// Applies an update, and checks that [`Touched`] lists everything that the update changes. Returns the
+    /// [`Touched`], the inodes that it lists, and whether the update succeeded.
     fn change(bench: &mut Bench, update: &Update) -> (Touched, Vec<InodeId>, bool) {
         let touched = Touched::by(update);
         let mut inodes = touched.inodes.clone();

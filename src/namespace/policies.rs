@@ -1,4 +1,4 @@
-//! Which policy holds for a file or directory.
+//! Finds the policy that applies to a file or directory.
 //!
 //! A directory inherits each value from the nearest directory above that sets it. A file follows the
 //! directory in its field `parent`. That field is [`NO_DIR`] in files from before level 3, and after a change
@@ -16,7 +16,7 @@ use crate::types::{Erasure, InodeId, Layout, Policy, PolicyOf, ROOT_INODE, Stora
 
 /// The `parent` of a file whose directory is not known.
 pub(super) const NO_DIR: InodeId = InodeId(0);
-/// Only a damaged state, in which directories form a circle, has a longer way to the root.
+/// Longest path to the root. Only a damaged state, in which directories form a cycle, has a longer one.
 const DEPTH_MAX: usize = 1 << 24;
 
 impl Record for Policy {
@@ -41,7 +41,7 @@ pub(super) fn own(view: &dyn View, dir: InodeId) -> Result<Policy, ViewError> {
     Ok(read(view, &keys::policy(dir))?.unwrap_or_default())
 }
 
-/// The policy that holds in `dir`; none unless `parent_of` leads from there to the root.
+/// The policy that applies in `dir`; none unless `parent_of` leads from there to the root.
 pub(super) fn walk_up(
     mut dir: InodeId,
     mut parent_of: impl FnMut(InodeId) -> Result<Option<(InodeId, Policy)>, ViewError>,
@@ -93,7 +93,7 @@ impl<'v> Policies<'v> {
         Ok(Self { view, cluster, is_uniform, root: own(view, ROOT_INODE)?, known: BTreeMap::new() })
     }
 
-    /// The policy that holds in `dir`; none if that depends on a directory that is missing.
+    /// The policy that applies in `dir`; none if that depends on a directory that is missing.
     pub(super) fn of_dir(&mut self, dir: InodeId) -> Result<Option<Policy>, ViewError> {
         if self.is_uniform {
             return Ok(Some(self.root));

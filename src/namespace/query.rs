@@ -208,7 +208,7 @@ fn totals(view: &dyn View) -> Step<FsTotals> {
     let superblock = superblock(view)?;
     let nodes: Vec<DataNode> =
         nodes::data_nodes(view)?.into_iter().filter(|n| n.state == NodeState::Up).collect();
-    // While a data server is away, new blocks have one replica less.
+    // While a data server is away, new blocks have one replica fewer.
     let layout = &superblock.layout;
     let (least, most) = (usize::from(layout.durable_min.max(1)), usize::from(layout.replica_count.max(1)));
     let replicas = nodes.len().max(least).min(most);
@@ -220,8 +220,9 @@ fn totals(view: &dyn View) -> Step<FsTotals> {
     })
 }
 
-/// How many bytes fit into data servers that have room for `of` each, if each byte is on `replicas` of them.
-/// As in a group, the replicas are in different failure domains if there are enough domains.
+/// How many bytes fit into `nodes`, if `of` gives the room of each server and each byte is stored on
+/// `replicas` of them. As in a group, the replicas are in different failure domains if there are enough
+/// domains.
 fn room(nodes: &[DataNode], of: impl Fn(&DataNode) -> u64, replicas: usize) -> u64 {
     let mut domains: BTreeMap<&DomainLabel, u64> = BTreeMap::new();
     for node in nodes {

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::{Key, View, ViewError};
 use crate::types::{RecordRange, Records};
 
-/// A view that notes what is read through it.
+/// A view that records every read.
 pub struct Recorder<'v> {
     view: &'v dyn View,
     single: RefCell<BTreeMap<Key, Option<Bytes>>>,
@@ -25,7 +25,7 @@ impl<'v> Recorder<'v> {
         Self { view, single: RefCell::default(), ranges: RefCell::default() }
     }
 
-    /// All that was read.
+    /// The records that were read.
     pub fn finish(self) -> Records {
         let single = self.single.into_inner().into_iter();
         Records {
@@ -63,7 +63,7 @@ impl View for Recorder<'_> {
             flow
         })?;
         let to = match records.last() {
-            // Nothing is known of what follows the record at which the question stopped.
+            // The scan stopped at this record, so the keys after it are unknown.
             Some((last, _)) if is_broken => [&last[..], &[0]].concat().into(),
             _ => Bytes::copy_from_slice(to),
         };

@@ -32,7 +32,7 @@ pub(super) trait Record: Serialize + DeserializeOwned {
         encode(Self::VERSION, self)
     }
 
-    /// The record whose bytes these are.
+    /// Decodes a record from its bytes.
     fn decode(bytes: &[u8]) -> Result<Self, ViewError> {
         decode(Self::VERSION, Self::NAME, bytes)
     }
@@ -95,8 +95,7 @@ pub(super) struct Superblock {
     pub(super) next_inode: InodeId,
     pub(super) next_session: SessionId,
     pub(super) inode_count: u64,
-    /// Bytes that all extents cover, reserved ranges included. A few sparse files can have more than a u64
-    /// counts.
+    /// Bytes that all extents cover, reserved ranges included. A few sparse files can overflow a u64.
     pub(super) used: u128,
     /// Set while the namespace is being restored from a dump and cannot be used. The record has version 2
     /// then.
@@ -153,8 +152,8 @@ impl Record for Superblock {
 }
 
 impl Superblock {
-    /// The superblock, unless a counter is close to its end: no cluster lives that long, so the record is
-    /// damaged.
+    /// The superblock, or an error if a counter is close to overflow: no cluster lives that long, so the
+    /// record is damaged.
     fn checked(self) -> Result<Self, ViewError> {
         const ROOM: u64 = 1 << 32;
         let numbers = [self.epoch.0, self.next_inode.0, self.next_session.0, self.inode_count];
@@ -201,7 +200,7 @@ pub(super) struct Inode {
     pub(super) freeing: bool,
     /// For a file with a claim: its session and its number.
     pub(super) claim: Option<(SessionId, u64)>,
-    /// The session and the number of the grant that the inode bears, unless that grant has ended.
+    /// The session and the number of a grant. It covers the inode unless it has ended.
     pub(super) grant: Option<(SessionId, u64)>,
 }
 
@@ -306,7 +305,7 @@ impl Inode {
         }
     }
 
-    /// The inode whose stored bytes these are.
+    /// Decodes an inode from its stored bytes.
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, ViewError> {
         if bytes.first() != Some(&StoredInodeOwned::VERSION) {
             return Self::decode_without_grant(bytes);
@@ -377,8 +376,8 @@ impl Inode {
         self.kind == FileKind::Dir
     }
 
-    /// Adds `dentries` to the dentries of this directory, and `dirs`, the directories among them, to its
-    /// links.
+    /// Adds `dentries` to the size of this directory, and `dirs` (the subdirectories among them) to its link
+    /// count.
     pub(super) fn count_dentries(&mut self, dentries: i64, dirs: i32) -> Result<(), ViewError> {
         match (self.size.checked_add_signed(dentries), self.nlink.checked_add_signed(dirs)) {
             (Some(size), Some(nlink)) => (self.size, self.nlink) = (size, nlink),
@@ -392,13 +391,13 @@ impl Inode {
         Ok(())
     }
 
-    /// The contents changed at `at`, and with them the attributes.
+    /// Notes that the contents changed at `at`, and with them the attributes.
     pub(super) fn modified(&mut self, at: Timestamp) {
         self.mtime = at;
         self.changed(at);
     }
 
-    /// The attributes changed at `at`.
+    /// Notes that the attributes changed at `at`.
     pub(super) fn changed(&mut self, at: Timestamp) {
         self.ctime = at;
         self.version = Version(self.version.0.wrapping_add(1));
@@ -408,14 +407,14 @@ impl Inode {
 /// A slot of a directory; see `dentry.rs`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Slot {
-    /// Names with this home slot stand at most this many slots further.
+    /// Names with this home slot are stored at most this many slots further on.
     pub(super) chain: u32,
     /// None in a tombstone, which only keeps `chain`.
     pub(super) entry: Option<Entry>,
 }
 
 impl Slot {
-    /// Most slots between a name and its home. Of 2^63 slots, so many in a row are never taken by chance.
+    /// Most slots between a name and its home. Among 2^63 slots, chance never fills so many in a row.
     pub(super) const CHAIN_MAX: u32 = 1 << 16;
 }
 

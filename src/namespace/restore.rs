@@ -1,5 +1,4 @@
-//! What becomes of each record of a dump when a cluster is restored from it, and the history of such
-//! restores.
+//! Decides how each record of a dump is restored, and keeps the history of restores.
 //!
 //! `ops/restore` stores the records; `cli/dump` judges them with the same code before it sends them. Holds:
 //! every record of a dump belongs to a table and a version that this program knows; otherwise the whole dump
@@ -171,7 +170,8 @@ pub(super) enum Fate {
 }
 
 impl Fate {
-    /// Judges a record. If it is accepted, the code that reads its table can read it.
+    /// Validates a record and decides how to restore it. The code that reads its table can decode an accepted
+    /// record.
     pub(super) fn of(key: &[u8], value: &Bytes) -> Result<Self, ViewError> {
         let wrong_key = || corrupt(format!("key {key:02x?} is of no table that this program knows"));
         let one = || keys::first(key).filter(|_| key.len() == 9).ok_or_else(wrong_key);

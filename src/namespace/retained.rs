@@ -1,8 +1,9 @@
 //! Blocks that a rewrite has replaced, and that a dump still needs.
 //!
-//! A dump has the extents of its time. If a rewrite freed their blocks, a restore would lose bytes that
-//! nobody has overwritten. So such a block gets one more reference here, and data servers treat it like any
-//! other. Holds: the last two dumps that were begun keep their blocks, each for [`RETAINED_MS`].
+//! A dump holds the extents as they were when it was taken. If a rewrite freed their blocks, a restore would
+//! lose bytes that nobody has overwritten. So such a block gets one more reference here, and data servers
+//! treat it like any other.
+//! Holds: the last two dumps that were begun keep their blocks, each for [`RETAINED_MS`].
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -20,7 +21,8 @@ const RETAINED_MS: u64 = 8 * 24 * 3_600_000;
 /// Most open sessions that a dump notes. Each costs up to 65 scans in `apply`.
 const SESSIONS_MAX: usize = 1024;
 
-/// When the last two dumps began, and which blocks there were. Two, because the last one may have failed.
+/// When the last two dumps began, and which blocks existed at the last one. Two dumps are kept because the
+/// last one may have failed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Dumps {
     pub(super) last: Timestamp,
@@ -56,7 +58,7 @@ impl Dumps {
     pub(super) fn need(&self, file: &Inode, id: BlockId, now: Timestamp) -> bool {
         let is_older = id.session < self.next_session
             && self.next_indexes.get(&id.session).is_none_or(|next| id.index < *next);
-        // The state is copied a moment after the note, so a dump may also have a newer block of this file.
+        // The state is copied a moment after `note_dump`, so a dump may also have a newer block of this file.
         let is_unchanged = file.mtime.min(file.ctime).max(file.btime) <= self.last;
         (is_older || is_unchanged) && now < self.last.plus_millis(RETAINED_MS)
     }
@@ -132,7 +134,7 @@ pub(super) fn oldest(
     Ok(found)
 }
 
-/// Takes the reference for dumps from some of the blocks that were retained before `until`.
+/// Removes the reference for dumps from some of the blocks that were retained before `until`.
 pub(super) fn release(records: &Overlay<'_>, until: Timestamp) -> Result<(), ViewError> {
     for (key, block) in oldest(records, until, RewriteStep::ITEMS_MAX)? {
         records.delete(&key)?;
@@ -150,7 +152,7 @@ pub fn retains_blocks(view: &dyn View) -> Result<bool, ViewError> {
     Ok(!oldest(view, Timestamp(i64::MAX), 1)?.is_empty())
 }
 
-/// The step that frees retained blocks, if no dump needs some of them at `now`.
+/// The step that frees retained blocks; none unless some retained block is needed by no dump at `now`.
 ///
 /// # Errors
 /// When the view cannot be read.

@@ -1,4 +1,4 @@
-//! What an update may change, as far as the update itself says.
+//! The inodes and names that an update may change, as far as the update itself shows.
 //!
 //! Before the leader proposes an update, it recalls from other clients the records that the update touches
 //! (`meta::recalls`). The client that sends the update answers nothing from these records until the reply has
@@ -23,7 +23,7 @@ pub struct Touched {
 }
 
 impl Touched {
-    /// What `update` may change.
+    /// The inodes and names that `update` may change.
     #[must_use]
     pub fn by(update: &Update) -> Self {
         let (names, targets) = match update {
@@ -69,7 +69,7 @@ impl Touched {
         }
         let rule = match hash_rule(view) {
             Ok(rule) => rule,
-            // Nothing is founded, so no name leads anywhere.
+            // The cluster is not founded yet, so no name exists.
             Err(Stop::Fs(_)) => return Ok(Vec::new()),
             Err(Stop::View(e)) => return Err(e),
         };

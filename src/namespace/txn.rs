@@ -176,11 +176,11 @@ struct CachedSuperblock {
     now: Option<Superblock>,
 }
 
-/// What is known of a session besides its stored records; see `ops/session.rs`.
+/// Cached facts about a session, in addition to its stored records; see `ops/session.rs`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Announced {
-    /// The lowest request id that the session has not announced as answered, as its requests from
-    /// `scanned_from` on say.
+    /// The lowest request id that the session has not announced as answered, according to its requests from
+    /// `scanned_from` on.
     pub(super) lowest: RequestId,
     pub(super) scanned_from: RequestId,
     /// No request above this id has a reply.
@@ -189,9 +189,8 @@ pub(super) struct Announced {
     pub(super) oldest: RequestId,
 }
 
-/// What earlier runs learnt about sessions, so that later runs need not look it up again. It only saves time:
-/// a run without it gives the same replies and changes. It belongs to the state that the last run produced
-/// and is wrong for any other state.
+/// A cache of the facts that earlier runs learnt about sessions. It only saves time: a run without it gives
+/// the same replies and changes. It is valid only for the state that the last run produced.
 #[derive(Clone, Debug, Default)]
 pub struct Memo {
     pub(super) announced: BTreeMap<SessionId, Announced>,
@@ -211,7 +210,7 @@ impl<'v> Txn<'v> {
         Self::knowing(view, Memo::default())
     }
 
-    /// As [`Txn::new`], with what earlier runs learnt on the way to the state of `view`.
+    /// As [`Txn::new`], with the memo of the runs that produced the state of `view`.
     pub fn knowing(view: &'v dyn View, memo: Memo) -> Self {
         Self {
             records: Overlay { view, records: RefCell::default(), counts_blocks: true },

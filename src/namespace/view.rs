@@ -1,4 +1,4 @@
-//! What `apply` and queries read, and what `apply` returns: bytes under ordered keys.
+//! The input of `apply` and of queries, and the output of `apply`: bytes under ordered keys.
 //!
 //! Implemented by `meta/state` over memory and sled, and by a `BTreeMap` in tests. Holds: a view does not
 //! change while one query or one run of commands reads it. Keys are made in `keys.rs`, most records in
@@ -54,7 +54,7 @@ pub struct Change {
 /// The changes of a run of commands, in key order: one [`Change`] for each key whose value differs.
 pub type ChangeSet = Vec<Change>;
 
-/// The stored state contradicts itself, which is as bad as a disk that cannot be read.
+/// The error for a stored state that contradicts itself, which is as bad as a disk that cannot be read.
 pub(super) fn corrupt(reason: String) -> ViewError {
     ViewError { reason }
 }

@@ -95,7 +95,7 @@ fn set_default(
             return Err(FsError::NoSpace.into());
         }
         (Some(_), false) => inode.xattr_count + 1,
-        // A list that is not counted is damage, which `check` reports.
+        // If the count is 0 although a list exists, the state is damaged; `check` reports that.
         (None, true) => inode.xattr_count.saturating_sub(1),
         _ => inode.xattr_count,
     };
@@ -122,8 +122,8 @@ pub(super) fn get(view: &dyn View, id: InodeId, inode: &Inode, which: Which) -> 
     Ok(list.ok_or(FsError::NoXattr)?.encode())
 }
 
-/// Gives a new inode what it inherits from the default list of its directory: permission bits, an access list
-/// and, for a subdirectory, the default list itself. The umask does not count then.
+/// Applies the default list of a directory to a new inode in it. The inode inherits permission bits, an
+/// access list and, if it is a subdirectory, the default list itself. The umask is ignored then.
 pub(super) fn inherit(inode: &mut Inode, default: Acl, txn: &Txn<'_>, id: InodeId) {
     if inode.is_dir() {
         txn.records.put_bytes_fresh(&keys::xattr(id, acl::DEFAULT), xattr::record_of(&default.encode()));

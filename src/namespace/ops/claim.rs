@@ -1,7 +1,7 @@
-//! Claims on files: they begin, they end, and they keep the updates of other sessions out.
+//! Begins and ends claims on files, and refuses updates of a claimed file from other sessions.
 //!
-//! Holds: a file has at most one claim; a claim changes no attribute. A claim outlives its session in the
-//! record: the leader ends such a claim when another session meets it.
+//! Holds: a file has at most one claim; a claim changes no attribute. A claim stays in the record after its
+//! session has ended: the leader ends such a claim when another session needs the file.
 //! Not here: asking a client to end its claim (`meta::claims`).
 
 use super::super::command::Caller;
@@ -23,7 +23,7 @@ pub fn claim_on(view: &dyn View, inode: InodeId) -> Result<Option<Claim>, ViewEr
     Ok(Inode::decode(&record)?.claim.map(|(session, number)| Claim { session, number, inode }))
 }
 
-/// The claims on the files whose attributes or contents an answer tells.
+/// The claims on the files whose attributes or contents are in `reply`.
 ///
 /// # Errors
 /// When the view cannot be read.
@@ -33,7 +33,7 @@ pub fn claims_in(view: &dyn View, reply: &QueryReply) -> Result<Vec<Claim>, View
 }
 
 /// Refuses an update of a file that another session has claimed. The refusal must not be remembered, because
-/// the update comes again.
+/// the update will be tried again.
 pub(crate) fn admit(txn: &mut Txn<'_>, session: SessionId, update: &Update) -> Step<()> {
     let Some(inode) = update.subject() else { return Ok(()) };
     match txn.any_inode(inode)?.and_then(|inode| inode.claim) {
@@ -65,7 +65,7 @@ pub(crate) fn make(
     Ok(reply)
 }
 
-/// Ends those of `claims` that still stand.
+/// Ends those of `claims` that have not ended yet.
 pub(crate) fn end(txn: &mut Txn<'_>, claims: &[Claim]) -> Step<UpdateReply> {
     for Claim { session, number, inode } in claims {
         if txn.any_inode(*inode)?.is_some_and(|inode| inode.claim == Some((*session, *number))) {

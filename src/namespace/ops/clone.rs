@@ -1,8 +1,8 @@
 //! Gives a range of a file the contents of another range: references to its blocks, copies of its inline
 //! bytes.
 //!
-//! Done through handles, like a publish. A command clones from the front as far as its bound of extents
-//! allows, and says how far it came. Holes are cloned as holes.
+//! A clone goes through handles, like a publish. A command clones from the start of the range until it
+//! reaches its limit of extents, and reports how far it got. Holes are cloned as holes.
 
 use super::super::command::Caller;
 use super::super::extents::{self, Edit, SIZE_MAX};

@@ -1,7 +1,7 @@
 //! Grants: a session takes inodes, and from then on only its batches change them.
 //!
-//! Holds: an inode bears at most one grant, and neither the root nor an orphan bears one. A batch changes
-//! only inodes of its grant; every other update, also one of the owner, changes none of them.
+//! Holds: an inode is covered by at most one grant, and the root and orphans by none. A batch changes only
+//! inodes of its grant. No other update changes them, not even an update from the owner.
 //! Not here: asking an owner to release an inode (`meta::claims`). (Decision 0031.)
 
 use super::super::command::Caller;
@@ -20,7 +20,7 @@ const NAMES_MAX: u64 = 32_768;
 /// Carries out an ordinary update.
 pub(crate) type Run = fn(&mut Txn<'_>, &Caller<'_>, &Update) -> Step<UpdateReply>;
 
-/// The grant that an inode bears: its session and its number.
+/// The session and the number of the grant that covers an inode.
 pub(crate) fn standing(txn: &mut Txn<'_>, id: InodeId) -> Result<Option<(SessionId, u64)>, ViewError> {
     match txn.any_inode(id)?.map(|inode| inode.grant) {
         None => grants::reserving(&txn.records, id),
@@ -158,7 +158,7 @@ fn replay(
             Logged::Release(_) => {}
             Logged::Abandon => return Ok(false),
             Logged::End => {
-                // No program has seen any of the unused ids, so other inodes may get them.
+                // No program has seen any of the unused ids, so they may be given out again.
                 let next = &mut txn.founded()?.next_inode;
                 if next.0 == grant.ids.end {
                     *next = InodeId(grant.ids.start);

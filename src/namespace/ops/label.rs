@@ -1,4 +1,4 @@
-//! The label of the cluster: what people call it.
+//! The label of the cluster: its name for people.
 
 use super::super::command::Caller;
 use super::super::records::{Label, Record, read};

@@ -11,7 +11,7 @@ pub(crate) fn lock(txn: &mut Txn<'_>, caller: &Caller<'_>, lock: &Lock) -> Step<
     let wanted = locks::wanted(caller.session, lock)?;
     let locker = wanted.locker();
     let mut table = Table::load(&txn.records, lock.inode)?;
-    // A lock inside another one splits it in three.
+    // Leave room for two more records: a lock inside another one splits that one in three.
     if table.len() + 2 > LOCKS_MAX || !table.has_room(&txn.records, caller.session)? {
         return Err(FsError::TooManyLocks.into());
     }
@@ -64,7 +64,7 @@ pub(crate) fn unlock(txn: &mut Txn<'_>, caller: &Caller<'_>, unlock: &Unlock) ->
     Ok(UpdateReply::Done)
 }
 
-/// Done if the request waited; Locked if it does not wait any more.
+/// Cancels a waiting request. Answers `Done` if the request was waiting, and `Locked` if it no longer waits.
 pub(crate) fn cancel(txn: &mut Txn<'_>, caller: &Caller<'_>, cancel: &CancelLock) -> Step<UpdateReply> {
     let mut table = Table::load(&txn.records, cancel.inode)?;
     if !table.cancel(caller.session, cancel.request) {

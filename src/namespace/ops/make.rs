@@ -71,9 +71,9 @@ pub(crate) fn make(txn: &mut Txn<'_>, caller: &Caller<'_>, make: &MakeNode) -> S
     Ok(UpdateReply::Made { attr, created: true })
 }
 
-/// The id and the inode for something new in the directory `parent_id`: with its first link, with the group
-/// and the permissions that it inherits, and without content. No error may be answered after this, because
-/// the inherited default list is stored already.
+/// The id and the record of a new inode in the directory `parent_id`. The inode has one link, the inherited
+/// group and permissions, and no content. The caller must not answer an error after this call, because the
+/// inherited default list is stored already.
 pub(super) fn born(
     txn: &mut Txn<'_>,
     caller: &Caller<'_>,

@@ -88,7 +88,8 @@ pub(crate) fn put_meta(txn: &mut Txn<'_>, meta: &MetaNode) -> Step<UpdateReply> 
     Ok(UpdateReply::Done)
 }
 
-/// Its name may be used again. Its id may not, and consensus makes sure of that.
+/// Removes a metadata server from the map. Its name may be used again; consensus prevents the reuse of its
+/// id.
 pub(crate) fn remove_meta(txn: &mut Txn<'_>, node: NodeId) -> Step<UpdateReply> {
     let key = keys::meta_node(node);
     if txn.records.get(&key)?.is_some() {

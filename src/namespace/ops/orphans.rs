@@ -6,8 +6,8 @@ use super::super::txn::Step;
 use super::super::{Op, Txn, ViewError, keys};
 use crate::types::{InodeId, UpdateReply};
 
-/// Frees as much as one command may: the extents first, then the inode and its other records. An orphan that
-/// is not finished is marked, and nobody can use it any more.
+/// Frees as much as one command may: the extents first, then the inode and its other records. A partly freed
+/// orphan is marked, and nobody can use it any more.
 pub(crate) fn free(txn: &mut Txn<'_>, inodes: &[InodeId]) -> Step<UpdateReply> {
     let mut budget = Op::FREE_EXTENTS_MAX;
     for id in inodes {

@@ -48,7 +48,7 @@ pub(crate) fn range(txn: &mut Txn<'_>, caller: &Caller<'_>, range: &RangeChange)
             edit.shift(end, offset)?;
         }
         FallocateMode::Insert => {
-            // Ranges reserved beyond the end would be moved past the largest size.
+            // Drop reservations beyond the end first: the shift could move them past the largest file size.
             edit.cut(inode.size, u64::MAX)?;
             edit.split(offset)?;
             edit.shift(offset, end)?;

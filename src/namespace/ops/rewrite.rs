@@ -1,4 +1,5 @@
-//! Steps of the rewriter: set a policy, swap a new block into files, give files a directory.
+//! Steps of the rewriter: set a policy, swap a new block into files, assign files to the directory whose
+//! policy they follow.
 //!
 //! Holds: no step changes the contents or an attribute of a file, not even its version. So a swap need not
 //! wait for a claim, and a writer does not notice it. Not here: which step is right (`rewrite`).
@@ -113,7 +114,7 @@ fn swap(txn: &mut Txn<'_>, at: Timestamp, named: BlockRef, pieces: &[SwapPiece])
     Ok(())
 }
 
-/// What the file has now in the range of `extent`; none unless one extent covers the whole range.
+/// The current contents of the file in the range of `extent`; none unless one extent covers the whole range.
 pub(crate) fn range_now(
     view: &dyn View,
     inode: InodeId,
@@ -168,7 +169,8 @@ pub(super) fn parent_after_move(txn: &Txn<'_>, inode: &Inode, dir: InodeId) -> R
     if has_one_name || inode.parent == dir { parent_in(txn, inode.kind, dir) } else { Ok(NO_DIR) }
 }
 
-/// Lets the file under a dentry follow the policy of `dir`, if that is safer than the one it follows.
+/// Makes the file under a dentry follow the policy of `dir`, if that policy is safer than the file's current
+/// one.
 fn adopt(txn: &mut Txn<'_>, dir: InodeId, cookie: Cookie) -> Result<(), ViewError> {
     let entry = read::<Slot>(&txn.records, &keys::dentry(dir, cookie))?.and_then(|slot| slot.entry);
     let Some(entry) = entry.filter(|entry| entry.kind == FileKind::File) else { return Ok(()) };

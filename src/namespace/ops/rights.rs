@@ -44,7 +44,7 @@ pub(crate) fn step(txn: &mut Txn<'_>, at: Timestamp, step: &RightsStep) -> Step<
     Ok(UpdateReply::Done)
 }
 
-/// The signing keys; none before a server with a key has led.
+/// The signing keys; none until a server with a key has been the leader.
 ///
 /// # Errors
 /// When the view cannot be read.
@@ -73,7 +73,7 @@ pub fn revoked_keys(view: &dyn View) -> Result<Vec<KeySerial>, ViewError> {
     Ok(serials)
 }
 
-/// Who opened a session.
+/// The kind of client that opened a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Opener {
     /// A client without a key.
@@ -83,8 +83,9 @@ pub enum Opener {
 }
 
 impl Opener {
-    /// The label for a session that the holder of a key opens. The server puts the serial first, so the
-    /// client cannot state another one; and the record of a session is the same at every format level.
+    /// The label for a session that the holder of a key opens. The server puts the key's serial first, so
+    /// that the client cannot claim another serial. With the serial in the label, the record of a session is
+    /// the same at every format level.
     #[must_use]
     pub fn label(serial: KeySerial, stated: &str) -> String {
         let mut label = format!("key {serial}: {stated}");
@@ -92,7 +93,7 @@ impl Opener {
         label
     }
 
-    /// Who opened `session`; none if it is not open.
+    /// The opener of `session`; none if the session is not open.
     ///
     /// # Errors
     /// When the view cannot be read.

@@ -24,17 +24,17 @@ use crate::types::{FsError, OpenSession, RequestId, SessionId, Timestamp, Update
 
 /// Most replies remembered for a session: a client with more unanswered requests must wait.
 const REPLIES_MAX: u64 = 4096;
-/// Replies that gather before they are pruned: the session's record is written once in 16 commands. The
-/// sooner replies are pruned, the fewer of them reach the database.
+/// Replies are pruned in batches of this size, so that the session's record is written only once in 16
+/// commands. The sooner replies are pruned, the fewer of them reach the database.
 const PRUNE_BATCH: u64 = 16;
 /// Up to this many ids are deleted one by one, which is cheaper than a scan for the ids that have a reply.
 const PRUNE_SINGLY_MAX: u64 = 4 * PRUNE_BATCH;
 /// Most replies that a session can have: the unanswered ones, and those that are not pruned yet.
 pub(crate) const KEPT_MAX: u64 = REPLIES_MAX + PRUNE_BATCH;
-/// Shortest ttl, in milliseconds. Keep-alives every quarter of it are no burden, even from thousands of
-/// sessions.
+/// Shortest ttl, in milliseconds. Keep-alives at a quarter of this interval are no burden, even from
+/// thousands of sessions.
 const TTL_MS_MIN: u32 = 1_000;
-/// Longest ttl, in milliseconds: this long the handles of a dead client can keep orphans.
+/// Longest ttl, in milliseconds: the handles of a dead client can keep orphans alive for this long.
 const TTL_MS_MAX: u32 = 600_000;
 /// Longest label, in bytes.
 pub(super) const LABEL_LEN_MAX: usize = 128;
@@ -88,8 +88,9 @@ pub(crate) fn admit(
     if request < announced(txn, session, request, oldest)?.max(lowest) {
         return Err(FsError::ReplyForgotten.into());
     }
-    // A server may know of more announcements than its state holds, which depends on how it cuts the log into
-    // runs. So the window is counted from what is the same on every voter: the record and the command itself.
+    // A server may know of more announcements than its state holds, depending on how it cuts the log into
+    // runs. So compute the window only from inputs that are the same on every voter: the record and the
+    // command itself.
     if request.0 - oldest.max(lowest).0 >= REPLIES_MAX {
         return Err(FsError::TooManyInFlight.into());
     }
@@ -98,7 +99,8 @@ pub(crate) fn admit(
 
 /// The lowest request id that the session has not announced as answered, for a `request` that has no reply.
 ///
-/// The result shows exactly whether `request` is below that id, but it may be higher than the state shows.
+/// A comparison of `request` with the result is exact, but the result may be higher than the stored state
+/// shows.
 fn announced(
     txn: &mut Txn<'_>,
     session: SessionId,

@@ -69,7 +69,7 @@ fn check_size(inode: &Inode, cred: &Cred, size: u64, by_handle: bool) -> Result<
     if size > SIZE_MAX { Err(FsError::TooBig) } else { Ok(()) }
 }
 
-/// Root may set any owner and group. The owner of a file may only choose a group of its own.
+/// Root may set any owner and group. The owner of a file may only choose one of the owner's own groups.
 fn check_owner(inode: &Inode, cred: &Cred, uid: Option<u32>, gid: Option<u32>) -> Result<(), FsError> {
     // -1 means "unchanged" to chown(2), so it cannot be an owner or a group.
     if uid == Some(u32::MAX) || gid == Some(u32::MAX) {
@@ -81,7 +81,7 @@ fn check_owner(inode: &Inode, cred: &Cred, uid: Option<u32>, gid: Option<u32>) -
     if cred.is_root() || (may_uid && may_gid) { Ok(()) } else { Err(FsError::NotOwner) }
 }
 
-/// Write permission is enough to set both times to now, as `touch` does. Other times are for the owner.
+/// Write permission is enough to set both times to now, as `touch` does. Only the owner may set other times.
 fn check_times(
     inode: &Inode,
     cred: &Cred,

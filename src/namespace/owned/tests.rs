@@ -1,4 +1,4 @@
-//! The records of an owner against those of the cluster.
+//! Compares the records of an owner with those of the cluster.
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};

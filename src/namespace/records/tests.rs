@@ -136,7 +136,7 @@ fn record_bytes_are_frozen() {
     assert_eq!(hex(&Healthy::encode(&[GroupId(1), GroupId(258)])), "010000000100000102");
 }
 
-/// A count that would pass its end means damage: it is an error and neither wraps round nor panics.
+/// A count that would overflow or underflow means damage: it gives an error, and neither wraps nor panics.
 #[test]
 fn counts_do_not_pass_their_ends() {
     let mut dir = Inode { nlink: 2, ..sample_inode(FileKind::Dir) };

@@ -19,10 +19,11 @@ use crate::types::{BlockId, ExtentSource, InodeId, Timestamp};
 
 /// Extents that are counted in one call.
 const PAGE: usize = 256;
-/// Most extents of a window: twice what writes of 4 KiB can make. A window with more is judged in parts.
+/// Most extents of a window: twice as many as writes of 4 KiB can make. A window with more is judged in
+/// parts.
 const WINDOW_EXTENTS_MAX: usize = 2048;
 
-/// What the file uses of a block with several references.
+/// The file's use of a block that has several references.
 #[derive(Debug)]
 struct Uses {
     refs: u64,
@@ -33,7 +34,7 @@ struct Uses {
     is_private: bool,
 }
 
-/// The first look at an inode.
+/// The result of the first look at an inode.
 #[derive(Debug)]
 pub enum Looked {
     /// It has nothing that could be rewritten.
@@ -44,7 +45,7 @@ pub enum Looked {
     File(FileScan),
 }
 
-/// What one window of a file needs.
+/// The work that one window of a file needs.
 #[derive(Debug, Default)]
 pub struct Window {
     /// The block to write, if any.
@@ -60,7 +61,7 @@ pub struct FileScan {
     target: Target,
     clone_count: u64,
     blocks: BTreeMap<BlockId, Uses>,
-    /// Where counting goes on; none after the first pass.
+    /// The offset at which counting continues; none after the first pass.
     counted: Option<u64>,
     /// Where the next window begins.
     pub offset: u64,
@@ -144,7 +145,7 @@ impl FileScan {
         let (mut private, mut shared) = (Vec::new(), Vec::new());
         for extent in there.into_iter().filter(|extent| extent.source != ExtentSource::Zero) {
             match block_of(&extent).and_then(|block| Some((*block, self.blocks.get(&block.id)?))) {
-                // The window before has reported this extent.
+                // The previous window has reported this extent.
                 Some((_, uses)) if !uses.is_private && extent.offset < start => {}
                 Some((block, uses)) if !uses.is_private => {
                     let is_suspect = target.flaw(&block, uses.live).is_some();

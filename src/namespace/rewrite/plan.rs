@@ -50,7 +50,8 @@ impl Rewrite {
         }
         let mut routes = Routes::new(view);
         for part in &mut self.parts {
-            // The plan for a shared block has no counts yet: its references have shown that no clone came.
+            // The plan for a shared block has no clone counts yet. The check of its references above has
+            // shown that no clone was made.
             let count = clone_count(view, part.inode)?;
             if std::mem::replace(&mut part.clone_count, count) != count && self.shared.is_none() {
                 return Ok(None);

@@ -1,7 +1,7 @@
-//! What is worth a rewrite.
+//! The rules that decide which bytes are worth a rewrite.
 //!
-//! A file is judged in *windows*: aligned ranges of one block length. Holds: the result of a rewrite breaks
-//! no rule, and crosses no border of a window, so rewrites come to an end.
+//! A file is judged in *windows*: aligned ranges of one block length.
+//! Holds: the result of a rewrite breaks no rule, and crosses no window boundary, so rewriting terminates.
 
 use super::super::policies::losses_max;
 use super::super::records::Inode;
@@ -11,7 +11,7 @@ use crate::types::{BlockRef, Erasure, Extent, ExtentSource, Layout, Policy, Stor
 const SAVED_MIN: u64 = 8;
 /// Most bytes that folding copies for each saved extent. Longer extents are read nearly as fast as blocks.
 const COPIED_PER_SAVED_MAX: u64 = 128 << 10;
-/// From this many inline bytes on, a window moves them into a block, even if holes lie between them.
+/// A window with at least this many inline bytes moves them into a block, even if holes lie between them.
 const INLINE_MIN: u64 = 64 << 10;
 /// Smaller files are not coded: each shard is a file, and takes whole pages of a disk.
 const CODED_LEN_MIN: u64 = 64 << 10;
@@ -34,7 +34,8 @@ pub enum Reason {
 pub(super) struct Target {
     /// The class of rewritten blocks.
     pub(super) class: StorageClass,
-    /// Blocks of this class stay too: a write to a cold file does not decode the rest of it.
+    /// Blocks of this class are accepted too, so that a write to a cold file does not decode the rest of the
+    /// file.
     also: StorageClass,
     pub(super) block_len: u32,
     /// An operator has chosen the length of blocks.
@@ -58,7 +59,8 @@ impl Target {
         Self { class, also, block_len, is_len_chosen: policy.block_len.is_some(), cold_at, cluster }
     }
 
-    /// A block of several files follows the highest rank: the safest class, and replicas before a code.
+    /// Orders targets: the safest class ranks highest, and replicas rank above a code. A block of several
+    /// files follows the target with the highest rank.
     pub(super) fn rank(&self) -> impl Ord + use<> {
         let losses = |class| losses_max(class, self.cluster);
         (
@@ -70,7 +72,8 @@ impl Target {
         )
     }
 
-    /// What is wrong with a block of which `live` bytes are in use, apart from its length.
+    /// The reason to rewrite a block of which `live` bytes are in use. The length of the block is not checked
+    /// here.
     pub(super) fn flaw(&self, block: &BlockRef, live: u64) -> Option<Reason> {
         if ![self.class, self.also].contains(&block.group.class()) {
             return Some(Reason::Class);

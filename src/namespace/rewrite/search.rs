@@ -1,4 +1,4 @@
-//! Which files to look at: those that have changed, or all of them, page by page.
+//! Finds the files to scan: those that have changed, or all of them, page by page.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -18,12 +18,12 @@ const CHANGED_MAX: usize = 100_000;
 /// A directory, and a position in it.
 type Dentry = (InodeId, Cookie);
 
-/// What the changes of the state mean for the rewriter.
+/// The changes of the state that matter to the rewriter.
 #[derive(Debug, Default)]
 pub struct Changed {
     /// Set by the caller. Without policies, moves and times do not matter, and no inode is decoded.
     pub has_policies: bool,
-    /// Files with other extents, another directory or another mtime.
+    /// Files whose extents, directory or mtime have changed.
     pub files: BTreeSet<InodeId>,
     /// Files that have lost their directory, or whose names have changed while they had none.
     pub relinked: BTreeSet<InodeId>,

@@ -54,7 +54,7 @@ impl SharedBlocks {
         if self.room == 0 {
             let (last, uses) = self.open.pop_last()?;
             self.room += uses.len();
-            // A block that fills all the room by itself is left as it is.
+            // Skip a block whose references alone exceed the limit.
             let next = BlockId { index: last.index.saturating_add(1), ..last };
             if self.open.is_empty() && last == id {
                 self.from = Some(next);
