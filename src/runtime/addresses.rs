@@ -1,7 +1,7 @@
 //! Chooses among the addresses of a name: the first that answers.
 //!
-//! An address may never answer (a firewall, a route that leads nowhere) while the next one answers at once.
-//! So the addresses race, each with a head start over the next one (RFC 8305).
+//! An address may never answer (a firewall, a dead route) while the next one answers at once. So the
+//! addresses are tried in parallel, each with a head start over the next one (RFC 8305).
 
 use std::future::Future;
 use std::io;
@@ -42,8 +42,8 @@ pub async fn connect_any<T, F: Future<Output = io::Result<T>>>(
     }
 }
 
-/// Alternates between IPv6 and IPv4, beginning with the kind of the first address: often all addresses of one
-/// kind are silent.
+/// Alternates between IPv6 and IPv4, beginning with the family of the first address: often no address of one
+/// family answers.
 fn in_turns(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let is_v6 = addresses.first().is_some_and(SocketAddr::is_ipv6);
     let (mut same, mut other): (Vec<_>, Vec<_>) = addresses.into_iter().partition(|a| a.is_ipv6() == is_v6);

@@ -3,10 +3,10 @@
 //! `net` receives blocks into them; the block store and the command line read files into them. The system
 //! zeroes each page of new memory at its first use, which for blocks costs as much as copying them (decision
 //! 0012). So a dropped buffer is kept for the next request.
-//! Holds: at most [`KEPT_MAX`] unused bytes are kept, and whenever a buffer is dropped those unused for
-//! longer than [`IDLE_MAX`] are freed; [`Buffer::freeze`] gives out only the bytes that the owner has filled;
-//! huge pages are asked for only where a whole one fits into the buffer, so that no buffer takes more memory
-//! than its length.
+//! Holds: at most [`KEPT_MAX`] unused bytes are kept; each drop of a buffer frees the buffers that were
+//! unused for longer than [`IDLE_MAX`]; [`Buffer::freeze`] gives out only the bytes that the owner has
+//! filled; huge pages are requested only where a whole one fits into the buffer, so that no buffer takes more
+//! memory than its length.
 //! Not here: a limit for buffers in use. Their users set it: requests in flight, the memory budget of a
 //! client.
 
@@ -30,8 +30,8 @@ const IDLE_MAX: Duration = Duration::from_secs(10);
 const ALIGN: usize = 4096;
 /// A huge page on most processors. On others asking for huge pages has no effect and does no harm.
 const HUGE: usize = 2 << 20;
-/// Where in a page of memory a received block begins that is going to be stored: its file begins with a head
-/// of this length, and so the whole pages of the file are whole pages of memory.
+/// Offset within a memory page at which a block is received if it is going to be stored. The block's file
+/// begins with a head of this length, so the pages of the file line up with the pages of memory.
 pub const HEAD_ROOM: usize = 512;
 /// Lengths are rounded up to a multiple of this, so that a kept buffer fits the next request.
 const STEP: usize = 256 << 10;
@@ -47,15 +47,16 @@ struct Kept {
 }
 
 impl Kept {
-    /// The memory of exactly this length that was kept last: part of it is probably still in the processor's
-    /// cache.
+    /// Takes the most recently kept memory of exactly this length: part of it is probably still in the
+    /// processor's cache.
     fn take(&mut self, len: usize) -> Option<Memory> {
         let at = self.unused.iter().rposition(|(memory, _)| memory.len() == len)?;
         self.byte_count -= len;
         Some(self.unused.remove(at).0)
     }
 
-    /// Keeps `memory`. Returns what is too much or too old, so that the caller can free it outside the lock.
+    /// Keeps `memory`. Returns the buffers that exceed the limit or are too old, so that the caller can free
+    /// them outside the lock.
     fn keep(&mut self, memory: Memory, at: Instant) -> Vec<(Memory, Instant)> {
         self.byte_count += memory.len();
         self.unused.push((memory, at));
@@ -76,7 +77,7 @@ impl Kept {
 enum Memory {
     /// From the allocator.
     Heap(Vec<u8>),
-    /// `len` bytes from `begin` on, where a huge page begins.
+    /// `len` bytes from `begin` on; `begin` is aligned to a huge page.
     Huge { map: MmapMut, begin: usize, len: usize },
 }
 

@@ -1,9 +1,9 @@
 //! Decides which failures of a repeated attempt are logged.
 //!
-//! Each task that retries holds one [`Failures`] for what it tries. Holds: the log says when the failures
-//! begin, when their reason changes and when they are over. In between it only gets reminders with a count,
-//! less and less often. So the log grows by a few lines a day, however long a server is away and however
-//! often it is tried.
+//! Each task that retries holds one [`Failures`] for the operation that it retries.
+//! Holds: the log says when the failures begin, when their reason changes and when they are over. In between
+//! it only gets reminders with a count, less and less often. So the log grows by a few lines a day, however
+//! long a server is away and however often it is tried.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -16,8 +16,8 @@ use super::{Instant, now};
 const REMINDER_MIN: Duration = Duration::from_secs(60);
 /// Longest time between two reminders.
 const REMINDER_MAX: Duration = Duration::from_secs(3600);
-/// New reasons that may be logged in quick succession. After that only one in [`CHANGE_PERIOD`] is logged:
-/// something may fail and succeed in turns, or name another file each time.
+/// Most new reasons that are logged in quick succession. After that only one in [`CHANGE_PERIOD`] is logged,
+/// because an operation may fail and succeed in turns, or name another file each time.
 const CHANGES_MAX: u32 = 8;
 /// How long it takes until one more new reason may be logged.
 const CHANGE_PERIOD: Duration = Duration::from_secs(300);

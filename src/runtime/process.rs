@@ -2,8 +2,8 @@
 
 use std::io;
 
-/// Resident memory of this process, in bytes. 0 if the system does not tell, and in a simulation, whose runs
-/// have to be equal.
+/// Resident memory of this process, in bytes. 0 if the system does not report it, and in a simulation, whose
+/// runs must be reproducible.
 #[must_use]
 pub fn resident_bytes() -> u64 {
     #[cfg(feature = "simulation")]
@@ -15,7 +15,7 @@ pub fn resident_bytes() -> u64 {
     pages.unwrap_or(0).saturating_mul(rustix::param::page_size() as u64)
 }
 
-/// Adds the address to the error `e` of a failed listen, and what to do about it.
+/// Adds the address and a hint to the error `e` of a failed listen.
 #[must_use]
 pub fn cannot_listen(address: impl std::fmt::Display, e: &io::Error) -> io::Error {
     let hint = match e.kind() {
@@ -39,8 +39,8 @@ pub fn umask() -> u32 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let listed =
         status.lines().find_map(|line| u32::from_str_radix(line.strip_prefix("Umask:")?.trim(), 8).ok());
-    // Without /proc, only setting a umask returns the old one. The interim value 0o077 keeps a file private
-    // that another thread makes meanwhile.
+    // Without /proc, the only way to read the umask is to set it. The interim value 0o077 keeps a file
+    // private if another thread makes one meanwhile.
     listed.unwrap_or_else(|| {
         let old = rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
         rustix::process::umask(old);

@@ -1,6 +1,6 @@
 //! One answer for all callers that ask at about the same time.
 //!
-//! Some facts about a moment (how far a log goes, who leads) can be asked for once and given to many callers.
+//! Some facts (how far a log goes, which server leads) can be fetched once and given to many callers.
 //! Holds: a caller gets the answer of a round that began *after* its own call, never of a round that was
 //! already under way: only the later round proves something about the time after the call began (the
 //! read-index method, Ongaro's thesis, 6.4). A caller that goes away costs the others at most a new round.
@@ -16,7 +16,7 @@ use super::{spawn, yield_now};
 
 /// Callers that share rounds. Clones share them too.
 ///
-/// A caller that finds no other one asks in its own task. All others are served by separate tasks, so a
+/// A caller that is alone runs the round in its own task. All others are served by separate tasks, so a
 /// caller that is dropped, or not polled for a while, keeps no other caller waiting.
 pub struct Rounds<T> {
     state: Arc<Mutex<RoundState<T>>>,
@@ -55,7 +55,7 @@ impl<T: Clone + Send + 'static> Rounds<T> {
         R: Future<Output = T> + Send + 'static,
     {
         if let Some(turn) = self.begin_alone() {
-            // Callers of the same moment get their turn here: if there are any, a shared round is cheaper.
+            // Yield so that concurrent callers can arrive: if there are any, a shared round is cheaper.
             yield_now().await;
             if !self.has_company() {
                 return ask().await;
@@ -116,7 +116,7 @@ async fn run<T: Clone, F: Fn() -> R, R: Future<Output = T>>(rounds: Rounds<T>, a
     // task serves them.
     let mut running = Running { rounds: &rounds, armed: true };
     loop {
-        // Callers of the same moment join this round.
+        // Yield so that concurrent callers can join this round.
         yield_now().await;
         let waiting = {
             let mut state = rounds.state.lock();

@@ -1,5 +1,4 @@
-//! What a seeded simulation puts in the place of random numbers, the wall clock and threads for blocking
-//! work.
+//! The replacements for random numbers, the wall clock and blocking threads in a seeded simulation.
 //!
 //! Only with the feature `simulation`: `tests/simulation` runs a whole cluster in one thread and calls these
 //! functions. Holds: in a simulated thread all random numbers come from its seed, and [`super::blocking`]

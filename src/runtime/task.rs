@@ -231,8 +231,8 @@ pub async fn yield_now() {
 }
 
 async fn guarded<T>(name: &'static str, future: impl Future<Output = T>) -> Option<T> {
-    // Unwind safety: what the future owned is dropped with it. What it shared is behind locks, which are
-    // never held over an await, so no half-done change is left there.
+    // Unwind safety: the future's own data is dropped with it. Shared data is behind locks, which are never
+    // held over an await, so no half-done change is left there.
     match AssertUnwindSafe(future).catch_unwind().await {
         Ok(value) => Some(value),
         Err(panic) => {

@@ -65,8 +65,8 @@ pub fn interval(period: Duration) -> Interval {
     interval
 }
 
-/// How long this process has been running since a moment. A pause of the process or of the whole machine
-/// counts as one second at most: the other side could not be heard during it.
+/// A stopwatch for the time during which this process was running. A pause of the process or of the whole
+/// machine counts as one second at most, because no peer could be heard during the pause.
 #[derive(Clone, Copy, Debug)]
 pub struct SeenTime {
     last: Instant,

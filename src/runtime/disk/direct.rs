@@ -1,17 +1,18 @@
-//! Writing and reading large files past the page cache.
+//! Direct I/O: writes and reads of large files that bypass the page cache.
 //!
-//! `real` writes the files of large blocks through here. A block is written once and read much later, if
-//! ever. In the page cache it would cost a copy and a page for each 4 KiB, push out what is being read, and
-//! be written back all at once by the fsync. Holds: the file gets the same bytes at the same offsets whether
-//! or not the filesystem supports direct writes; if it does not, they go through the cache. Not here:
-//! durability; the caller still syncs the file.
+//! `real` writes the files of large blocks through this module. A block is written once and read much later,
+//! if ever. In the page cache it would cost a copy and a page for each 4 KiB, evict data that is being read,
+//! and be written back all at once by the fsync.
+//! Holds: the file gets the same bytes at the same offsets whether or not the filesystem supports direct
+//! writes; if it does not, they go through the cache.
+//! Not here: durability; the caller still syncs the file.
 //!
-//! The system wants file offsets, lengths and memory addresses in multiples of the device's sector. A page of
-//! the file may consist of two pieces of memory, but then takes three times as long (decision 0012). `net`
-//! therefore receives blocks so that the pages of their files are pages of memory. They are written from
-//! where they are, except for the first and the last page. Everything else is first copied to aligned memory,
-//! the stage. Each thread that needs a stage keeps one for as long as it lives. Threads of the store are
-//! limited in number, and end after some idle seconds.
+//! The kernel requires file offsets, lengths and memory addresses in multiples of the device's sector. A page
+//! of the file may consist of two pieces of memory, but then takes three times as long (decision 0012). `net`
+//! therefore receives blocks so that the pages of their files line up with pages of memory. Such blocks are
+//! written without a copy, except for the first and the last page. Everything else is first copied to an
+//! aligned buffer, the stage. Each thread that needs a stage keeps one for as long as it lives. The store
+//! limits the number of its threads, and they end after some idle seconds.
 
 use std::cell::RefCell;
 use std::fs::File;
@@ -30,7 +31,7 @@ const STAGE_LEN: usize = 1 << 20;
 /// Bytes read at a time. Many disks, above all networked ones, answer one request of several megabytes more
 /// slowly than several smaller ones; readers of other blocks keep the disk busy meanwhile.
 const READ_LEN: usize = 1 << 20;
-/// Shortest contents that go past the cache. For shorter ones waiting for the disk costs more than the copy.
+/// Shortest contents for direct I/O. For shorter ones, waiting for the disk costs more than the copy.
 pub(super) const LEN_MIN: usize = 256 << 10;
 
 thread_local! {
@@ -40,7 +41,7 @@ thread_local! {
 /// Writes `parts`, one after the other, as the first bytes of an empty file. Whole pages go past the cache.
 ///
 /// # Errors
-/// What the system says; part of the bytes may have been written.
+/// Any I/O error; part of the bytes may have been written.
 pub(super) fn write(file: &File, parts: &[&[u8]]) -> io::Result<()> {
     let mut out = Out { file, offset: 0, direct: set_direct(file, true) };
     STAGE.with_borrow_mut(|memory| {
@@ -74,7 +75,7 @@ pub(super) fn write(file: &File, parts: &[&[u8]]) -> io::Result<()> {
 /// only where the file ends. `None` if the file or the alignment does not allow direct reads.
 ///
 /// # Errors
-/// What the system says.
+/// Any I/O error.
 pub(super) fn read(file: &File, room: &mut [u8], offset: u64) -> io::Result<Option<usize>> {
     let whole_pages = (room.as_ptr() as usize).is_multiple_of(ALIGN)
         && room.len().is_multiple_of(ALIGN)
@@ -89,7 +90,7 @@ pub(super) fn read(file: &File, room: &mut [u8], offset: u64) -> io::Result<Opti
             Ok(0) => break Ok(Some(done)),
             Ok(len) => {
                 done += len;
-                // A part of a page is the end of the file: there is nothing to read after it.
+                // A partial page means that the file has ended.
                 if done == room.len() || !done.is_multiple_of(ALIGN) {
                     break Ok(Some(done));
                 }
@@ -145,7 +146,7 @@ fn write_in_place(file: &File, parts: &[&[u8]], memory: &mut Vec<u8>) -> io::Res
     }
 }
 
-/// Bytes that are written from where they are, or copied first.
+/// A run of bytes that is either written in place or copied first.
 struct Run<'a> {
     bytes: &'a [u8],
     in_place: bool,

@@ -1,10 +1,10 @@
-//! A process beside a server that watches over one directory.
+//! The keeper: a helper process of a server that monitors one directory.
 //!
 //! A filesystem may stop answering, for example a mount whose program hangs. Nothing can stop a thread that
-//! is in a call to it, and a process with such a thread does not end, not even by SIGKILL, and keeps its
-//! sockets (decision 0024). So the server leaves the questions that it asks all the time, with or without
-//! work, to another process: how much space there is, and thereby whether the directory answers at all. That
-//! process also holds the lock file, because even closing a file waits for its filesystem.
+//! is in a call to such a filesystem. A process with such a thread does not end, not even by SIGKILL, and
+//! keeps its sockets (decision 0024). So the server leaves its periodic check to another process. The check
+//! asks for the free space, and thereby shows whether the directory answers at all. That process also holds
+//! the lock file, because even closing a file waits for its filesystem.
 //!
 //! [`Keeper`] is the server's side, [`keep`] is everything that the process does. They exchange lines:
 //!
@@ -14,8 +14,9 @@
 //!                      locked                    or   refused ERRNO    once, after `lock`
 //! ```
 //!
-//! Holds: the process ends when its server ends, for whatever reason, and its lock with it; if the directory
-//! is silent, as soon as it answers. Not here: what a server does about a silent directory (`data/store`).
+//! Holds: the process ends, and releases its lock, when its server ends for whatever reason. If the directory
+//! is silent, the process ends as soon as the directory answers again.
+//! Not here: what a server does about a silent directory (`data/store`).
 
 use std::io::{self, Read, Write};
 use std::os::unix::process::CommandExt;
@@ -30,26 +31,26 @@ use rustix::io::Errno;
 use super::{Disk, DiskSpace, RealDisk};
 use crate::runtime::{Instant, SeenTime, now};
 
-/// How often the process looks at the directory.
+/// Interval between two checks of the directory.
 const PERIOD: Duration = Duration::from_millis(500);
-/// After this long without a line the directory counts as silent. That is six looks, because a busy machine
+/// After this long without a line the directory counts as silent. That is six checks, because a busy machine
 /// may delay some of them.
 const SILENT_AFTER: Duration = Duration::from_secs(3);
 /// How often and how many times the process tries to take the lock: its last holder may be about to end.
 const LOCK_PERIOD: Duration = Duration::from_millis(50);
 const LOCK_TRIES: u32 = 60;
-/// How often a caller that waits for a line looks for it.
+/// Polling interval of a caller that waits for a line.
 const HEAR_PERIOD: Duration = Duration::from_millis(2);
 /// How long to wait for the end of a killed process. A process in a call that hangs ends later, and nothing
 /// waits for it.
 const END_MAX: Duration = Duration::from_secs(1);
 
-/// What the process saw last.
+/// The result of the keeper's last check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Seen {
-    /// Space of the filesystem, or the error that it answers with.
+    /// Space of the filesystem, or the error of the query.
     pub space: Result<DiskSpace, Errno>,
-    /// Number of this look, from 0.
+    /// Number of this check, from 0.
     pub number: u64,
 }
 
@@ -76,7 +77,7 @@ struct Process {
 }
 
 impl Process {
-    /// Reads what the process has written.
+    /// Reads the pending output of the process.
     fn hear(&mut self) {
         let mut room = [0; 1024];
         while !self.has_ended {
@@ -141,8 +142,8 @@ impl std::fmt::Display for Said {
 }
 
 impl Keeper {
-    /// Starts `program` with its command `keep`, which calls [`keep`], to watch over `dir`. Does not wait for
-    /// the first look.
+    /// Starts `program` with its command `keep`, which calls [`keep`], to monitor `dir`. Does not wait for
+    /// the first check.
     ///
     /// # Errors
     /// The process cannot be started.
@@ -152,7 +153,7 @@ impl Keeper {
             .arg0("pohmelfs")
             .arg("keep")
             .args([&*dir, &*std::path::absolute(lock)?])
-            // The process must not work in `dir`: a directory in use cannot be unmounted.
+            // `dir` must not be the working directory of the process: a directory in use cannot be unmounted.
             .current_dir("/")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -175,7 +176,7 @@ impl Keeper {
         Ok(Self { dir, process: Mutex::new(process) })
     }
 
-    /// What the process saw last; `None` before the first look.
+    /// The result of the last check; `None` before the first check.
     #[must_use]
     pub fn seen(&self) -> Option<Seen> {
         let mut process = self.process.lock();
@@ -192,14 +193,14 @@ impl Keeper {
         process.has_ended || process.time.passed().saturating_sub(process.heard_at) > SILENT_AFTER
     }
 
-    /// True if the process has ended. It has no reason to while its server runs, so the server has to start
-    /// another one.
+    /// True if the process has ended. That should not happen while its server runs, and the server then has
+    /// to start another one.
     #[must_use]
     pub fn has_ended(&self) -> bool {
         self.process.lock().has_ended
     }
 
-    /// Waits for the first look. `None`: the directory is silent.
+    /// Waits for the first check. `None`: the directory is silent.
     #[must_use]
     pub fn first_look(&self) -> Option<Seen> {
         self.wait(now() + SILENT_AFTER, |process| process.seen)
@@ -208,8 +209,8 @@ impl Keeper {
     /// Takes the lock.
     ///
     /// # Errors
-    /// `WouldBlock` if another process has the lock, `TimedOut` if the directory is silent; else what the
-    /// system says.
+    /// `WouldBlock` if another process has the lock, `TimedOut` if the directory is silent; else any I/O
+    /// error.
     pub fn lock(&self) -> io::Result<()> {
         let mut process = self.process.lock();
         process.lock = None;
@@ -245,8 +246,8 @@ impl Keeper {
 impl Drop for Keeper {
     fn drop(&mut self) {
         let process = self.process.get_mut();
-        // The process would end by itself. Killed, it ends now, and the next server finds the directory
-        // unlocked.
+        // The process would end by itself, but a kill ends it now, so that the next server finds the
+        // directory unlocked.
         process.input = None;
         let _ = process.child.kill();
         let deadline = now() + END_MAX;

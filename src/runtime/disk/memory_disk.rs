@@ -18,7 +18,7 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use rustix::io::Errno;
 
-/// What a crash keeps of the changes that were not synced.
+/// Which of the unsynced changes survive a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CrashKeeps {
     /// Nothing.
@@ -37,7 +37,7 @@ pub struct MemoryDisk {
     pub(super) changed: Arc<Condvar>,
 }
 
-/// A crash keeps or loses pieces of a write of this many bytes: what a device writes at once.
+/// A crash keeps or loses a write in pieces of this many bytes: the unit that a device writes atomically.
 const SECTOR_LEN: usize = 512;
 
 #[derive(Debug, Default)]
@@ -123,8 +123,8 @@ impl Write {
         }
     }
 
-    /// Applies what a crash leaves of this change: all, nothing, or some of its sectors. If the file grew but
-    /// a sector of the write is lost, that part has random bytes.
+    /// Applies the part of this change that survives a crash: all, nothing, or some of its sectors. If the
+    /// file grew but a sector of the write is lost, that part has random bytes.
     fn tear(&self, bytes: &mut Vec<u8>, seed: &mut u64) {
         let Self::At(at, written) = self else {
             if draw(seed) & 1 == 1 {
@@ -157,7 +157,7 @@ impl Write {
 }
 
 impl File {
-    /// Changes what readers see.
+    /// Applies a write to the live contents, without making it durable.
     pub(super) fn change(&mut self, write: Write) {
         write.apply(&mut self.live);
         self.pending.push(write);
@@ -170,7 +170,7 @@ impl File {
         }
     }
 
-    /// Keeps what a crash leaves, and makes that durable.
+    /// Keeps only the changes that survive a crash, and makes them durable.
     fn forget(&mut self, mut seed: Option<u64>) {
         for write in std::mem::take(&mut self.pending) {
             if let Some(seed) = &mut seed {
@@ -315,7 +315,7 @@ impl MemoryDisk {
         }
     }
 
-    /// Loses what was not synced, except for what `keeps` says, and starts again. All locks are free and all
+    /// Loses the unsynced changes that `keeps` does not keep, and starts again. All locks are free and all
     /// planned faults are gone. Files that are still open give errors.
     pub fn crash(&self, keeps: CrashKeeps) {
         let mut state = self.state.lock();
@@ -394,7 +394,7 @@ impl MemoryDisk {
     }
 }
 
-/// The state for a call on `path`, once such calls no longer hang.
+/// Locks the state for a call on `path`. Blocks while calls on that path are set to hang.
 pub(super) fn enter<'s>(state: &'s Mutex<State>, changed: &Condvar, path: &Path) -> MutexGuard<'s, State> {
     let mut state = state.lock();
     while state.hang_below.iter().any(|below| path.starts_with(below)) {
@@ -404,7 +404,7 @@ pub(super) fn enter<'s>(state: &'s Mutex<State>, changed: &Condvar, path: &Path)
 }
 
 impl State {
-    /// Loses what was not synced, except for what `keeps` says.
+    /// Loses the unsynced changes that `keeps` does not keep.
     fn forget(&mut self, keeps: CrashKeeps) {
         let seed = if let CrashKeeps::Some(seed) = keeps { Some(seed) } else { None };
         for (id, file) in &mut self.files {

@@ -1,4 +1,4 @@
-//! The few things that the servers ask of a disk.
+//! The interface between the servers and their disks.
 //!
 //! The raft log, the state, the block store and the owners of small files beside them call it. [`RealDisk`]
 //! is the disk of the system; tests and the simulation use [`MemoryDisk`] instead, which can forget what was
@@ -36,21 +36,21 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
     /// Writes `parts`, one after the other, as the contents of a file that was just created.
     ///
     /// # Errors
-    /// What the system says; part of the bytes may have been written.
+    /// Any I/O error; part of the bytes may have been written.
     fn write(&mut self, parts: &[&[u8]]) -> io::Result<()>;
 
-    /// Makes what was written durable (`fdatasync`): contents and length, not the name.
+    /// Makes the written bytes durable (`fdatasync`): contents and length, not the name.
     ///
     /// # Errors
-    /// What the system says. The contents are then unknown and must be thrown away: the kernel reports a
+    /// Any I/O error. The contents are then unknown and must be thrown away: the kernel reports a
     /// failed write-back once, and a second fsync would succeed although the bytes are lost.
     fn sync(&self) -> io::Result<()>;
 
-    /// Writes `bytes` from `offset` on, over what is there, in one system call if the system takes them all.
-    /// The file grows as needed. A crash before [`DiskFile::sync`] may leave any part of the write.
+    /// Writes `bytes` from `offset` on, over the old contents, in one system call if the system takes them
+    /// all. The file grows as needed. A crash before [`DiskFile::sync`] may leave any part of the write.
     ///
     /// # Errors
-    /// What the system says; part of the bytes may have been written.
+    /// Any I/O error; part of the bytes may have been written.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
 
     /// Writes `bytes` from `offset` on, like [`DiskFile::write_at`], and makes them durable. Earlier writes
@@ -68,19 +68,19 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
     /// this.
     ///
     /// # Errors
-    /// What the system says.
+    /// Any I/O error.
     fn set_len(&self, len: u64) -> io::Result<()>;
 
     /// Length of the file in bytes.
     ///
     /// # Errors
-    /// What the system says.
+    /// Any I/O error.
     fn length(&self) -> io::Result<u64>;
 
     /// Reads exactly `room.len()` bytes from `offset` on.
     ///
     /// # Errors
-    /// `UnexpectedEof` if the file ends too early; else what the system says.
+    /// `UnexpectedEof` if the file ends too early; else any I/O error.
     fn read_exact_at(&self, room: &mut [u8], offset: u64) -> io::Result<()> {
         let read = self.read_into(room, offset, Way::Cached)?;
         if read < room.len() { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(()) }
@@ -89,7 +89,7 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
     /// Reads up to `len` bytes from `offset` on; fewer only where the file ends.
     ///
     /// # Errors
-    /// What the system says.
+    /// Any I/O error.
     fn read_at(&self, offset: u64, len: usize) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; len];
         let read = self.read_into(&mut bytes, offset, Way::Cached)?;
@@ -101,7 +101,7 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
     /// where the file ends.
     ///
     /// # Errors
-    /// What the system says.
+    /// Any I/O error.
     fn read_into(&self, room: &mut [u8], offset: u64, way: Way) -> io::Result<usize>;
 }
 
@@ -115,7 +115,7 @@ pub enum Way {
     Direct,
 }
 
-/// Held while a directory is in use. Dropping it lets the next process in.
+/// Held while a directory is in use. Dropping it releases the lock.
 pub trait DiskLock: Send + Sync + fmt::Debug {}
 
 /// Space of the filesystem under a directory.
@@ -138,7 +138,7 @@ pub struct DiskEntry {
     pub is_dir: bool,
 }
 
-/// Whether an error says that there is no room. The same call may succeed once there is.
+/// True if an error means that the disk or the quota is full. The same call may succeed once there is room.
 #[must_use]
 pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
@@ -150,56 +150,57 @@ pub trait Disk: Send + Sync + fmt::Debug + 'static {
     /// are durable.
     ///
     /// # Errors
-    /// What the system says.
+    /// Any I/O error.
     fn create(&self, path: &Path) -> io::Result<Box<dyn DiskFile>>;
 
     /// Opens a file to read.
     ///
     /// # Errors
-    /// What the system says.
+    /// Any I/O error.
     fn open(&self, path: &Path) -> io::Result<Box<dyn DiskFile>>;
 
     /// Opens a file that exists, to read and to write.
     ///
     /// # Errors
-    /// What the system says.
+    /// Any I/O error.
     fn open_to_write(&self, path: &Path) -> io::Result<Box<dyn DiskFile>>;
 
     /// Renames a file and replaces the one that had the new name. After a crash the old file or the new one
     /// has that name.
     ///
     /// # Errors
-    /// What the system says.
+    /// Any I/O error.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
     /// Removes a name. A crash may bring it back until its directory is synced.
     ///
     /// # Errors
-    /// What the system says.
+    /// Any I/O error.
     fn unlink(&self, path: &Path) -> io::Result<()>;
 
     /// Makes a directory. It is an error if it exists.
     ///
     /// # Errors
-    /// What the system says.
+    /// Any I/O error.
     fn make_dir(&self, path: &Path) -> io::Result<()>;
 
     /// Makes a directory and its missing parents. Afterwards their names are durable.
     ///
     /// # Errors
-    /// What the system says.
+    /// Any I/O error.
     fn make_dirs(&self, path: &Path) -> io::Result<()> {
         if self.canonical(path).is_err() {
-            // The parent comes first, and durably: a directory that exists must never lie in one whose name
+            // Make the parent first, and durably: a directory that exists must never lie in one whose name
             // may be lost.
             if let Some(parent) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
                 self.make_dirs(parent)?;
             }
             self.make_dir(path)?;
         }
-        // Also if the directory existed: the process that made it may have ended before it synced the name.
+        // Sync even if the directory existed: the process that made it may have ended before it synced the
+        // name.
         match self.sync_parent(path) {
-            // No permission: somebody else made the directory and answers for its name.
+            // No permission: somebody else made the directory and is responsible for syncing its name.
             Err(e) if e.kind() == io::ErrorKind::PermissionDenied => Ok(()),
             synced => synced,
         }
@@ -208,41 +209,41 @@ pub trait Disk: Send + Sync + fmt::Debug + 'static {
     /// Removes a directory with everything in it. A crash may bring back all or part of it.
     ///
     /// # Errors
-    /// What the system says; part of the directory may be gone.
+    /// Any I/O error; part of the directory may be gone.
     fn remove_tree(&self, path: &Path) -> io::Result<()>;
 
     /// Makes the names in a directory durable.
     ///
     /// # Errors
-    /// What the system says.
+    /// Any I/O error.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
 
     /// The entries of a directory, in no particular order.
     ///
     /// # Errors
-    /// What the system says.
+    /// Any I/O error.
     fn list(&self, path: &Path) -> io::Result<Vec<DiskEntry>>;
 
     /// Space of the filesystem under `path`.
     ///
     /// # Errors
-    /// What the system says.
+    /// Any I/O error.
     fn space(&self, path: &Path) -> io::Result<DiskSpace>;
 
     /// The path of an existing file without symlinks.
     ///
     /// # Errors
-    /// What the system says.
+    /// Any I/O error.
     fn canonical(&self, path: &Path) -> io::Result<PathBuf>;
 
     /// Takes the lock file at `path` and makes that file if it is missing.
     ///
     /// # Errors
-    /// `WouldBlock` if another holder has it; else what the system says.
+    /// `WouldBlock` if another holder has it; else any I/O error.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>>;
 
-    /// Identifies the time from one start of the machine to the next. What was written in the current boot is
-    /// still there, synced or not. Empty if unknown.
+    /// Identifies the current boot of the machine. Data written during this boot is still there, synced or
+    /// not. Empty if unknown.
     fn boot_id(&self) -> String;
 
     /// True if users of this disk may start threads for it. If false, tasks and the callers themselves do all
@@ -266,7 +267,7 @@ pub trait Disk: Send + Sync + fmt::Debug + 'static {
     /// All bytes of a file.
     ///
     /// # Errors
-    /// What the system says.
+    /// Any I/O error.
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         let file = self.open(path)?;
         let len = usize::try_from(file.length()?).map_err(io::Error::other)?;
@@ -278,7 +279,7 @@ pub trait Disk: Send + Sync + fmt::Debug + 'static {
     /// file behind.
     ///
     /// # Errors
-    /// What the system says; the file has its old contents or the new ones.
+    /// Any I/O error; the file has its old contents or the new ones.
     fn replace(&self, path: &Path, temporary: &Path, bytes: &[u8]) -> io::Result<()> {
         let file = self.create(temporary)?;
         file.write_at(bytes, 0)?;
@@ -288,10 +289,10 @@ pub trait Disk: Send + Sync + fmt::Debug + 'static {
         self.sync_parent(path)
     }
 
-    /// Makes it durable that the name `path` exists, or that it does not.
+    /// Makes the creation or removal of the name `path` durable.
     ///
     /// # Errors
-    /// What the system says.
+    /// Any I/O error.
     fn sync_parent(&self, path: &Path) -> io::Result<()> {
         match path.parent() {
             Some(parent) if parent.as_os_str().is_empty() => self.sync_dir(Path::new(".")),

@@ -1,7 +1,7 @@
 //! A file that is read or written from its start to its end.
 //!
-//! Snapshots put a buffer before it. Holds: the stream has its own position, so the file may be read
-//! elsewhere at the same time.
+//! Snapshots wrap it in a buffer.
+//! Holds: the stream has its own position, so the file may be read elsewhere at the same time.
 
 use std::io::{self, Read, Write};
 

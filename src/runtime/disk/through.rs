@@ -1,5 +1,4 @@
-//! Small writes that are durable when the call returns, one after the other, in space that the file already
-//! has.
+//! Small sequential writes that are durable when the call returns, into space that the file already has.
 //!
 //! `real` writes the raft log through here. A write and an fsync are two requests to the disk, one after the
 //! other, with the page cache between them. A single write with `O_DIRECT | O_DSYNC` is durable, avoids the
@@ -21,7 +20,7 @@ use rustix::io::Errno;
 
 use super::direct::{ALIGN, aligned};
 
-/// Longest write that goes this way. For longer ones the extra fsync hardly matters.
+/// Longest write that uses this method. For longer ones the extra fsync hardly matters.
 const LEN_MAX: usize = 256 << 10;
 
 /// Durable writes past the page cache to one file.
@@ -50,7 +49,7 @@ impl Through {
     /// support it or `bytes` are too long.
     ///
     /// # Errors
-    /// What the system says; part of the bytes may have been written.
+    /// Any I/O error; part of the bytes may have been written.
     pub(super) fn write(&mut self, file: &File, bytes: &[u8], offset: u64) -> io::Result<bool> {
         if bytes.len() > LEN_MAX {
             return Ok(false);
