@@ -1,6 +1,7 @@
 //! A claim: the cluster knows that one session may have unpublished writes to a file.
 //!
-//! Every other session has these writes published before it reads or changes the file (decision 0028).
+//! Before another session reads or changes the file, it makes the writer publish these writes (decision
+//! 0028).
 
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +12,7 @@ use super::{InodeId, SessionId};
 pub struct Claim {
     /// The session that writes.
     pub session: SessionId,
-    /// The client counts its claims, so that a late end of one claim cannot end the next one.
+    /// The client numbers its claims, so that a delayed end of one claim cannot end the next one.
     pub number: u64,
     /// The file.
     pub inode: InodeId,
@@ -25,7 +26,7 @@ impl Claim {
     /// In the recall of a grant, this stands for all its inodes.
     pub const ALL_INODES: InodeId = InodeId(0);
 
-    /// The hold of a session's grant on one inode.
+    /// The claim that represents a session's grant on one inode.
     #[must_use]
     pub const fn of_grant(session: SessionId, number: u64, inode: InodeId) -> Self {
         Self { session, number: number | Self::GRANT, inode }

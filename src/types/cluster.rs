@@ -23,7 +23,8 @@ impl fmt::Display for NodeAddress {
     }
 }
 
-/// Failure domain: a label (a host, a rack) that no two replicas of a block may share.
+/// Failure domain: a label (a host, a rack). The replicas of a block are kept in different domains if the
+/// cluster has enough of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct DomainLabel(pub String);
@@ -31,7 +32,7 @@ pub struct DomainLabel(pub String);
 /// Space of a data server, in bytes, over all its directories.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Capacity {
-    /// All that its directories could hold; mirrored copies count once.
+    /// Total size of its directories; mirrored copies count once.
     pub total: u64,
     /// Room for new blocks.
     pub free: u64,
@@ -250,8 +251,8 @@ impl ClusterMap {
         self.meta.values().any(|meta| meta.address == *address)
     }
 
-    /// True if the metadata server `node` has left the cluster. A map without metadata servers is too old to
-    /// say so.
+    /// True if the metadata server `node` has left the cluster. Always false for a map without metadata
+    /// servers, which is too old to tell.
     pub fn has_left(&self, node: NodeId) -> bool {
         !self.meta.is_empty() && !self.meta.contains_key(&node)
     }

@@ -25,8 +25,8 @@ impl Cred {
     /// A caller whose rights the client has checked itself. A mount uses this: the kernel knows the
     /// capabilities, the user namespace and all groups of a caller.
     ///
-    /// From format level 3 on the cluster acts as if root had asked, and `uid` and `gid` own what is made.
-    /// Below that level it also checks the rights of `uid`, `gid` and the first 255 of `groups`.
+    /// From format level 3 on, the cluster acts as if root had asked, and new inodes belong to `uid` and
+    /// `gid`. Below that level it also checks the rights of `uid`, `gid` and the first 255 of `groups`.
     ///
     /// The mark is a last group with the number 4294967295, which no group can have, so older programs ignore
     /// it.

@@ -71,8 +71,8 @@ pub const fn first_inode(floor: u64) -> u64 {
 pub const FLOOR_MAX: u64 = 0xff << 48;
 
 /// A floor that no other restore has: the seconds of the clock, followed by `dice`, 24 random bits. Each
-/// second is worth 16 million session ids and 65,536 inode ids. On average over its life, a cluster gives out
-/// fewer ids than that; and a clock shows each second only once.
+/// second corresponds to 16 million session ids and 65,536 inode ids. On average over its life, a cluster
+/// gives out fewer ids per second than that, and a clock shows each second only once.
 ///
 /// None if the clock shows a time before 1970 or after the middle of 2105.
 #[must_use]

@@ -9,8 +9,8 @@ use super::BlockRef;
 /// 4 KiB, far below the length at which it would move a value to a file of its own.
 pub const INLINE_LEN_MAX: usize = 4096;
 
-/// A range of a file, and where its bytes are. The extents of a file never overlap; what no extent covers is
-/// a hole.
+/// A range of a file, and where its bytes are. The extents of a file never overlap; a range that no extent
+/// covers is a hole.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Extent {
     /// First byte of the file that the extent covers.

@@ -48,7 +48,7 @@ impl OwnerUpdate {
         }
     }
 
-    /// True if the update keeps its bounds.
+    /// True if the update is within its size limits.
     #[must_use]
     pub fn is_bounded(&self) -> bool {
         match self {
@@ -74,11 +74,12 @@ impl OwnerUpdate {
 pub enum Logged {
     /// An update that has succeeded on the owner's records.
     Change {
-        /// The time that the owner has shown for it.
+        /// The time that the owner gave the update.
         at: Timestamp,
         /// Its caller.
         cred: Cred,
-        /// The encoded [`Update`](super::Update). As bytes, updates cannot nest without a bound.
+        /// The encoded [`Update`](super::Update). It is kept as bytes, so that updates cannot nest without a
+        /// bound.
         update: Bytes,
     },
     /// The owner's claim with this number on a file has ended.

@@ -31,7 +31,7 @@ impl FromStr for KeySerial {
     }
 }
 
-/// Whom a key is for.
+/// The kind of holder that a key is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum KeyRole {
     /// A machine that runs servers.
@@ -75,7 +75,7 @@ pub struct KeyInfo {
     pub serial: KeySerial,
     /// Its name, for people.
     pub name: String,
-    /// Whom it is for.
+    /// The kind of holder that it is for.
     pub role: KeyRole,
     /// The directory to which it is bound, such as `/a/b`: never `/`, and without `.`, `..` or empty names.
     pub path: Option<String>,
@@ -105,7 +105,7 @@ impl KeyInfo {
         }
     }
 
-    /// True if less than 30 days are left `at` that time.
+    /// True if the key expires less than 30 days after `at`.
     #[must_use]
     pub fn expires_soon(&self, at: Timestamp) -> bool {
         self.expires < at.plus_millis(30 * 86_400_000)

@@ -79,7 +79,7 @@ impl LevelRange {
         (self.first..=self.last).contains(&level)
     }
 
-    /// What to do when a program that knows these levels finds `level`.
+    /// The error message, with advice, for a program that knows these levels and finds `level`.
     #[must_use]
     pub fn unknown(self, level: Level) -> String {
         format!(

@@ -13,7 +13,7 @@ pub struct Policy {
     pub durable_min: Option<u8>,
     /// Length of a full block, in bytes.
     pub block_len: Option<u32>,
-    /// What becomes of cold files.
+    /// Whether and how cold files are erasure-coded.
     pub erasure: Option<Erasure>,
 }
 
@@ -92,16 +92,16 @@ impl Policy {
 /// The policy of a file or directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PolicyOf {
-    /// What was set for this directory itself.
+    /// The values that are set on this directory itself.
     pub own: Policy,
-    /// What the directories above say.
+    /// The values inherited from the directories above.
     pub inherited: Policy,
     /// True if no directory but the root has a policy. That stays so while the map keeps its epoch.
     pub is_uniform: bool,
 }
 
 impl PolicyOf {
-    /// The policy that holds.
+    /// The policy that applies.
     #[must_use]
     pub fn effective(self) -> Policy {
         self.own.or(self.inherited)
@@ -129,7 +129,7 @@ pub enum FilesOrder {
 pub enum RewriteStep {
     /// Carries out an order.
     Order(FilesOrder),
-    /// Ranges of files get their bytes from a new block, as far as they are unchanged.
+    /// Points ranges of files at a new block, unless their bytes have changed since the copy.
     Swap {
         /// The block, which is durable, and whose session lives.
         block: BlockRef,
@@ -159,7 +159,7 @@ pub struct SwapPiece {
     pub offset: u64,
     /// Bytes in the range, which lay within one extent.
     pub len: u64,
-    /// What was copied.
+    /// The identity of the bytes that were copied.
     pub was: Copied,
     /// Where the copy begins in the new block.
     pub block_offset: u32,

@@ -1,4 +1,5 @@
-//! Tokens: signed notes that the holder of a key was told of a file, a session or bytes of a block.
+//! Tokens: signed proofs that a server has given the holder of a key access to a file, a session or bytes of
+//! a block.
 //!
 //! Metadata servers sign them, clients keep them, and all servers verify them (decision 0030). Holds: a token
 //! is valid for one key, and ends when the signing key has been replaced twice. No clock is involved. Debug
@@ -14,7 +15,7 @@ use super::{BlockId, BlockRef, GroupId, InodeId, KeySerial, SessionId};
 /// What a token allows. New variants go to the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Grant {
-    /// To name this inode, which is not a directory.
+    /// To use this inode, which is not a directory, in requests.
     File(InodeId),
     /// To store and read blocks under the ids of this session.
     Session(SessionId),
@@ -33,7 +34,7 @@ pub enum Grant {
 }
 
 impl Grant {
-    /// True if it allows to read `len` bytes at `offset` of a block.
+    /// True if the grant allows reading `len` bytes at `offset` of a block.
     #[must_use]
     pub fn lets_read(self, wanted: &BlockRef, offset: u32, len: u32) -> bool {
         match self {

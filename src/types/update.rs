@@ -155,7 +155,7 @@ impl Update {
     #[must_use]
     pub fn subject(&self) -> Option<InodeId> {
         match self {
-            // An empty change is sent to learn what became of an earlier update.
+            // A client sends an empty change to learn the outcome of an earlier update.
             Self::SetAttrs(set) => (set.set != super::SetAttr::default()).then_some(set.inode),
             Self::SetXattr(SetXattr { inode, .. })
             | Self::RemoveXattr(RemoveXattr { inode, .. })
@@ -227,7 +227,7 @@ pub enum UpdateReply {
     Unlinked(Vec<InodeId>),
 }
 
-/// What the cluster remembers for each session and request id.
+/// The result of an update. The cluster remembers it for each session and request id.
 pub type UpdateResult = Result<UpdateReply, FsError>;
 
 /// A question to the namespace, which changes nothing. New variants go to the end.
@@ -530,7 +530,7 @@ pub enum QueryReply {
 }
 
 impl QueryReply {
-    /// All attributes that the answer tells.
+    /// All attributes in the answer.
     #[must_use]
     pub fn attrs(&self) -> Vec<&Attr> {
         match self {
