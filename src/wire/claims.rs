@@ -12,7 +12,7 @@ pub enum ClaimsRequest {
     /// A writer waits until other clients need files that this session has claimed. The answer has these
     /// claims.
     Watch(SessionId),
-    /// A reader waits until these claims have ended. The answer has those that still stand.
+    /// A reader waits until these claims have ended. The answer lists the claims that have not ended yet.
     Recall(Vec<Claim>),
     /// A writer has published its writes and ends these claims. The answer is empty.
     End(Vec<Claim>),

@@ -33,7 +33,7 @@ pub enum RpcError {
     Unreachable {
         /// The server that was called.
         peer: NodeAddress,
-        /// What the system said.
+        /// The error message of the operating system.
         reason: String,
     },
     /// No reply before the deadline.
@@ -244,7 +244,7 @@ impl RpcError {
         }
     }
 
-    /// True if the server only has too much to do. That is no reason to avoid it.
+    /// True if the server is merely overloaded. That is no reason to avoid it.
     #[must_use]
     pub const fn is_busy(&self) -> bool {
         matches!(self, Self::Busy { .. } | Self::TooMany { .. })
@@ -323,7 +323,7 @@ struct Exact(#[serde(with = "RpcError")] RpcError);
 
 impl Serialize for RpcError {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        // Only the fields that were understood of a newer version's error are passed on.
+        // An unknown error of a newer version has no exact form, so only its common fields are passed on.
         let exact = match self {
             Self::Other { .. } => Vec::new(),
             known => codec::encode(&Exact(known.clone())).map_err(serde::ser::Error::custom)?,

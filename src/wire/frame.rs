@@ -12,9 +12,9 @@
 //! ```
 //!
 //! Holds: a length is compared with its limit before memory is allocated for it; bytes are handed out only
-//! after their checksum (crc32c) was found right; a payload is a slice of the buffer into which it was read,
+//! after their checksum (crc32c) was verified; a payload is a slice of the buffer into which it was read,
 //! never a copy. The header is the same in every protocol version, so that peers without a common version can
-//! still tell each other why they part.
+//! still tell each other why they disconnect.
 
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -305,7 +305,7 @@ impl Decoder {
             Some(header) => header,
             None => {
                 let Some(bytes) = buffer.first_chunk::<HEADER_LEN>() else {
-                    // Another protocol, or noise, may never send as many bytes as a header has.
+                    // Check the magic early: another protocol, or noise, may never send a full header.
                     let seen = buffer.len().min(MAGIC.len());
                     return if buffer[..seen] == MAGIC[..seen] { Ok(None) } else { Err(foreign(buffer)) };
                 };

@@ -16,8 +16,7 @@ pub const MEMBERS_MAX: usize = 7;
 /// load.
 pub const PROMOTE_LAG_MAX: u64 = 500;
 
-/// A change that an operator asks for. It may be sent again: what is already done is not done twice. New
-/// variants go to the end.
+/// A change that an operator asks for. It is idempotent, so it may be sent again. New variants go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MembersRequest {
     /// A server that waits with an empty disk becomes a learner.

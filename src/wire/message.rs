@@ -97,7 +97,7 @@ pub enum MetaRequest {
         /// The deleted blocks, at most [`BLOCKS_MAX`].
         blocks: Vec<BlockId>,
     },
-    /// What should happen to blocks that a data server found in its directories. Answered by
+    /// Asks whether to keep or delete blocks that a data server found in its directories. Answered by
     /// [`MetaReply::Fates`].
     Fates {
         /// The blocks found, at most [`BLOCKS_MAX`].
@@ -126,8 +126,8 @@ pub enum MetaRequest {
     Dump(DumpRequest),
     /// A part of a dump whose state this cluster should take over. Answered by [`MetaReply::Restore`].
     Restore(RestoreStep),
-    /// A data server says what it keeps only for the grace after a restore, and asks for the current grace.
-    /// Answered by [`MetaReply::Grace`].
+    /// A data server reports how much it keeps only for the grace after a restore, and asks for the current
+    /// grace. Answered by [`MetaReply::Grace`].
     Grace {
         /// The data server that sends this.
         node: NodeId,
@@ -173,7 +173,7 @@ pub enum MetaRequest {
     Show(Topic),
     /// A data server reports its background work. Answered by [`MetaReply::Duties`], from the leader.
     Report(Report),
-    /// Where the blocks belong that a data server has stored. Answered by [`MetaReply::Homes`].
+    /// A data server asks where its stored blocks belong. Answered by [`MetaReply::Homes`].
     Homes {
         /// The data server that asks.
         node: NodeId,
@@ -221,9 +221,9 @@ pub struct LeaseRequest {
 /// How a client identifies itself and the recalls it knows, so that the leader can recall its records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holder {
-    /// Drawn by the client, and drawn again after it has forgotten all records.
+    /// A random id, chosen by the client, and chosen again after it has forgotten all records.
     pub client: u64,
-    /// Drawn by the leader ([`Terms::life`]); 0 before its first answer.
+    /// A random id, chosen by the leader ([`Terms::life`]); 0 before its first answer.
     pub life: u64,
     /// The last recall that the client has carried out, and with it all earlier ones.
     pub seen: u64,
@@ -300,7 +300,7 @@ pub struct ChangeRequest {
 }
 
 impl ChangeRequest {
-    /// Most inodes in `own`: a rename touches two directories and two inodes.
+    /// Most inodes in `own`: as many as an owner takes at a time.
     pub const OWN_MAX: usize = crate::types::OwnerUpdate::TAKE_MAX;
     /// Most queries in `then`.
     pub const THEN_MAX: usize = 4;
@@ -355,9 +355,9 @@ pub enum MetaReply {
         epoch: Epoch,
         /// Addresses of the data servers named in the answer; empty if the caller's map is the newest.
         addresses: Vec<(NodeId, NodeAddress)>,
-        /// The answer shows every update up to this index. After [`Reading::Beside`], an index means that the
-        /// caller must compare log ends, and none that the answer is exact already. Older servers set it only
-        /// after `Beside`.
+        /// The answer shows every update up to this index. After [`Reading::Beside`], `Some` means that the
+        /// caller must compare log ends, and `None` that the answer is exact already. Older servers set it
+        /// only after `Beside`.
         as_of: Option<LogIndex>,
     },
     /// To `KeepAlive`.
@@ -468,7 +468,8 @@ pub enum MetaReply {
     Ordered(Ordered),
     /// To `Claims`.
     Claims(Vec<Claim>),
-    /// To `Query`, in place of `Answered`, if the answer tells of claimed files and the caller knows claims.
+    /// To `Query`, in place of `Answered`, if the answer includes claimed files and the caller supports
+    /// claims.
     Claimed {
         /// The answer. It lacks the unpublished writes under `claims`.
         reply: QueryReply,
@@ -505,7 +506,7 @@ impl Grace {
     }
 }
 
-/// What a data server keeps only because of the grace after a restore.
+/// The amount that a data server keeps only because of the grace after a restore.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Kept {
     /// Number of blocks.
@@ -514,7 +515,7 @@ pub struct Kept {
     pub len: u64,
 }
 
-/// What should happen to a stored block.
+/// Whether a stored block is still needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BlockFate {
     /// An extent refers to it.
@@ -556,11 +557,11 @@ pub struct Process {
     pub node: NodeId,
     /// Its address, by its own configuration.
     pub address: NodeAddress,
-    /// Drawn when the process started.
+    /// A random number, chosen when the process started.
     pub life: u64,
 }
 
-/// What each metadata server tells the others about itself every second.
+/// The report that each metadata server gives the others about itself every second.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pulse {
     /// The process that answers.
@@ -588,7 +589,7 @@ pub struct DiskRoom {
     pub reserve: u64,
 }
 
-/// Identity of a metadata server, by its own account.
+/// Identity of a metadata server, as it reports it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Introduction {
     /// The server's id, name and address, as configured.

@@ -11,7 +11,7 @@ use super::rights::{Denial, RightsRequest};
 use super::{Role, RpcError};
 use crate::types::{Access, InodeId, KeyInfo, KeyRole, LockKind, Query, SessionId, SetAttr, Update, Use};
 
-/// What a request needs of a key. Admins may do all that clients may, and servers all that admins may.
+/// The kind of key that a request needs. Admins may do all that clients may, and servers all that admins may.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need {
     /// Any key.
@@ -124,7 +124,7 @@ impl Need {
             Update::OpenSession(_) | Update::CloseSession | Update::Unlock(_) | Update::CancelLock(_) => {
                 Self::Read
             }
-            // An empty change is sent to learn what became of an earlier update.
+            // A client sends an empty change to learn the outcome of an earlier update.
             Update::SetAttrs(set) if set.set == SetAttr::default() => Self::Read,
             // Linux gives these locks for a file that is open only for reading.
             Update::Lock(lock) if !lock.write || lock.owner.kind == LockKind::Flock => Self::Read,

@@ -27,9 +27,9 @@ pub enum OwnerReply {
     WritesBack(bool),
     /// To `Records`, with the epoch of the cluster map.
     Records(Records, Epoch),
-    /// To a query, in place of `Answered`, if the query has read owned inodes and the caller knows grants.
+    /// To a query, in place of `Answered`, if the query has read owned inodes and the caller supports grants.
     Met {
-        /// The answer. It lacks what the owners have not written back.
+        /// The answer. It lacks the changes that the owners have not written back.
         result: FsResult<QueryReply>,
         /// The grants that the query has met, and the claims on the files in the answer.
         claims: Vec<Claim>,

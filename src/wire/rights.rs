@@ -1,4 +1,5 @@
-//! Messages about tokens and revoked keys, how tokens travel, and the errors for what a key may not do.
+//! Messages about tokens and revoked keys, the transport of tokens, and the errors for requests that a key
+//! does not allow.
 //!
 //! In a request, tokens follow the encoded message in the frame's meta; in a reply, they are the frame's
 //! payload. So the messages themselves are the same with and without keys.

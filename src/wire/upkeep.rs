@@ -66,7 +66,7 @@ pub struct Duties {
     pub paused: BTreeSet<Job>,
 }
 
-/// Where a block belongs that a data server has stored.
+/// Where a data server's stored block belongs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Home {
     /// The server keeps it: it is a member of the block's group, or that group has too few members.
