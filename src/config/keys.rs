@@ -76,7 +76,7 @@ impl Schemas {
         name.and_then(|name| self.0.get(name)).unwrap_or(schema)
     }
 
-    /// The required keys, with their values from `example`.
+    /// The smallest valid configuration: the required keys, with their values from `example`.
     fn least(&self, schema: &Value, example: &Value) -> Value {
         let schema = self.resolve(schema);
         match example {

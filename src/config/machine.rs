@@ -43,7 +43,7 @@ pub struct Server {
     pub address: NodeAddress,
     /// Where others reach its HTTP; empty if it has none.
     pub http: NodeAddress,
-    /// Where it stores.
+    /// Its storage directories.
     pub directories: Vec<PathBuf>,
     /// Its key; empty if it has none.
     pub key_file: PathBuf,
@@ -79,7 +79,7 @@ impl Machine {
         found.result().map(|()| machine)
     }
 
-    /// Adds what both servers would use to `found`.
+    /// Adds a mistake to `found` for each id, name, port or directory that both servers would use.
     pub(super) fn check_shared(&self, found: &mut Mistakes) {
         let (Some(meta), Some(data)) = (&self.meta, &self.data) else { return };
         let mut refuse = |key: &str, value: &dyn std::fmt::Display, allowed: &str| {

@@ -69,8 +69,8 @@ fn check_listen(key: &str, value: &str, port_0: bool) -> Result<(), ConfigError>
     }
 }
 
-/// True for an address that listens on all addresses of a machine. Given to other machines, it would lead
-/// each of them to itself.
+/// True for a wildcard address (0.0.0.0 or `[::]`). If other machines were given this address, each of them
+/// would connect to itself.
 fn is_everywhere(listen: &str) -> bool {
     let is_any = |address: std::net::SocketAddr| address.ip().to_canonical().is_unspecified();
     listen.parse().is_ok_and(is_any)
@@ -97,7 +97,7 @@ fn check_advertised(listen: &str, advertise: &str) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// Where others reach the HTTP of a server that they reach at `address`.
+/// The advertised HTTP address of a server whose main advertised address is `address`.
 fn http_address(listen: &str, advertise: &str, address: &NodeAddress) -> NodeAddress {
     if !advertise.is_empty() || !is_everywhere(listen) {
         return NodeAddress(if advertise.is_empty() { listen } else { advertise }.to_owned());

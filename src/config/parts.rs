@@ -38,7 +38,7 @@ impl Part {
         }
     }
 
-    /// What people call it.
+    /// Its name in messages for people.
     #[must_use]
     pub const fn title(self) -> &'static str {
         match self {
@@ -84,8 +84,8 @@ impl File {
         self.part(Part::Meta).or(self.part(Part::Data)).is_some()
     }
 
-    /// True if the file configures this server. A file without parts is for the server that knows more of its
-    /// keys.
+    /// True if the file configures this server. A file without parts belongs to the kind of server that knows
+    /// more of the file's keys.
     pub(super) fn has(&self, part: Part) -> bool {
         if self.has_parts() {
             return self.part(part).is_some();
@@ -115,7 +115,7 @@ impl File {
         }
     }
 
-    /// An error for each key that stands beside the parts instead of in one of them.
+    /// An error for each key that is outside both parts.
     pub(super) fn strays(&self) -> impl Iterator<Item = ConfigError> {
         let parts = [Part::Meta.name(), Part::Data.name()];
         self.top.iter().filter(|_| self.has_parts()).filter_map(move |(name, value)| {

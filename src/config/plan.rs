@@ -10,12 +10,12 @@ use super::machine::Machine;
 use super::mistakes::{ConfigError, Mistakes};
 use super::{DataConfig, MetaConfig, Peer};
 
-/// Where servers store, unless a plan says otherwise.
+/// The directory in which servers store their state, unless a plan says otherwise.
 pub const STATE_DIRECTORY: &str = "/var/lib/pohmelfs";
 
 /// The port of a metadata server, which `mount -t pohmelfs` assumes too.
 const PORT: u16 = 7000;
-/// Distances of the other ports of a machine from that of its metadata server.
+/// Offsets of the other ports of a machine from the port of its metadata server.
 const META_HTTP: u16 = 10;
 const DATA: u16 = 20;
 const DATA_HTTP: u16 = 50;

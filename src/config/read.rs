@@ -1,8 +1,8 @@
 //! Reads a configuration file, in whichever encoding it was saved, into a table of TOML.
 //!
-//! Editors and systems save the same text in several ways. All ways that can be told apart mean the same
-//! here. If something cannot be read, the error names the line and what to write instead. Not here: keys and
-//! values (`load`).
+//! Editors and systems save the same text in several encodings, and every encoding that can be detected is
+//! accepted. If something cannot be read, the error names the line and what to write instead.
+//! Not here: keys and values (`load`).
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -68,8 +68,8 @@ fn not_toml(text: &str, line: usize, why: &str) -> String {
     }
 }
 
-/// The text of a file. Its encoding shows in the byte order mark or in zero bytes. Line ends become those
-/// that TOML knows.
+/// The text of a file. The encoding is detected from the byte order mark or from zero bytes. Line ends are
+/// converted to those that TOML accepts.
 fn decode(bytes: &[u8]) -> Result<String, String> {
     let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let units = bytes.chunks(2).map(|pair| unit([pair[0], pair.get(1).copied().unwrap_or_default()]));

@@ -48,7 +48,7 @@ fn split(text: &str) -> Option<(String, String)> {
 }
 
 /// `number` times `unit`, rounded down. A fraction has one or two digits, because `1.024` means 1024 in many
-/// countries. Bytes and milliseconds have none.
+/// countries. A number of bytes or milliseconds has no fraction.
 fn times(number: &str, unit: u64) -> Option<u64> {
     let (whole, hundredths) = match number.split_once('.') {
         None => (number, 0),

@@ -1,4 +1,4 @@
-//! Converts what a file, a variable or a flag says into the value that a key takes.
+//! Converts a value from a file, a variable or a flag into the type that its key takes.
 //!
 //! `load` calls it. Holds: a value means the same wherever it is set. A value that its key does not take is
 //! refused, never adjusted.
@@ -42,7 +42,7 @@ pub(super) fn of_table(
     tree
 }
 
-/// Converts a value of the file to what its key takes.
+/// Converts a value of the file to the type that its key takes.
 fn of_value(path: &str, kind: &Kind, example: &Value, value: &toml::Value) -> Result<Value, ConfigError> {
     use toml::Value as Toml;
 

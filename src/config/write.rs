@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::keys::{Key, Kind};
 
-/// Keys that say who and where a server is come first. The others follow by name.
+/// The keys for a server's identity and location come first. The others follow in order of their names.
 const FIRST: [&str; 8] =
     ["node", "name", "listen", "advertise", "http_listen", "http_advertise", "directory", "directories"];
 /// Comments fit a terminal of 80 columns.
