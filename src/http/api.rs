@@ -67,7 +67,7 @@ pub(super) fn router(
         .route("/lookup", get(lookup))
         .route("/files", get(files))
         .route("/usage", get(usage))
-        // The routes above tell names of files. Those below are open.
+        // The routes above show names of files, so they are guarded. Those below are open.
         .route_layer(axum::middleware::from_fn_with_state(key, login::guard))
         .route("/", get(status_page))
         .route("/healthz", get(healthz))

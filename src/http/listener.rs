@@ -50,7 +50,7 @@ impl Bounded {
             .await
             .map_err(|e| runtime::cannot_listen(format_args!("{listen} for HTTP"), &e))?;
         let address = listener.local_addr()?;
-        // One permit stays free for the newcomer that displaces another connection.
+        // One permit stays free, so that a new connection can be accepted and displace an older one.
         let lobby = Lobby::new(CONNECTION_COUNT_MAX - 1);
         Ok(Self { listener, address, key, lobby, free: Arc::new(Semaphore::new(CONNECTION_COUNT_MAX)) })
     }

@@ -1,6 +1,7 @@
-//! Asks for a token before a route tells names of files, on a server that requires keys.
+//! On a server that requires keys, asks for a token before a route shows names of files.
 //!
-//! Holds: a token counts only over TLS or from this machine, so nobody gets used to sending it openly.
+//! Holds: a token is accepted only over TLS or from this machine, so nobody gets used to sending it in clear
+//! text.
 
 use axum::extract::{ConnectInfo, Request, State};
 use axum::http::{HeaderValue, StatusCode, header};

@@ -35,7 +35,8 @@ impl Origins {
         self.known(source).await.pages.contains(&page)
     }
 
-    /// True if no stranger can own the name in `host`, the value of a `Host` header.
+    /// True if `host`, the value of a `Host` header, is an IP address or a name that the cluster knows. An
+    /// attacker can own neither.
     pub(super) async fn has_host(&self, source: &dyn StatusSource, host: &str) -> bool {
         let (host, _) = host_and_port(host);
         host.parse::<IpAddr>().is_ok() || self.known(source).await.hosts.contains(&host)
@@ -43,7 +44,7 @@ impl Origins {
 
     async fn known(&self, source: &dyn StatusSource) -> Known {
         let is_fresh = self.0.lock().0.is_some_and(|at| at.elapsed() < FRESH);
-        // While no metadata server answers, the last addresses hold.
+        // While no metadata server answers, keep using the last known addresses.
         if !is_fresh && let Ok(cluster) = source.cluster().await {
             *self.0.lock() = (Some(runtime::now()), Known::of(&cluster));
         }
