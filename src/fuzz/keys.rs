@@ -37,7 +37,7 @@ pub(super) fn handshake_seeds() -> Vec<Vec<u8>> {
 }
 
 pub(super) fn login(input: &[u8]) {
-    // Most changes of a token would only make it no hexadecimal number.
+    // Also try the input mapped to hex digits: most mutations would only make the token invalid hexadecimal.
     let digit = |byte: &u8| {
         if byte.is_ascii_hexdigit() { *byte } else { b"0123456789abcdef"[usize::from(byte % 16)] }
     };
