@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::types::{Grant, InodeId, KeyInfo, KeyRole, SessionId, Token, codec};
+use crate::types::{InodeId, KeyInfo, KeyRole, Scope, SessionId, Token, codec};
 use crate::wire::RpcError;
 use crate::wire::message::{DataRequest, MetaRequest};
 use crate::wire::needs::{Need, uses_of};
@@ -33,7 +33,7 @@ pub(super) struct Tokens {
 #[derive(Debug, Default)]
 struct Kept {
     /// Tokens of files and blocks, each with the number of its arrival.
-    told: BTreeMap<Grant, (Token, usize)>,
+    told: BTreeMap<Scope, (Token, usize)>,
     arrivals: usize,
     /// None: the cluster gives no tokens.
     sessions: BTreeMap<SessionId, Option<Token>>,
@@ -75,7 +75,7 @@ impl Tokens {
             return attach(encoded, &kept.renewing);
         }
         let uses = uses_of(&request).unwrap_or_default();
-        let tokens = uses.iter().filter_map(|(inode, _)| kept.told.get(&Grant::File(*inode)));
+        let tokens = uses.iter().filter_map(|(inode, _)| kept.told.get(&Scope::File(*inode)));
         attach(encoded, &tokens.map(|(token, _)| *token).collect::<Vec<_>>())
     }
 
@@ -88,11 +88,11 @@ impl Tokens {
         let kept = &mut *self.kept.lock();
         for token in tokens {
             kept.generation = kept.generation.max(token.generation);
-            if let Grant::Session(session) = token.grant {
+            if let Scope::Session(session) = token.scope {
                 kept.sessions.insert(session, Some(token));
             } else {
                 kept.arrivals += 1;
-                kept.told.insert(token.grant, (token, kept.arrivals));
+                kept.told.insert(token.scope, (token, kept.arrivals));
             }
         }
         Ok(())
@@ -106,11 +106,11 @@ impl Tokens {
             }
             (Some(key), DataRequest::Get { block, offset, len }) if key.is_confined() => {
                 let kept = self.kept.lock();
-                let edge = |from, to| Grant::Bytes { block: block.id, group: block.group, from, to };
+                let edge = |from, to| Scope::Bytes { block: block.id, group: block.group, from, to };
                 let told =
                     kept.told.range(edge(0, 0)..=edge(*offset, u32::MAX)).map(|(_, (token, _))| *token);
                 let own = kept.sessions.get(&block.id.session).copied().flatten();
-                let fitting = told.chain(own).filter(|token| token.grant.lets_read(block, *offset, *len));
+                let fitting = told.chain(own).filter(|token| token.scope.lets_read(block, *offset, *len));
                 let lacking = || Denial::NoToken.of(key, format!("has no token for block {}", block.id));
                 Some(fitting.max_by_key(|token| token.generation).ok_or_else(lacking)?)
             }
@@ -150,11 +150,11 @@ impl Tokens {
     pub(super) fn tidy(&self, is_open: impl Fn(InodeId) -> bool) -> Vec<Token> {
         let Kept { told, arrivals, generation, .. } = &mut *self.kept.lock();
         let oldest = if told.len() > KEPT_MAX { *arrivals - KEPT_MAX / 2 } else { 0 };
-        told.retain(|grant, (token, arrival)| {
-            let is_wanted = *arrival >= oldest || matches!(grant, Grant::File(inode) if is_open(*inode));
+        told.retain(|scope, (token, arrival)| {
+            let is_wanted = *arrival >= oldest || matches!(scope, Scope::File(inode) if is_open(*inode));
             is_wanted && *generation - token.generation <= 1
         });
-        let is_due = |token: &Token| matches!(token.grant, Grant::File(_)) && token.generation < *generation;
+        let is_due = |token: &Token| matches!(token.scope, Scope::File(_)) && token.generation < *generation;
         told.values().map(|(token, _)| *token).filter(is_due).collect()
     }
 

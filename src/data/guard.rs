@@ -12,7 +12,7 @@ use parking_lot::RwLock;
 use super::meta_servers::{MetaServers, unexpected};
 use crate::net::{Key, PeerInfo, Proof};
 use crate::runtime::{self, Instant, StopSignal};
-use crate::types::{Grant, KeyInfo, KeyRole, Token};
+use crate::types::{KeyInfo, KeyRole, Scope, Token};
 use crate::wire::RpcError;
 use crate::wire::message::{DataRequest, MetaReply, MetaRequest};
 use crate::wire::needs::Need;
@@ -113,18 +113,18 @@ fn judge(trust: &Trust, key: &KeyInfo, request: &DataRequest, token: Option<&Tok
     if trust.revoked.binary_search(&key.serial).is_ok() {
         return Err(Denial::Forbidden.of(key, "is revoked: ask an admin for a new one"));
     }
-    let grant =
+    let scope =
         || token.filter(|token| trust.signing.as_ref().is_some_and(|s| s.verifies(key.serial, token)));
-    let grant = || grant().map(|token| token.grant);
+    let scope = || scope().map(|token| token.scope);
     let lacking = match request {
         _ if key.role != KeyRole::Client => None,
         // Below format level 3 there are no tokens.
         DataRequest::Put { .. } if trust.generation == 0 && !key.is_confined() => None,
-        DataRequest::Put { id, .. } => (grant() != Some(Grant::Session(id.session))).then_some(*id),
+        DataRequest::Put { id, .. } => (scope() != Some(Scope::Session(id.session))).then_some(*id),
         // This key may read every file, so a token would protect nothing.
         DataRequest::Get { .. } if !key.is_confined() => None,
         DataRequest::Get { block, offset, len } => {
-            grant().is_none_or(|grant| !grant.lets_read(block, *offset, *len)).then_some(block.id)
+            scope().is_none_or(|scope| !scope.lets_read(block, *offset, *len)).then_some(block.id)
         }
         DataRequest::Stat { .. }
         | DataRequest::Verify { .. }

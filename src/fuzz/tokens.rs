@@ -1,7 +1,7 @@
 //! Requests with tokens, and the tokens of replies. Holds: no input has a valid token that was not signed.
 
 use super::wire::{again, encoded};
-use crate::types::{BlockId, Grant, GroupId, InodeId, KeySerial, SessionId, Signing, SigningKey, Token};
+use crate::types::{BlockId, GroupId, InodeId, KeySerial, Scope, SessionId, Signing, SigningKey, Token};
 use crate::wire::message::{DataRequest, MetaRequest};
 use crate::wire::rights::{RightsRequest, detach};
 
@@ -11,8 +11,8 @@ const SIGNING: Signing =
     Signing { generation: 2, current: SigningKey([1; 32]), previous: Some(SigningKey([2; 32])) };
 
 fn signed() -> Vec<Token> {
-    let bytes = Grant::Bytes { block: BLOCK, group: GroupId(5), from: 1, to: 300 };
-    SIGNING.sign(KEY, [Grant::File(InodeId(4)), Grant::Session(BLOCK.session), bytes])
+    let bytes = Scope::Bytes { block: BLOCK, group: GroupId(5), from: 1, to: 300 };
+    SIGNING.sign(KEY, [Scope::File(InodeId(4)), Scope::Session(BLOCK.session), bytes])
 }
 
 pub(super) fn tokens(input: &[u8]) {

@@ -1,7 +1,7 @@
 //! Samples of tokens, and of the commands and messages about them: one of each variant.
 
 use crate::types::{
-    BlockId, Grant, GroupId, InodeId, KeySerial, RightsStep, SessionId, Signing, SigningKey, codec,
+    BlockId, GroupId, InodeId, KeySerial, RightsStep, Scope, SessionId, Signing, SigningKey, codec,
 };
 use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::rights::{RightsRequest, Trust};
@@ -28,12 +28,12 @@ pub(super) fn reply() -> MetaReply {
 #[test]
 fn golden_tokens() {
     let block = BlockId { session: SessionId(7), index: 300 };
-    let grants = [
-        Grant::File(InodeId(7)),
-        Grant::Session(SessionId(7)),
-        Grant::Bytes { block, group: GroupId(5), from: 1, to: 300 },
+    let scopes = [
+        Scope::File(InodeId(7)),
+        Scope::Session(SessionId(7)),
+        Scope::Bytes { block, group: GroupId(5), from: 1, to: 300 },
     ];
-    let tokens = signing().sign(SERIAL, grants);
-    let samples = tokens.iter().map(|token| (super::variant(&token.grant), codec::encode(token).unwrap()));
+    let tokens = signing().sign(SERIAL, scopes);
+    let samples = tokens.iter().map(|token| (super::variant(&token.scope), codec::encode(token).unwrap()));
     super::check("token", samples.collect());
 }

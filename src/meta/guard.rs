@@ -15,7 +15,7 @@ use crate::namespace::{self, Opener, Verdict};
 use crate::net::Proof;
 use crate::runtime::Instant;
 use crate::types::{
-    ExtentSource, FsError, Grant, InodeId, KeyInfo, KeyRole, KeySerial, KeyUsers, Level, Query, SessionId,
+    ExtentSource, FsError, InodeId, KeyInfo, KeyRole, KeySerial, KeyUsers, Level, Query, Scope, SessionId,
     Signing, Token, Update,
 };
 use crate::wire::RpcError;
@@ -138,8 +138,8 @@ impl Guard {
         deadline: Instant,
     ) -> Result<Admitted, RpcError> {
         let renewed = self.signing_for(key, deadline).await?.map(|signing| {
-            let files = reached(&signing, key, tokens).into_iter().map(Grant::File);
-            signing.sign(key.serial, files.chain([Grant::Session(session)]))
+            let files = reached(&signing, key, tokens).into_iter().map(Scope::File);
+            signing.sign(key.serial, files.chain([Scope::Session(session)]))
         });
         Ok(Admitted::Answered(Box::new(MetaReply::Done), renewed.unwrap_or_default()))
     }
@@ -221,14 +221,14 @@ impl Guard {
                 verdict => return Err(objection(&pass.key, verdict)),
             }
         }
-        let grants = match &reply {
+        let scopes = match &reply {
             MetaReply::Answered { result: Ok(reply), .. }
             | MetaReply::Claimed { reply, .. }
             | MetaReply::Owner(OwnerReply::Met { result: Ok(reply), .. }) => namespace::told_by_answer(reply),
             MetaReply::Updated { result: Ok(reply), .. } => Vec::from_iter(namespace::told_by_update(reply)),
             _ => Vec::new(),
         };
-        Ok((reply, pass.signing.sign(pass.key.serial, grants)))
+        Ok((reply, pass.signing.sign(pass.key.serial, scopes)))
     }
 }
 
@@ -245,7 +245,7 @@ fn mark_opener(request: &mut MetaRequest, serial: KeySerial) -> Admitted {
 
 /// The files that have valid tokens.
 fn reached(signing: &Signing, key: &KeyInfo, tokens: &[Token]) -> BTreeSet<InodeId> {
-    let file = |token: &Token| if let Grant::File(inode) = token.grant { Some(inode) } else { None };
+    let file = |token: &Token| if let Scope::File(inode) = token.scope { Some(inode) } else { None };
     tokens.iter().filter(|token| signing.verifies(key.serial, token)).filter_map(file).collect()
 }
 

@@ -16,8 +16,8 @@ use super::records::Inode;
 use super::txn::{Step, Stop};
 use super::{View, ViewError, access, dentry, grant_on};
 use crate::types::{
-    Access, Attr, Claim, Cred, Extent, ExtentSource, FileKind, Grant, InodeId, KeyInfo, KeyUsers, Name,
-    QueryReply, ROOT_INODE, UpdateReply, Use,
+    Access, Attr, Claim, Cred, Extent, ExtentSource, FileKind, InodeId, KeyInfo, KeyUsers, Name, QueryReply,
+    ROOT_INODE, Scope, UpdateReply, Use,
 };
 
 /// Most directories that are read for one request: twice as many as fit into a path of Linux.
@@ -176,12 +176,12 @@ fn may(users: KeyUsers, inode: &Inode, access: Access) -> bool {
 
 /// The tokens that a confined key gets with the answer to a query.
 #[must_use]
-pub fn told_by_answer(reply: &QueryReply) -> Vec<Grant> {
+pub fn told_by_answer(reply: &QueryReply) -> Vec<Scope> {
     match reply {
         QueryReply::Page { entries, .. } => entries
             .iter()
             .filter(|entry| entry.kind != FileKind::Dir)
-            .map(|entry| Grant::File(entry.inode))
+            .map(|entry| Scope::File(entry.inode))
             .collect(),
         QueryReply::Extents { extents, .. } => extents.iter().filter_map(bytes_of).collect(),
         other => other.attrs().into_iter().filter_map(file_of).collect(),
@@ -190,16 +190,16 @@ pub fn told_by_answer(reply: &QueryReply) -> Vec<Grant> {
 
 /// The token that a confined key gets with the answer to an update.
 #[must_use]
-pub fn told_by_update(reply: &UpdateReply) -> Option<Grant> {
+pub fn told_by_update(reply: &UpdateReply) -> Option<Scope> {
     if let UpdateReply::Made { attr, .. } = reply { file_of(attr) } else { None }
 }
 
-fn file_of(attr: &Attr) -> Option<Grant> {
-    (attr.kind != FileKind::Dir).then_some(Grant::File(attr.inode))
+fn file_of(attr: &Attr) -> Option<Scope> {
+    (attr.kind != FileKind::Dir).then_some(Scope::File(attr.inode))
 }
 
-fn bytes_of(extent: &Extent) -> Option<Grant> {
+fn bytes_of(extent: &Extent) -> Option<Scope> {
     let ExtentSource::Block { block, block_offset } = &extent.source else { return None };
     let to = block_offset.checked_add(u32::try_from(extent.len).ok()?)?;
-    Some(Grant::Bytes { block: block.id, group: block.group, from: *block_offset, to })
+    Some(Scope::Bytes { block: block.id, group: block.group, from: *block_offset, to })
 }

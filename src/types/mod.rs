@@ -68,7 +68,7 @@ pub use room::{Storage, fitting};
 pub(crate) use shard::RUN_LEN;
 pub use tally::{StateHash, Tally};
 pub use time::Timestamp;
-pub use token::{Grant, RightsStep, Signing, SigningKey, Token};
+pub use token::{RightsStep, Scope, Signing, SigningKey, Token};
 pub use update::{
     DirEntry, Found, FsTotals, Listed, Query, QueryReply, Seen, Unreferenced, Update, UpdateReply,
     UpdateResult,

@@ -14,7 +14,7 @@ use super::{BlockId, BlockRef, GroupId, InodeId, KeySerial, SessionId};
 
 /// What a token allows. New variants go to the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Grant {
+pub enum Scope {
     /// To use this inode, which is not a directory, in requests.
     File(InodeId),
     /// To store and read blocks under the ids of this session.
@@ -33,8 +33,8 @@ pub enum Grant {
     },
 }
 
-impl Grant {
-    /// True if the grant allows reading `len` bytes at `offset` of a block.
+impl Scope {
+    /// True if the scope allows reading `len` bytes at `offset` of a block.
     #[must_use]
     pub fn lets_read(self, wanted: &BlockRef, offset: u32, len: u32) -> bool {
         match self {
@@ -61,14 +61,14 @@ impl Grant {
     }
 }
 
-/// A signed grant. A token is no secret, because it works only with the key that it was made for.
+/// A signed scope. A token is no secret, because it works only with the key that it was made for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Token {
     /// What it allows.
-    pub grant: Grant,
+    pub scope: Scope,
     /// Which signing key made it.
     pub generation: u64,
-    /// HMAC-SHA-256 of the key's serial and the grant.
+    /// HMAC-SHA-256 of the key's serial and the scope.
     pub signature: [u8; 32],
 }
 
@@ -106,15 +106,15 @@ impl Signing {
         Self { generation, current, previous: old.map(|old| old.current) }
     }
 
-    /// A token of each grant for the holder of `key`.
-    pub fn sign(&self, key: KeySerial, grants: impl IntoIterator<Item = Grant>) -> Vec<Token> {
+    /// A token of each scope for the holder of `key`.
+    pub fn sign(&self, key: KeySerial, scopes: impl IntoIterator<Item = Scope>) -> Vec<Token> {
         let signer = hmac::Key::new(hmac::HMAC_SHA256, &self.current.0);
-        let sign = |grant: Grant| {
+        let sign = |scope: Scope| {
             let mut signature = [0; 32];
-            signature.copy_from_slice(hmac::sign(&signer, grant.text(key).as_flattened()).as_ref());
-            Token { grant, generation: self.generation, signature }
+            signature.copy_from_slice(hmac::sign(&signer, scope.text(key).as_flattened()).as_ref());
+            Token { scope, generation: self.generation, signature }
         };
-        grants.into_iter().map(sign).collect()
+        scopes.into_iter().map(sign).collect()
     }
 
     /// True if the token was made for `key`, and has not ended.
@@ -127,7 +127,7 @@ impl Signing {
         };
         signed_with.is_some_and(|SigningKey(bytes)| {
             let signer = hmac::Key::new(hmac::HMAC_SHA256, &bytes);
-            hmac::verify(&signer, token.grant.text(key).as_flattened(), &token.signature).is_ok()
+            hmac::verify(&signer, token.scope.text(key).as_flattened(), &token.signature).is_ok()
         })
     }
 }

@@ -144,7 +144,7 @@ async fn guessed_inodes(keyed: &Keyed, admin: &Client, photos: &Client, key: &Ke
     let session = photos.session_id().unwrap();
     for path in ["/", "/home", "/home/secret", "/home/secret/a"] {
         let guessed = inode(admin, path).await;
-        let altered = Token { grant: Grant::File(guessed), ..tokens[0] };
+        let altered = Token { scope: Scope::File(guessed), ..tokens[0] };
         for request in naming(guessed, dir, own, session) {
             assert_denied(caller.meta(&request, &[tokens[0], altered]).await, Denial::Forbidden);
         }

@@ -49,7 +49,7 @@ async fn a_token_counts_for_its_bytes_its_key_and_its_time() {
     assert_eq!(data.data(&get(block, 9000), &of_block).await.unwrap(), CONTENT[..9000]);
 
     let altered = Token {
-        grant: Grant::Bytes { block: secret.id, group: secret.group, from: 0, to: 9000 },
+        scope: Scope::Bytes { block: secret.id, group: secret.group, from: 0, to: 9000 },
         ..of_block[0]
     };
     let put = DataRequest::Put { id: block.id, checksum: Checksum::of(STORED) };
