@@ -23,7 +23,6 @@ mod fs;
 mod health;
 mod help;
 mod interrupt;
-mod keep;
 mod keys;
 mod locate;
 mod logging;
@@ -37,6 +36,7 @@ mod serve;
 mod status;
 mod text;
 mod top;
+mod watchdog;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -160,7 +160,7 @@ Examples:
     Bench(bench::BenchArgs),
     /// Watch over a directory of a data server. The data server starts this command itself
     #[command(hide = true)]
-    Keep(keep::KeepArgs),
+    Watchdog(watchdog::WatchdogArgs),
     /// Print the completions for a shell
     Completions(manual::CompletionsArgs),
     /// Write the man pages of all commands
@@ -311,7 +311,7 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
         Command::Dump(args) => tool(&global, dump::run(&global, &args)),
         Command::Restore(args) => tool(&global, restore::run(&global, &args)),
         Command::Health(args) => tool(&global, health::run(&args)),
-        Command::Keep(args) => keep::run(&args),
+        Command::Watchdog(args) => watchdog::run(&args),
         Command::Bench(args) => tool(&global, bench::run(&global, &args)),
         Command::Version => {
             text::print(&format!("pohmelfs {}\n", env!("CARGO_PKG_VERSION")))?;

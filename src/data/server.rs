@@ -79,7 +79,7 @@ impl DataServer {
     }
 
     /// As [`DataServer::start_with_key`], with a process of `program` that watches each directory, so that
-    /// the server can end while a directory does not answer (`runtime::disk::Keeper`).
+    /// the server can end while a directory does not answer (`runtime::disk::Watchdog`).
     ///
     /// # Errors
     /// As [`DataServer::start`].
@@ -95,10 +95,10 @@ impl DataServer {
         disk: Arc<dyn Disk>,
         config: DataConfig,
         key: Option<Key>,
-        keeper: Option<PathBuf>,
+        watchdog: Option<PathBuf>,
     ) -> Result<Self, StartError> {
         let tasks = Tasks::new();
-        match Self::start_in(disk, config, key, keeper, &tasks).await {
+        match Self::start_in(disk, config, key, watchdog, &tasks).await {
             Ok(server) => Ok(server),
             Err(error) => {
                 tasks.stop().await;
@@ -111,7 +111,7 @@ impl DataServer {
         disk: Arc<dyn Disk>,
         mut config: DataConfig,
         key: Option<Key>,
-        keeper: Option<PathBuf>,
+        watchdog: Option<PathBuf>,
         tasks: &Tasks,
     ) -> Result<Self, StartError> {
         let store_config = StoreConfig {
@@ -120,7 +120,7 @@ impl DataServer {
             create: true,
             forget_missing: config.forget_missing,
             threads: config.limits.threads.into(),
-            keeper,
+            watchdog,
             ..StoreConfig::new(config.directories.clone())
         };
         let who = Identity { cluster: None, node: Some(config.node_id()), random: runtime::random_u128() };

@@ -141,7 +141,7 @@ impl World {
         all
     }
 
-    /// What surveys find that have room for `room` references to shared blocks.
+    /// What crawls find that have room for `room` references to shared blocks.
     fn plans(&mut self, room: usize) -> Vec<Rewrite> {
         let mut next = Some((InodeId(0), Cookie(0)));
         while let Some(after) = next {
@@ -266,7 +266,7 @@ fn a_clone_between_plan_and_swap_takes_no_space() {
     assert_eq!(plans.len(), 1);
     world.copy(file, 0, 0, dir).carry_out(&plans);
     assert_eq!(world.settle(), "=> 40 in 160K");
-    assert_eq!(world.set(dir, replicas(2)).plans(5).len(), 20, "surveys with little room find each block");
+    assert_eq!(world.set(dir, replicas(2)).plans(5).len(), 20, "crawls with little room find each block");
 }
 
 #[test]

@@ -21,7 +21,7 @@ use parking_lot::{Condvar, Mutex};
 
 use super::identity::LOCK;
 use crate::runtime::SeenTime;
-use crate::runtime::disk::Keeper;
+use crate::runtime::disk::Watchdog;
 
 /// A thread without work ends after this time.
 const IDLE_MAX: Duration = Duration::from_secs(10);
@@ -40,7 +40,7 @@ pub(super) struct Crew {
     /// None: callers do the work themselves.
     shared: Option<Arc<Shared>>,
     /// Watches the directory from another process, if there is one.
-    keeper: Mutex<Option<Arc<Keeper>>>,
+    watchdog: Mutex<Option<Arc<Watchdog>>>,
 }
 
 #[derive(Debug)]
@@ -198,7 +198,7 @@ impl<T> Unpin for Ticket<T> {}
 
 impl Crew {
     /// Makes up to `size` threads, each when it is needed. If `size` is 0, callers do the work themselves.
-    pub(super) fn new(size: usize, keeper: Option<Keeper>) -> Self {
+    pub(super) fn new(size: usize, watchdog: Option<Watchdog>) -> Self {
         let state = State {
             waiting: VecDeque::new(),
             running: Vec::new(),
@@ -210,17 +210,17 @@ impl Crew {
             is_closed: false,
         };
         let shared = Shared { size, state: Mutex::new(state), work: Condvar::new() };
-        Self { shared: (size > 0).then(|| Arc::new(shared)), keeper: Mutex::new(keeper.map(Arc::new)) }
+        Self { shared: (size > 0).then(|| Arc::new(shared)), watchdog: Mutex::new(watchdog.map(Arc::new)) }
     }
 
     /// The process that watches the directory from outside.
-    pub(super) fn keeper(&self) -> Option<Arc<Keeper>> {
-        self.keeper.lock().clone()
+    pub(super) fn watchdog(&self) -> Option<Arc<Watchdog>> {
+        self.watchdog.lock().clone()
     }
 
-    /// Replaces the keeper. The old one releases the lock that it holds.
-    pub(super) fn set_keeper(&self, keeper: Option<Keeper>) {
-        let old = std::mem::replace(&mut *self.keeper.lock(), keeper.map(Arc::new));
+    /// Replaces the watchdog. The old one releases the lock that it holds.
+    pub(super) fn set_watchdog(&self, watchdog: Option<Watchdog>) {
+        let old = std::mem::replace(&mut *self.watchdog.lock(), watchdog.map(Arc::new));
         drop(old);
     }
 
@@ -255,11 +255,11 @@ impl Crew {
         self.wait(self.begin(patience, work))
     }
 
-    /// Checks whether a call has taken too long, or the keeper has not seen the directory for a while. If so,
-    /// the directory becomes silent.
+    /// Checks whether a call has taken too long, or the watchdog has not seen the directory for a while. If
+    /// so, the directory becomes silent.
     pub(super) fn look(&self) {
         let Some(shared) = &self.shared else { return };
-        let is_unseen = self.keeper().is_some_and(|keeper| keeper.is_silent());
+        let is_unseen = self.watchdog().is_some_and(|watchdog| watchdog.is_silent());
         let mut state = shared.state.lock();
         let now = state.time.passed();
         let is_late = |running: &Running| now.saturating_sub(running.began) > running.job.patience();
@@ -293,9 +293,9 @@ impl Crew {
         self.shared.as_ref().map_or(0, |shared| shared.state.lock().running.len())
     }
 
-    /// Allows calls again, if no call hangs and the keeper sees the directory. True if calls are allowed.
+    /// Allows calls again, if no call hangs and the watchdog sees the directory. True if calls are allowed.
     pub(super) fn resume(&self) -> bool {
-        if self.keeper().is_some_and(|keeper| keeper.is_silent()) {
+        if self.watchdog().is_some_and(|watchdog| watchdog.is_silent()) {
             return false;
         }
         let Some(shared) = &self.shared else { return true };
@@ -306,7 +306,7 @@ impl Crew {
         !state.is_silent
     }
 
-    /// Begins no more calls, and ends the keeper, which releases the lock of the directory.
+    /// Begins no more calls, and ends the watchdog, which releases the lock of the directory.
     pub(super) fn close(&self) {
         if let Some(shared) = &self.shared {
             let mut state = shared.state.lock();
@@ -320,7 +320,7 @@ impl Crew {
                 job.give_up();
             }
         }
-        self.set_keeper(None);
+        self.set_watchdog(None);
     }
 }
 
@@ -387,8 +387,8 @@ impl Shared {
 }
 
 /// Starts a process that watches a directory. Without one, the directory is used all the same.
-pub(super) fn start_keeper(program: &Path, dir: &Path) -> Option<Keeper> {
-    let started = Keeper::start(program, dir, &dir.join(LOCK));
+pub(super) fn start_watchdog(program: &Path, dir: &Path) -> Option<Watchdog> {
+    let started = Watchdog::start(program, dir, &dir.join(LOCK));
     started
         .inspect_err(
             |error| tracing::warn!(dir = %dir.display(), %error, "cannot start the process that watches a data directory"),

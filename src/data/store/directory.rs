@@ -28,7 +28,7 @@ use bytes::Bytes;
 use parking_lot::{Condvar, FairMutex, Mutex};
 use rustix::io::Errno;
 
-use super::crew::{Crew, Silent, Ticket, start_keeper};
+use super::crew::{Crew, Silent, Ticket, start_watchdog};
 use super::error::{CopyFault, StoreError};
 use super::format::{
     BLOCKS, FANOUT_COUNT, HEAD_LEN, Head, TEMP_SUFFIX, block_name, fanout, fanout_name, file_len, parse_name,
@@ -78,7 +78,7 @@ pub(super) struct Directory {
     /// Bytes ever given to this directory: new blocks are distributed in proportion to free space.
     given_bytes: AtomicU64,
     taken: Mutex<Taken>,
-    /// The lock of the directory, unless its keeper holds it.
+    /// The lock of the directory, unless its watchdog holds it.
     lock: Mutex<Option<Box<dyn DiskLock>>>,
 }
 
@@ -259,8 +259,8 @@ impl Directory {
     /// `WouldBlock` if another process has the lock, `TimedOut` if the directory is silent; otherwise the
     /// error of the system.
     pub(super) fn lock(&self) -> io::Result<()> {
-        if let Some(keeper) = self.crew.keeper() {
-            return keeper.lock();
+        if let Some(watchdog) = self.crew.watchdog() {
+            return watchdog.lock();
         }
         if self.lock.lock().is_some() {
             return Ok(());
@@ -316,13 +316,13 @@ impl Directory {
         self.files.sync_count.load(Relaxed)
     }
 
-    /// The space of the filesystem (if there is a keeper, as it last saw it), and the bytes that new blocks
+    /// The space of the filesystem (if there is a watchdog, as it last saw it), and the bytes that new blocks
     /// may take: free space less the reserve and the writes that are under way. A directory that does not
     /// report its space is taken out of use.
     pub(super) fn space(&self) -> io::Result<(DiskSpace, u64)> {
-        let Some(keeper) = self.crew.keeper() else { return self.space_now() };
+        let Some(watchdog) = self.crew.watchdog() else { return self.space_now() };
         self.crew.look();
-        let Some(seen) = keeper.seen().filter(|_| !self.crew.is_silent()) else {
+        let Some(seen) = watchdog.seen().filter(|_| !self.crew.is_silent()) else {
             return Err(self.fall_silent());
         };
         let pending = self.files.pending_bytes.load(Relaxed);
@@ -347,7 +347,7 @@ impl Directory {
     /// below `need`, the filesystem is asked again.
     pub(super) fn room_for(&self, need: u64) -> io::Result<u64> {
         let (space, room) = self.space()?;
-        if self.crew.keeper().is_none() {
+        if self.crew.watchdog().is_none() {
             return Ok(room);
         }
         let taken = self.taken.lock().since_look(self.given_bytes());
@@ -400,7 +400,7 @@ impl Directory {
         } else {
             AGAIN_MIN
         };
-        // A silent directory needs no pause: its keeper, or the calls that hang in it, tell when it answers
+        // A silent directory needs no pause: its watchdog, or the calls that hang in it, tell when it answers
         // again.
         condition.again_at = if state == DirectoryState::Silent { now } else { now + condition.again };
         (condition.state, condition.reason, condition.since) = (state, Some(reason), now);
@@ -440,17 +440,17 @@ impl Directory {
         self.distrusted.store(false, Relaxed);
     }
 
-    /// Allows calls again after a silence. If the keeper has ended, starts another one with `program`. False
-    /// while the directory does not answer.
+    /// Allows calls again after a silence. If the watchdog has ended, starts another one with `program`.
+    /// False while the directory does not answer.
     pub(super) fn resume(&self, program: Option<&Path>) -> bool {
         if let Some(program) = program
-            && self.crew.keeper().is_some_and(|keeper| keeper.has_ended())
+            && self.crew.watchdog().is_some_and(|watchdog| watchdog.has_ended())
         {
-            // The old keeper has ended, and its lock with it. The new one stays, even if it has not seen the
-            // directory yet: it will tell when the directory answers.
-            let Some(keeper) = start_keeper(program, &self.path) else { return false };
-            let is_seen = keeper.first_look().is_some();
-            self.crew.set_keeper(Some(keeper));
+            // The old watchdog has ended, and its lock with it. The new one stays, even if it has not seen
+            // the directory yet: it will tell when the directory answers.
+            let Some(watchdog) = start_watchdog(program, &self.path) else { return false };
+            let is_seen = watchdog.first_look().is_some();
+            self.crew.set_watchdog(Some(watchdog));
             *self.taken.lock() = Taken::default();
             if !is_seen {
                 return false;

@@ -111,10 +111,10 @@ pub struct StoreConfig {
     pub block_count_max: usize,
     /// Threads for each directory.
     pub threads: usize,
-    /// The program that runs a process to watch each directory (`crate::runtime::disk::Keeper`). None: the
+    /// The program that runs a process to watch each directory (`crate::runtime::disk::Watchdog`). None: the
     /// threads of the directory watch it themselves, and a directory that hangs keeps this process from
     /// ending.
-    pub keeper: Option<PathBuf>,
+    pub watchdog: Option<PathBuf>,
 }
 
 impl StoreConfig {
@@ -130,7 +130,7 @@ impl StoreConfig {
             forget_missing: false,
             block_count_max: 16 << 20,
             threads: 8,
-            keeper: None,
+            watchdog: None,
         }
     }
 }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use rustix::io::Errno;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::crew::{Crew, Silent, start_keeper};
+use super::crew::{Crew, Silent, start_watchdog};
 use super::directory::{BLOCK_PATIENCE, Directory, NO_ANSWER, OPEN_PATIENCE};
 use super::error::StoreError;
 use super::format::{BLOCKS, FANOUT_COUNT, fanout_name};
@@ -177,17 +177,17 @@ fn distinct(disk: &Arc<dyn Disk>, config: &StoreConfig) -> Result<Vec<Directory>
             {count} given"
         )));
     }
-    // All keepers are started first, so that they look at their directories at the same time.
+    // All watchdogs are started first, so that they look at their directories at the same time.
     let mut crews = Vec::new();
     for dir in &config.directories {
-        let keeper = config.keeper.as_ref().and_then(|program| start_keeper(program, dir));
+        let watchdog = config.watchdog.as_ref().and_then(|program| start_watchdog(program, dir));
         let threads = if disk.has_threads() { config.threads.max(1) } else { 0 };
-        crews.push(Crew::new(threads, keeper));
+        crews.push(Crew::new(threads, watchdog));
     }
     let mut directories: Vec<Directory> = Vec::new();
     for (dir, crew) in config.directories.iter().zip(crews) {
-        if let Some(keeper) = crew.keeper()
-            && keeper.first_look().is_none()
+        if let Some(watchdog) = crew.watchdog()
+            && watchdog.first_look().is_none()
         {
             crew.look();
         }

@@ -19,7 +19,7 @@ struct Filesystem {
     healthy_count: u64,
 }
 
-/// Bytes written since the keeper of a directory last looked at its space.
+/// Bytes written since the watchdog of a directory last looked at its space.
 #[derive(Debug, Default)]
 pub(super) struct Taken {
     /// Number of the newest look that is known.
@@ -31,7 +31,7 @@ pub(super) struct Taken {
 }
 
 impl Taken {
-    /// Notes that writes of `ended` bytes have ended, and that `number` is the keeper's newest check of the
+    /// Notes that writes of `ended` bytes have ended, and that `number` is the watchdog's newest check of the
     /// space. A new check was made after the last call of this method, so it includes the bytes noted then.
     pub(super) fn note(&mut self, number: u64, ended: u64) {
         if self.number != Some(number) {

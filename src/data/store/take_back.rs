@@ -56,7 +56,7 @@ impl BlockStore {
     /// Returns how many blocks the directory has, or why it cannot be used.
     fn take_back(&self, directory_index: usize) -> Result<usize, String> {
         let directory = &self.directories[directory_index];
-        if !directory.resume(self.config.keeper.as_deref()) {
+        if !directory.resume(self.config.watchdog.as_deref()) {
             return Err(NO_ANSWER.into());
         }
         let told = |error: StoreError| match error {

@@ -1,7 +1,7 @@
-//! When the rewriter looks at a changed file, and when it surveys all files.
+//! When the rewriter looks at a changed file, and when it crawls all files.
 //!
-//! Holds: nothing here needs to outlive this leader, because each term begins with a survey. Changes that do
-//! not fit into memory are left to a survey too.
+//! Holds: nothing here needs to outlive this leader, because each term begins with a crawl. Changes that do
+//! not fit into memory are left to a crawl too.
 //! Not here: clocks; methods take `now`.
 
 use std::collections::BTreeMap;
@@ -14,28 +14,28 @@ use crate::types::InodeId;
 const CHANGED_MAX: usize = 200_000;
 /// A file that keeps changing is due after this many delays, counted from its first change.
 const RESTLESS: u32 = 10;
-/// The pause after a survey is this many times as long as its reading took.
-const SURVEY_REST: u32 = 100;
+/// The pause after a crawl is this many times as long as its reading took.
+const CRAWL_REST: u32 = 100;
 
 pub(super) struct Agenda {
     /// How long a file must be unchanged before it is looked at.
     delay: Duration,
     /// The first and the last change of each file since it was looked at.
     changed: BTreeMap<InodeId, (Instant, Instant)>,
-    survey_at: Option<Instant>,
+    crawl_at: Option<Instant>,
     rests_until: Instant,
 }
 
 impl Agenda {
     pub(super) fn begin(delay: Duration, now: Instant) -> Self {
-        Self { delay, changed: BTreeMap::new(), survey_at: Some(now + delay), rests_until: now }
+        Self { delay, changed: BTreeMap::new(), crawl_at: Some(now + delay), rests_until: now }
     }
 
     pub(super) fn note_change(&mut self, file: InodeId, now: Instant) {
         if self.changed.len() < CHANGED_MAX {
             self.changed.entry(file).or_insert((now, now)).1 = now;
         } else {
-            self.want_survey(now);
+            self.want_crawl(now);
         }
     }
 
@@ -52,20 +52,20 @@ impl Agenda {
         due.take(limit).map(|(file, _)| file).collect()
     }
 
-    /// Asks for a survey because of an event at `at`. Events within one delay share a survey.
-    pub(super) fn want_survey(&mut self, at: Instant) {
+    /// Asks for a crawl because of an event at `at`. Events within one delay share a crawl.
+    pub(super) fn want_crawl(&mut self, at: Instant) {
         let at = at + self.delay;
-        self.survey_at = Some(self.survey_at.map_or(at, |known| known.min(at)));
+        self.crawl_at = Some(self.crawl_at.map_or(at, |known| known.min(at)));
     }
 
-    /// True if a survey is to begin now.
-    pub(super) fn begins_survey(&mut self, now: Instant) -> bool {
-        self.survey_at.take_if(|at| now >= (*at).max(self.rests_until)).is_some()
+    /// True if a crawl is to begin now.
+    pub(super) fn begins_crawl(&mut self, now: Instant) -> bool {
+        self.crawl_at.take_if(|at| now >= (*at).max(self.rests_until)).is_some()
     }
 
-    /// A survey has ended, after reading the state for the time `busy`.
-    pub(super) fn surveyed(&mut self, busy: Duration, now: Instant) {
-        self.rests_until = now + busy * SURVEY_REST;
+    /// A crawl has ended, after reading the state for the time `busy`.
+    pub(super) fn crawled(&mut self, busy: Duration, now: Instant) {
+        self.rests_until = now + busy * CRAWL_REST;
     }
 }
 
@@ -89,15 +89,15 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_cluster_is_surveyed_once_and_a_busy_one_after_a_rest() {
+    fn an_idle_cluster_is_crawled_once_and_a_busy_one_after_a_rest() {
         let start = crate::runtime::now();
         let mut agenda = Agenda::begin(SECOND, start);
         let begins = |agenda: &mut Agenda| {
-            Vec::from_iter((0..999).filter(|s| agenda.begins_survey(start + *s * SECOND)))
+            Vec::from_iter((0..999).filter(|s| agenda.begins_crawl(start + *s * SECOND)))
         };
         assert_eq!(begins(&mut agenda), [1_u32]);
-        agenda.surveyed(3 * SECOND, start);
-        agenda.want_survey(start);
+        agenda.crawled(3 * SECOND, start);
+        agenda.want_crawl(start);
         assert_eq!(begins(&mut agenda), [300]);
     }
 }

@@ -29,7 +29,7 @@ const CHARGED_MIN: u64 = 64 << 10;
 /// How often the copier checks whether an owner has released its files, and the pause between two checks.
 const LOOKS_MAX: u32 = 20;
 const LOOK_PAUSE: Duration = Duration::from_millis(50);
-/// Attempts to store a block before its class is left to a later survey, and the pause between them.
+/// Attempts to store a block before its class is left to a later crawl, and the pause between them.
 const ATTEMPTS_MAX: u32 = 3;
 const ATTEMPT_PAUSE: Duration = Duration::from_secs(1);
 

@@ -21,14 +21,14 @@ const SLICE: Duration = Duration::from_millis(2);
 const PAUSE_FACTOR: u32 = 4;
 /// Most files, and most ranges of shared blocks, that wait for a rewrite: about 10 MiB each.
 const QUEUED_MAX: usize = 100_000;
-/// Most references to shared blocks that a survey keeps: about 100 MiB.
+/// Most references to shared blocks that a crawl keeps: about 100 MiB.
 const SHARED_MAX: usize = 250_000;
 /// Most blocks of a batch, so that a large file does not hold up the others.
 const BATCH_BLOCKS: usize = 256;
 /// Most ranges of a batch: they may hold 64 MiB of inline bytes.
 const BATCH_PARTS: usize = 16_384;
-/// Pages of a survey between two batches.
-const SURVEY_PAGES: usize = 64;
+/// Pages of a crawl between two batches.
+const CRAWL_PAGES: usize = 64;
 
 /// An amount of work.
 #[derive(Clone, Copy, Debug, Default)]
@@ -45,12 +45,12 @@ impl Amount {
 }
 
 /// A pass over all files.
-struct Survey {
+struct Crawl {
     /// If files may need a directory, all dentries are read first: this is the position among them.
     after_dentry: Option<(InodeId, Cookie)>,
     after_inode: InodeId,
     shared: SharedBlocks,
-    /// A policy has changed, so the survey includes files that are still changing.
+    /// A policy has changed, so the crawl includes files that are still changing.
     is_urgent: bool,
     busy: Duration,
 }
@@ -59,10 +59,10 @@ pub(super) struct Finder {
     reader: Arc<StateReader>,
     proposer: Proposer,
     pub(super) agenda: Agenda,
-    survey: Option<Survey>,
-    /// Surveys that have begun.
-    pub(super) survey_count: u64,
-    /// The first shared block that the next survey gathers.
+    crawl: Option<Crawl>,
+    /// Crawls that have begun.
+    pub(super) crawl_count: u64,
+    /// The first shared block that the next crawl gathers.
     shared_from: Option<BlockId>,
     /// Some file waits for a directory to adopt it.
     has_unadopted: bool,
@@ -84,8 +84,8 @@ impl Finder {
             reader,
             proposer,
             agenda: Agenda::begin(delay, runtime::now()),
-            survey: None,
-            survey_count: 0,
+            crawl: None,
+            crawl_count: 0,
             shared_from: None,
             has_unadopted: false,
             doubtful: None,
@@ -97,10 +97,10 @@ impl Finder {
         }
     }
 
-    /// True while a survey can go on.
-    pub(super) fn is_surveying(&self) -> bool {
+    /// True while a crawl can go on.
+    pub(super) fn is_crawling(&self) -> bool {
         let parts = || self.shared.iter().map(|rewrite| rewrite.parts.len()).sum::<usize>();
-        self.survey.is_some() && self.files.len().max(parts()) < QUEUED_MAX
+        self.crawl.is_some() && self.files.len().max(parts()) < QUEUED_MAX
     }
 
     /// The work in the queues.
@@ -111,10 +111,10 @@ impl Finder {
         left
     }
 
-    /// Asks for a survey that assumes nothing about the directories of files.
+    /// Asks for a crawl that assumes nothing about the directories of files.
     pub(super) fn doubt_all(&mut self) {
         self.doubtful = None;
-        self.agenda.want_survey(runtime::now());
+        self.agenda.want_crawl(runtime::now());
     }
 
     /// Takes in what has changed, and scans what is due.
@@ -132,34 +132,34 @@ impl Finder {
         if is_in_doubt {
             self.doubt_all();
         } else if changed.is_thinned {
-            self.agenda.want_survey(now);
+            self.agenda.want_crawl(now);
         }
         if changed.has_new_policy {
             self.shared.clear();
             self.shared_from = None;
         }
-        let is_done = self.survey.is_none() && self.shared.is_empty();
-        if changed.has_new_policy || (is_done && self.agenda.begins_survey(now)) {
-            self.begin_survey(changed.has_new_policy);
+        let is_done = self.crawl.is_none() && self.shared.is_empty();
+        if changed.has_new_policy || (is_done && self.agenda.begins_crawl(now)) {
+            self.begin_crawl(changed.has_new_policy);
         }
         for file in self.agenda.due_files(QUEUED_MAX.saturating_sub(self.files.len()), now) {
             self.examine(file, None).await?;
         }
-        for _ in 0..SURVEY_PAGES {
-            if self.is_surveying() {
-                self.survey_page().await?;
+        for _ in 0..CRAWL_PAGES {
+            if self.is_crawling() {
+                self.crawl_page().await?;
             }
         }
         Ok(())
     }
 
-    fn begin_survey(&mut self, is_urgent: bool) {
+    fn begin_crawl(&mut self, is_urgent: bool) {
         let adopts = std::mem::take(&mut self.has_unadopted) || self.doubtful.is_none();
         if adopts {
             self.doubtful = Some(BTreeSet::new());
         }
-        self.survey_count += 1;
-        self.survey = Some(Survey {
+        self.crawl_count += 1;
+        self.crawl = Some(Crawl {
             after_dentry: adopts.then_some((InodeId(0), Cookie(0))),
             after_inode: InodeId(0),
             shared: SharedBlocks::new(self.shared_from.take(), SHARED_MAX),
@@ -168,32 +168,32 @@ impl Finder {
         });
     }
 
-    async fn survey_page(&mut self) -> Result<(), RpcError> {
-        let Some(mut survey) = self.survey.take() else { return Ok(()) };
+    async fn crawl_page(&mut self) -> Result<(), RpcError> {
+        let Some(mut crawl) = self.crawl.take() else { return Ok(()) };
         let busy = self.busy;
-        if let Some(after) = survey.after_dentry {
+        if let Some(after) = crawl.after_dentry {
             let (step, next) = self.read(|view| rewrite::adoptions(view, after)).await?;
             self.commit(step).await?;
-            survey.after_dentry = next;
+            crawl.after_dentry = next;
         } else {
-            let after = survey.after_inode;
+            let after = crawl.after_inode;
             let (files, next) = self.read(|view| rewrite::files_after(view, after)).await?;
             for file in files {
-                self.examine(file, Some(&mut survey)).await?;
+                self.examine(file, Some(&mut crawl)).await?;
             }
             let Some(next) = next else {
-                self.agenda.surveyed(survey.busy + (self.busy - busy), runtime::now());
-                self.shared_from = survey.shared.rest;
-                // If this survey had to leave out some shared blocks, another survey follows for them.
-                if survey.shared.rest.is_some() {
-                    self.agenda.want_survey(runtime::now());
+                self.agenda.crawled(crawl.busy + (self.busy - busy), runtime::now());
+                self.shared_from = crawl.shared.rest;
+                // If this crawl had to leave out some shared blocks, another crawl follows for them.
+                if crawl.shared.rest.is_some() {
+                    self.agenda.want_crawl(runtime::now());
                 }
                 return Ok(());
             };
-            survey.after_inode = next;
+            crawl.after_inode = next;
         }
-        survey.busy += self.busy - busy;
-        self.survey = Some(survey);
+        crawl.busy += self.busy - busy;
+        self.crawl = Some(crawl);
         Ok(())
     }
 
@@ -206,20 +206,20 @@ impl Finder {
     }
 
     /// Scans a file, and queues it if it has work.
-    async fn examine(&mut self, file: InodeId, mut survey: Option<&mut Survey>) -> Result<(), RpcError> {
+    async fn examine(&mut self, file: InodeId, mut crawl: Option<&mut Crawl>) -> Result<(), RpcError> {
         let Some(mut scan) = self.begin_scan(file).await? else { return Ok(()) };
         let mut amount = Amount::default();
         while let Some(window) = self.read(|view| scan.step(view)).await? {
             window.rewrite.iter().for_each(|rewrite| amount.add(rewrite.len));
             for found in window.shared {
-                match &mut survey {
-                    Some(survey) => self.shared.extend(survey.shared.add(found)),
-                    None if found.is_suspect => self.agenda.want_survey(runtime::now()),
+                match &mut crawl {
+                    Some(crawl) => self.shared.extend(crawl.shared.add(found)),
+                    None if found.is_suspect => self.agenda.want_crawl(runtime::now()),
                     None => {}
                 }
             }
         }
-        let can_wait = survey.is_some_and(|survey| !survey.is_urgent) && self.agenda.is_changing(file);
+        let can_wait = crawl.is_some_and(|crawl| !crawl.is_urgent) && self.agenda.is_changing(file);
         if amount.block_count > 0 && !can_wait {
             self.files.entry(file).or_default().1 = amount;
         }
@@ -230,20 +230,20 @@ impl Finder {
     async fn begin_scan(&mut self, file: InodeId) -> Result<Option<FileScan>, RpcError> {
         let clock = runtime::wall_clock();
         let looked = self.read(|view| FileScan::begin(view, file, clock)).await?;
-        let is_adopting = self.survey.as_ref().is_some_and(|survey| survey.after_dentry.is_some());
+        let is_adopting = self.crawl.as_ref().is_some_and(|crawl| crawl.after_dentry.is_some());
         let is_doubtful = is_adopting || self.doubtful.as_ref().is_none_or(|files| files.contains(&file));
         match looked {
             Looked::File(scan) if !(scan.is_linked && is_doubtful) => {
                 if let Some(cold_at) = scan.cold_at() {
                     let wait = Duration::from_nanos(cold_at.0.abs_diff(clock.0));
-                    self.agenda.want_survey(runtime::now() + wait);
+                    self.agenda.want_crawl(runtime::now() + wait);
                 }
                 return Ok(Some(scan));
             }
-            // If a survey is adopting files now, that survey scans this file afterwards.
+            // If a crawl is adopting files now, that crawl scans this file afterwards.
             Looked::File(_) | Looked::Unadopted if !is_adopting => {
                 self.has_unadopted = true;
-                self.agenda.want_survey(runtime::now());
+                self.agenda.want_crawl(runtime::now());
             }
             _ => {}
         }

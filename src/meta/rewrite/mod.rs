@@ -45,7 +45,7 @@ pub(super) struct Rewriter {
     /// This and `refusing` are lent to each [`Copier`].
     next_at: Mutex<Instant>,
     refusing: Mutex<BTreeMap<StorageClass, String>>,
-    /// The number of surveys and the epoch of the last round. When either changes, `refusing` is cleared.
+    /// The number of crawls and the epoch of the last round. When either changes, `refusing` is cleared.
     seen: (u64, Epoch),
     progress: Progress,
 }
@@ -54,7 +54,7 @@ pub(super) struct Rewriter {
 struct Progress {
     upkeep: Arc<Upkeep>,
     line: WorkStatus,
-    /// The work that has failed or waits. The next survey finds it again.
+    /// The work that has failed or waits. The next crawl finds it again.
     stuck: Amount,
     failures: Failures,
 }
@@ -106,7 +106,7 @@ impl Rewriter {
                 }
                 Ok(false) => {}
                 Err(error) => {
-                    // The failed round may have lost changes or work, so survey everything.
+                    // The failed round may have lost changes or work, so crawl everything.
                     self.finder.doubt_all();
                     // `NotReady`: the cluster is being restored.
                     if !matches!(error, RpcError::NotReady { .. }) {
@@ -139,21 +139,21 @@ impl Rewriter {
         });
         self.finder.commit(release).await?;
         self.finder.search(changed.unwrap_or_default()).await?;
-        let seen = std::mem::replace(&mut self.seen, (self.finder.survey_count, epoch));
+        let seen = std::mem::replace(&mut self.seen, (self.finder.crawl_count, epoch));
         if seen != self.seen {
             self.refusing.lock().clear();
         }
         if seen.0 != self.seen.0 {
             (self.progress.stuck, self.progress.line.waits_for) = Default::default();
         } else if seen != self.seen && self.progress.stuck.block_count > 0 {
-            // Allow the next survey at once: the server that the work waits for may be back.
-            self.finder.agenda.surveyed(Duration::ZERO, runtime::now());
+            // Allow the next crawl at once: the server that the work waits for may be back.
+            self.finder.agenda.crawled(Duration::ZERO, runtime::now());
         }
         let batch =
             if orders.paused.contains(&Job::Rewrite) { Vec::new() } else { self.finder.batch().await? };
         if batch.is_empty() {
-            self.progress.show(self.finder.left(), self.finder.is_surveying());
-            return Ok(self.finder.is_surveying());
+            self.progress.show(self.finder.left(), self.finder.is_crawling());
+            return Ok(self.finder.is_crawling());
         }
         self.copy(batch).await.map(|()| true)
     }
@@ -201,7 +201,7 @@ impl Rewriter {
             if let Some(waits_for) = waits_for {
                 progress.stuck.add(len);
                 progress.line.waits_for = waits_for;
-                finder.agenda.want_survey(runtime::now());
+                finder.agenda.want_crawl(runtime::now());
             } else {
                 // Check these files again later, because the swap may have skipped some or all ranges.
                 files.into_iter().for_each(|file| finder.agenda.note_change(file, runtime::now()));

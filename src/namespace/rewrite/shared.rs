@@ -1,6 +1,6 @@
 //! Blocks that clones share, or into which several small files were packed.
 //!
-//! No record leads from a block to its files, so a survey of all files gathers the references. Holds: bytes
+//! No record leads from a block to its files, so a crawl of all files gathers the references. Holds: bytes
 //! that files share are copied once, and stay shared. Files that share no bytes get no common coded block,
 //! because whoever may read a part of such a block may read all of it.
 
@@ -21,7 +21,7 @@ pub struct SharedUse {
     pub is_suspect: bool,
 }
 
-/// The references that a survey has found so far.
+/// The references that a crawl has found so far.
 #[derive(Debug)]
 pub struct SharedBlocks {
     /// The blocks of which some references are still to be found.
@@ -30,7 +30,7 @@ pub struct SharedBlocks {
     room: usize,
     /// Blocks before this one are skipped.
     from: Option<BlockId>,
-    /// There was no room for the blocks from this one on: another survey must begin there.
+    /// There was no room for the blocks from this one on: another crawl must begin there.
     pub rest: Option<BlockId>,
 }
 

@@ -7,11 +7,10 @@
 //! calls, which is up to the callers.
 //!
 //! Files: this one (the interface), `real`, `direct` (large writes and reads), `through` (small durable
-//! writes), `stream` (a file from start to end), `memory_disk` and `memory_files`; and `keeper`, a process
+//! writes), `stream` (a file from start to end), `memory_disk` and `memory_files`; and `watchdog`, a process
 //! that watches over a directory.
 
 mod direct;
-mod keeper;
 mod memory_disk;
 mod memory_files;
 mod real;
@@ -19,6 +18,7 @@ mod stream;
 #[cfg(test)]
 mod tests;
 mod through;
+mod watchdog;
 
 use std::ffi::OsString;
 use std::fmt;
@@ -26,10 +26,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-pub use keeper::{Keeper, Seen, keep};
 pub use memory_disk::{CrashKeeps, MemoryDisk};
 pub use real::RealDisk;
 pub use stream::FileStream;
+pub use watchdog::{Seen, Watchdog, watch};
 
 /// An open file. It stays readable after its name is removed.
 pub trait DiskFile: Send + Sync + fmt::Debug {

@@ -1,5 +1,5 @@
-//! `pohmelfs keep DIR LOCK`: the process that watches over a directory of a data server. Only the data server
-//! starts it.
+//! `pohmelfs watchdog DIR LOCK`: the process that watches over a directory of a data server. Only the data
+//! server starts it.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -13,17 +13,17 @@ use crate::runtime::disk;
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
 Examples:
-  pohmelfs keep /disk1/pohmelfs /disk1/pohmelfs/pohmelfs-data.lock")]
-pub(super) struct KeepArgs {
+  pohmelfs watchdog /disk1/pohmelfs /disk1/pohmelfs/pohmelfs-data.lock")]
+pub(super) struct WatchdogArgs {
     /// The directory to watch
     dir: PathBuf,
     /// The lock file of the directory
     lock: PathBuf,
 }
 
-pub(super) fn run(args: &KeepArgs) -> Result<ExitCode, Failure> {
+pub(super) fn run(args: &WatchdogArgs) -> Result<ExitCode, Failure> {
     hear_no_signals().map_err(Failure::new)?;
-    disk::keep(&args.dir, &args.lock).map_err(Failure::new)?;
+    disk::watch(&args.dir, &args.lock).map_err(Failure::new)?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -1,4 +1,4 @@
-//! The keeper: a helper process of a server that monitors one directory.
+//! The watchdog: a helper process of a server that monitors one directory.
 //!
 //! A filesystem may stop answering, for example a mount whose program hangs. Nothing can stop a thread that
 //! is in a call to such a filesystem. A process with such a thread does not end, not even by SIGKILL, and
@@ -6,7 +6,7 @@
 //! asks for the free space, and thereby shows whether the directory answers at all. That process also holds
 //! the lock file, because even closing a file waits for its filesystem.
 //!
-//! [`Keeper`] is the server's side, [`keep`] is everything that the process does. They exchange lines:
+//! [`Watchdog`] is the server's side, [`watch`] is everything that the process does. They exchange lines:
 //!
 //! ```text
 //! to the process       lock
@@ -45,7 +45,7 @@ const HEAR_PERIOD: Duration = Duration::from_millis(2);
 /// waits for it.
 const END_MAX: Duration = Duration::from_secs(1);
 
-/// The result of the keeper's last check.
+/// The result of the watchdog's last check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Seen {
     /// Space of the filesystem, or the error of the query.
@@ -56,7 +56,7 @@ pub struct Seen {
 
 /// The server's side of the process. Dropping it ends the process.
 #[derive(Debug)]
-pub struct Keeper {
+pub struct Watchdog {
     dir: PathBuf,
     process: Mutex<Process>,
 }
@@ -99,7 +99,7 @@ impl Process {
                 }
                 Some(Said::Locked(result)) => self.lock = Some(result),
                 None => {
-                    tracing::warn!(line = %String::from_utf8_lossy(&line).trim_end(), "unexpected line from a keeper process")
+                    tracing::warn!(line = %String::from_utf8_lossy(&line).trim_end(), "unexpected line from a watchdog process")
                 }
             }
             self.heard_at = now;
@@ -141,9 +141,9 @@ impl std::fmt::Display for Said {
     }
 }
 
-impl Keeper {
-    /// Starts `program` with its command `keep`, which calls [`keep`], to monitor `dir`. Does not wait for
-    /// the first check.
+impl Watchdog {
+    /// Starts `program` with its command `watchdog`, which calls [`watch`], to monitor `dir`. Does not wait
+    /// for the first check.
     ///
     /// # Errors
     /// The process cannot be started.
@@ -151,7 +151,7 @@ impl Keeper {
         let dir = std::path::absolute(dir)?;
         let mut child = Command::new(program)
             .arg0("pohmelfs")
-            .arg("keep")
+            .arg("watchdog")
             .args([&*dir, &*std::path::absolute(lock)?])
             // `dir` must not be the working directory of the process: a directory in use cannot be unmounted.
             .current_dir("/")
@@ -226,7 +226,7 @@ impl Keeper {
     }
 
     /// Waits until `said` finds an answer, the process has ended, or `deadline` passes. Other callers may use
-    /// the keeper meanwhile.
+    /// the watchdog meanwhile.
     fn wait<T>(&self, deadline: Instant, said: impl Fn(&Process) -> Option<T>) -> Option<T> {
         loop {
             let mut process = self.process.lock();
@@ -243,7 +243,7 @@ impl Keeper {
     }
 }
 
-impl Drop for Keeper {
+impl Drop for Watchdog {
     fn drop(&mut self) {
         let process = self.process.get_mut();
         // The process would end by itself, but a kill ends it now, so that the next server finds the
@@ -261,11 +261,11 @@ impl Drop for Keeper {
     }
 }
 
-/// The main function of a keeper process: watches `dir` and holds `lock` until the data server has ended.
+/// The main function of a watchdog process: watches `dir` and holds `lock` until the data server has ended.
 ///
 /// # Errors
 /// The server no longer reads, or no thread can be started.
-pub fn keep(dir: &Path, lock: &Path) -> io::Result<()> {
+pub fn watch(dir: &Path, lock: &Path) -> io::Result<()> {
     let (asked, asks) = channel();
     std::thread::Builder::new().name("server".to_owned()).spawn(move || {
         // Standard input ends with the server. The other thread may be in a call that never returns, so this
@@ -330,13 +330,13 @@ mod tests {
         }
     }
 
-    /// A keeper whose program runs the shell commands `words`.
-    fn keeper(dir: &Path, words: &str) -> Keeper {
+    /// A watchdog whose program runs the shell commands `words`.
+    fn watchdog(dir: &Path, words: &str) -> Watchdog {
         let program = dir.join("program");
         std::fs::write(&program, format!("#!/bin/sh\n{words}\n")).unwrap();
         std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
         loop {
-            match Keeper::start(&program, dir, &dir.join("lock")) {
+            match Watchdog::start(&program, dir, &dir.join("lock")) {
                 // Another test has just forked while the file was open for writing.
                 Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy => {}
                 started => return started.unwrap(),
@@ -345,24 +345,24 @@ mod tests {
     }
 
     #[test]
-    fn the_lines_of_a_keeper_are_read_and_its_silence_is_noticed() {
+    fn the_lines_of_a_watchdog_are_read_and_its_silence_is_noticed() {
         let temp = tempfile::tempdir().unwrap();
         let space = DiskSpace { total: 10, free: 7, device: 3 };
-        let keeper = keeper(temp.path(), "echo space 10 7 3; read word; echo refused 11; read more");
-        assert_eq!(keeper.first_look(), Some(Seen { space: Ok(space), number: 0 }));
-        assert!(!keeper.is_silent());
-        assert_eq!(keeper.lock().unwrap_err().kind(), io::ErrorKind::WouldBlock);
-        while !keeper.is_silent() {
+        let watchdog = watchdog(temp.path(), "echo space 10 7 3; read word; echo refused 11; read more");
+        assert_eq!(watchdog.first_look(), Some(Seen { space: Ok(space), number: 0 }));
+        assert!(!watchdog.is_silent());
+        assert_eq!(watchdog.lock().unwrap_err().kind(), io::ErrorKind::WouldBlock);
+        while !watchdog.is_silent() {
             std::thread::sleep(Duration::from_millis(20));
         }
-        assert!(!keeper.has_ended(), "the process runs, and is silent");
+        assert!(!watchdog.has_ended(), "the process runs, and is silent");
     }
 
     #[test]
-    fn a_keeper_that_has_ended_is_silent() {
+    fn a_watchdog_that_has_ended_is_silent() {
         let temp = tempfile::tempdir().unwrap();
-        let keeper = keeper(temp.path(), "exit 0");
-        assert_eq!(keeper.first_look(), None);
-        assert!(keeper.has_ended() && keeper.is_silent());
+        let watchdog = watchdog(temp.path(), "exit 0");
+        assert_eq!(watchdog.first_look(), None);
+        assert!(watchdog.has_ended() && watchdog.is_silent());
     }
 }
