@@ -8,7 +8,7 @@
 //!
 //! ```text
 //! mount --scratch DIR [--other NAME=DIR]... --base NAME=DIR --here NAME=DIR... [--quick] [--runs N]
-//!       [--only PART]
+//!       [--only PART] [--millis N]
 //! ```
 //!
 //! Each directory is a column. The figures of each `--here` are also given as a ratio to those of `--base`.
@@ -135,6 +135,7 @@ fn main() {
             "--only" => only = Some(value()),
             "--scratch" => scratch = Some(PathBuf::from(value())),
             "--runs" => plan.runs = value().parse().unwrap(),
+            "--millis" => plan.time = Duration::from_millis(value().parse().unwrap()),
             "--quick" => {
                 plan = Plan {
                     time: Duration::from_millis(400),

@@ -33,8 +33,8 @@ cat tests/simulation/broken/*.patch | git apply --check || { echo "a broken buil
 
 step lints
 cargo clippy --all-targets --all-features --locked -- -D warnings
-# What ships has no simulation in it.
-cargo clippy --lib --bins --locked -- -D warnings
+# What ships has no simulation in it. With the examples, the dependencies have the features above and are not checked again.
+cargo clippy --lib --bins --examples --locked -- -D warnings
 # The client alone, as programs embed it.
 cargo clippy --lib --no-default-features --locked -- -D warnings
 

@@ -12,7 +12,7 @@ use comfy_table::{Cell, CellAlignment, Table, presets};
 use futures::future::try_join_all;
 use futures::stream::{self, TryStreamExt as _};
 
-use super::super::text::print;
+use super::super::text::{self, print};
 use super::super::{Failure, Global};
 use super::samples::{Line, Samples};
 use crate::cli::progress;
@@ -20,7 +20,7 @@ use crate::client::{Client, ClientError};
 use crate::runtime::{self, Instant};
 use crate::types::{InodeId, Name};
 
-/// Before each measurement, so that connections are open and caches are warm.
+/// Before each measurement, so that connections are open and caches are warm; at most half of its length.
 const WARM_UP: Duration = Duration::from_millis(500);
 
 /// Pause before the lookups, in which the servers write the new names from memory to their databases.
@@ -41,9 +41,12 @@ pub(super) struct MetaArgs {
     /// Numbers of concurrent callers, one measurement for each
     #[arg(long, value_delimiter = ',', default_value = "1,16,64,256", value_name = "COUNTS")]
     callers: Vec<usize>,
-    /// Length of each measurement in seconds
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=600))]
-    seconds: u64,
+    /// Length of each measurement: seconds, or a time such as 200ms
+    #[arg(long, default_value = "5", value_parser = length)]
+    seconds: Duration,
+    /// Measure only creates
+    #[arg(long)]
+    no_lookups: bool,
     /// Sessions that the callers share
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=64))]
     clients: u8,
@@ -53,6 +56,14 @@ pub(super) struct MetaArgs {
     /// Print a list of measurements as JSON
     #[arg(long)]
     json: bool,
+}
+
+fn length(word: &str) -> Result<Duration, &'static str> {
+    let allowed = Duration::from_millis(50)..=Duration::from_secs(600);
+    text::seconds(word)
+        .ok()
+        .filter(|time| allowed.contains(time))
+        .ok_or("give a time from 50ms to 600 seconds")
 }
 
 pub(super) async fn run(global: &Global, args: &MetaArgs) -> Result<(), Failure> {
@@ -71,7 +82,21 @@ pub(super) async fn run(global: &Global, args: &MetaArgs) -> Result<(), Failure>
 }
 
 async fn measure(clients: &[Client], dir: &str, args: &MetaArgs) -> Result<Vec<Line>, ClientError> {
-    let time = Duration::from_secs(args.seconds);
+    let mut lines = if args.no_lookups { Vec::new() } else { measure_lookups(clients, dir, args).await? };
+    let progress = progress::steps(args.callers.len() as u64);
+    for &callers in &args.callers {
+        let places = places(clients, &format!("{dir}/{callers}"), callers, args.shared).await?;
+        progress.set_message(format!("create, {callers} callers"));
+        let samples = together(places.into_iter().map(|place| creates(place, args.seconds))).await?;
+        lines.push(samples.line("create", callers, args.seconds));
+        progress.inc(1);
+    }
+    progress.finish_and_clear();
+    Ok(lines)
+}
+
+async fn measure_lookups(clients: &[Client], dir: &str, args: &MetaArgs) -> Result<Vec<Line>, ClientError> {
+    let time = args.seconds;
     let mut lines = Vec::new();
     let made = progress::things(Some(NAMES), "names to look up");
     let names = NAMES / args.callers.len() as u64;
@@ -83,7 +108,7 @@ async fn measure(clients: &[Client], dir: &str, args: &MetaArgs) -> Result<Vec<L
         trees.push((tree, each));
     }
     drop(made);
-    let progress = progress::steps(args.callers.len() as u64 * 2);
+    let progress = progress::steps(args.callers.len() as u64);
     progress.set_message("rest");
     runtime::sleep(REST).await;
     progress.reset_eta();
@@ -92,13 +117,6 @@ async fn measure(clients: &[Client], dir: &str, args: &MetaArgs) -> Result<Vec<L
         progress.set_message(format!("lookup, {callers} callers"));
         let samples = together(tree.into_iter().map(|place| lookups(place, each, time))).await?;
         lines.push(samples.line("lookup", callers, time));
-        progress.inc(1);
-    }
-    for &callers in &args.callers {
-        let places = places(clients, &format!("{dir}/{callers}"), callers, args.shared).await?;
-        progress.set_message(format!("create, {callers} callers"));
-        let samples = together(places.into_iter().map(|place| creates(place, time))).await?;
-        lines.push(samples.line("create", callers, time));
         progress.inc(1);
     }
     progress.finish_and_clear();
@@ -154,7 +172,7 @@ struct Window {
 
 impl Window {
     fn of(time: Duration) -> Self {
-        let begin = runtime::now() + WARM_UP;
+        let begin = runtime::now() + WARM_UP.min(time / 2);
         Self { begin, end: begin + time }
     }
 

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::FutureExt;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -297,7 +298,7 @@ impl MountFs {
         let (is_kept, fs) = (self.shared.inodes.keep(inode), self.clone());
         {
             let _home = self.shared.home.enter();
-            runtime::spawn("mount-flush", async move {
+            let mut closing = Box::pin(async move {
                 let closed = fs.close_one(open, owner.map(|owner| (lock_owner, owner))).await;
                 drop(ending);
                 if is_kept {
@@ -305,8 +306,11 @@ impl MountFs {
                 }
                 // The request may have been given up.
                 let _ = told.send(closed);
-            })
-            .detach();
+            });
+            // The close of an owned file only adds to the log, and need not wake another thread.
+            if (&mut closing).now_or_never().is_none() {
+                runtime::spawn("mount-flush", closing).detach();
+            }
         }
         // Err: the runtime is shutting down.
         answer.await.unwrap_or(Err(Errno::IO))
