@@ -7,8 +7,8 @@ use super::{Failure, Global, text};
 use crate::client::{Client, ClientOptions};
 use crate::runtime;
 
-/// After this long without an answer, a person at a terminal is told what the command waits for. Elections
-/// take less.
+/// After this long without an answer, the command tells a person at a terminal what it waits for. Elections
+/// take less time.
 const QUIET: Duration = Duration::from_secs(2);
 
 /// Connects with the given options; their label and rights are replaced by those of this process.

@@ -1,7 +1,7 @@
 //! Progress of commands: one line on standard error, with rate and time left, within 80 columns.
 //!
 //! Holds: nothing is drawn unless standard error is a terminal and the command has run for a second; a line
-//! disappears when its bar is dropped; messages never mix with it.
+//! disappears when its bar is dropped; messages never mix with that line.
 
 use std::fmt::Write;
 use std::io::{self, IsTerminal};
@@ -23,7 +23,7 @@ static LINES: LazyLock<MultiProgress> =
 
 /// Runs a command and shows its bars.
 pub(super) async fn showing<T>(command: impl Future<Output = T>) -> T {
-    // A task, because some commands read files without ever waiting.
+    // Use a separate task, because some commands read files without ever waiting.
     let _reveal = runtime::spawn("show progress", async {
         runtime::sleep(QUIET).await;
         LINES.set_draw_target(ProgressDrawTarget::stderr());

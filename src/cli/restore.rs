@@ -37,7 +37,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Longest time for a check of the whole namespace.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(600);
-/// A new cluster raises its own format level soon after it was founded. Longest wait for that.
+/// Longest wait for a new cluster to raise its own format level, which it does soon after it was founded.
 const FOUNDED_WITHIN: Duration = Duration::from_secs(15);
 /// Pause after all servers were tried and none answered.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -106,8 +106,8 @@ fn code(violations: &[String]) -> ExitCode {
     if violations.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// The lowest number for new ids after the restore: higher than any that the dump's cluster can have used by
-/// now.
+/// The lowest number for new ids after the restore: higher than any id that the dump's cluster can have used
+/// by now.
 fn floor_of(contents: &Contents, clock: Timestamp, dice: u64) -> Result<u64, Failure> {
     let taken = contents.header.stamp.taken;
     let (session, inode) =

@@ -17,7 +17,7 @@ use crate::wire::status::StatusSource;
 
 /// A running server.
 pub(super) trait Role: Send + Sync {
-    /// Its status, for the HTTP endpoints.
+    /// The server's status, for the HTTP endpoints.
     fn source(&self) -> Arc<dyn StatusSource>;
 
     /// Returns, with the reason, when the server cannot go on.

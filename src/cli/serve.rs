@@ -88,8 +88,8 @@ fn pretend(mut config: config::MetaConfig) -> Result<config::MetaConfig, Failure
     Ok(config)
 }
 
-/// Starts the log. This comes before the configuration is read, which logs a warning for each environment
-/// variable that matches no key.
+/// Starts the log. Call this before the configuration is read, because reading logs a warning for each
+/// environment variable that matches no key.
 fn start_log(global: &Global) -> Result<(), Failure> {
     logging::start(global, "info").map_err(Failure::usage)
 }
@@ -157,7 +157,7 @@ async fn run(
         started = start() => started.map_err(Failure::new)?,
         () = stop.asked() => return Ok(ExitCode::SUCCESS),
     };
-    // Never set before, so this cannot fail.
+    // The role was never set before, so `set` cannot fail.
     let _ = switch.role.set(role.source());
     let failed = tokio::select! {
         () = stop.asked() => None,
@@ -191,7 +191,7 @@ impl Stop {
         Ok(Self { term: on(SignalKind::terminate())?, int: on(SignalKind::interrupt())? })
     }
 
-    /// Returns at the next signal. Dropping it loses nothing.
+    /// Returns at the next signal. Dropping the future loses no signal.
     pub(super) async fn asked(&mut self) {
         let name = tokio::select! {
             _ = self.term.recv() => "SIGTERM",

@@ -21,7 +21,8 @@ use crate::wire::message::{MetaReply, MetaRequest, kind};
 use crate::wire::status::{ClusterStatus, DataNodeStatus, GraceStatus, Health, MetaNodeStatus};
 use crate::wire::{Class, Hello, Role};
 
-/// Longest wait for one server, which asks all other servers first, with a shorter timeout.
+/// Longest wait for one server. Before it answers, that server asks all other servers, with a shorter
+/// timeout.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, Args)]
@@ -172,7 +173,7 @@ fn render(status: &ClusterStatus, width: Option<u16>) -> String {
     out
 }
 
-/// After a restore: which blocks are kept, until when, and what to do before that.
+/// The text after a restore: which blocks are kept, until when, and what to do before that time.
 fn in_grace(grace: &GraceStatus, servers: usize) -> String {
     let time = |secs| text::time(Timestamp::from_parts(secs, 0));
     format!(

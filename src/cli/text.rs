@@ -1,8 +1,8 @@
 //! How commands print: sizes, modes, times, names, and a standard output that may be closed early.
 //!
-//! Used by all commands. Holds: names are printed as the bytes they are, except to a terminal, where bytes
-//! that could control it are escaped. All output goes through this module: when its reader is gone, the
-//! command ends silently (`pohmelfs fs ls / | head`).
+//! Used by all commands. Holds: names are printed as raw bytes, except to a terminal, where bytes that could
+//! control the terminal are escaped. All output goes through this module: when the reader of the output is
+//! gone, the command ends silently (`pohmelfs fs ls / | head`).
 
 use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
 use std::os::fd::AsFd;
@@ -48,7 +48,7 @@ impl Out {
         Self { terminal: stdout.is_terminal(), inner: BufWriter::new(stdout) }
     }
 
-    /// Prints a name or path: escaped on a terminal, as it is for a program.
+    /// Prints a name or path: escaped for a terminal, unchanged for a program.
     pub(super) fn name(&mut self, bytes: &[u8]) -> io::Result<()> {
         if self.terminal {
             self.inner.write_all(shown(bytes).as_bytes())
@@ -88,15 +88,15 @@ pub(super) fn print(text: &str) -> Result<(), Failure> {
     out.end()
 }
 
-/// How a command ends after its output. `code` is what the command found out, so it stays the exit code even
-/// if standard output was closed early.
+/// How a command ends after its output. `code` is the command's result, so it stays the exit code even if
+/// standard output was closed early.
 ///
 /// # Errors
 /// Standard output cannot be written, for another reason than that it was closed.
 pub(super) fn end(said: Result<(), Failure>, code: ExitCode) -> Result<ExitCode, Failure> {
     match said {
         Err(failure) if failure.code > 0 => Err(failure),
-        // Printed, or nobody reads it.
+        // The output was printed, or nobody reads it.
         _ => Ok(code),
     }
 }
@@ -143,8 +143,9 @@ pub(super) fn shown(bytes: &[u8]) -> String {
     text
 }
 
-/// Prints one error message to standard error. Names in it may hold any bytes: those that could control a
-/// terminal are escaped. Line breaks stay, as in a configuration error that marks its place.
+/// Prints one error message to standard error. Names in the message may hold any bytes, so bytes that could
+/// control a terminal are escaped. Line breaks stay, because a configuration error uses them to mark its
+/// place.
 pub(super) fn complain(message: &str) {
     let lines: Vec<String> = message.trim_end().split('\n').map(|line| shown(line.as_bytes())).collect();
     note(&format!("pohmelfs: {}\n", lines.join("\n")));

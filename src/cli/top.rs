@@ -137,7 +137,7 @@ async fn ask_one(channel: &Channel) -> Result<Activity, Failure> {
     serde_json::from_str(&json).map_err(Failure::new)
 }
 
-/// The lines of one update. They leave the last line of the terminal to the cursor.
+/// The lines of one update. The last line of the terminal stays free for the cursor.
 fn frame(cluster: &ClusterStatus, activity: &Activity, width: Option<u16>, height: usize) -> Vec<String> {
     let mut lines = summary(cluster, activity);
     let servers = activity.servers.iter().map(|server| {

@@ -68,7 +68,8 @@ async fn keep_alive(core: Arc<Core>, stop: StopSignal) {
             }
         }
         let session = core.live_session();
-        // Without a session, the next call opens one. Look again soon enough for its first keep-alive.
+        // Without a session, the next call opens one. Look again soon enough to send the first keep-alive of
+        // that session in time.
         let pause = match session.as_ref() {
             None => Duration::from_secs(1),
             Some(session) if heard => session.ttl() / KEEP_ALIVES,
@@ -127,7 +128,8 @@ async fn keep_once(core: &Core, session: &Session, failures: &Failures) -> bool 
                 session.set_gone();
                 return true;
             }
-            // Otherwise later updates would wait for earlier ones that can never be settled.
+            // Give the session up. Otherwise later updates would wait for earlier updates that can never be
+            // settled.
             Err(error) if error.is_about_key() && !session.surely_lives() => {
                 tracing::warn!(session = session.id().0, %error, "session has ended: the key is refused");
                 session.set_gone();
@@ -175,7 +177,7 @@ async fn follow_map(core: Arc<Core>, stop: StopSignal) {
     }
 }
 
-/// Settles dropped calls of unknown outcome: resends until their request ids are answered.
+/// Settles dropped calls whose outcome is unknown: resends each request until a server answers it.
 async fn settle(core: Arc<Core>, mut dropped: mpsc::UnboundedReceiver<Ticket>, stop: StopSignal) {
     let mut running = FuturesUnordered::new();
     loop {
@@ -195,15 +197,15 @@ async fn settle_one(core: &Core, mut ticket: Ticket) {
                 tracing::debug!(error = %last, "a dropped call is not settled yet");
                 runtime::sleep(RETRY_PAUSE).await;
             }
-            // Any answer settles it.
+            // Any answer settles the call.
             _ => break,
         }
     }
     ticket.answered();
 }
 
-/// Probes failed servers until they answer, so that no call has to find out. At the start it also contacts
-/// servers that got no call yet, to learn their node ids (`servers::majority`).
+/// Probes failed servers until they answer, so that no call has to test them. At the start, this worker also
+/// contacts servers that got no call yet, to learn their node ids (`servers::majority`).
 async fn probe(core: Arc<Core>, stop: StopSignal) {
     let mut pause = Duration::ZERO;
     loop {

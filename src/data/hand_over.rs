@@ -4,11 +4,11 @@
 //! list the stored blocks -> ask where they belong -> mark -> each stayer reads its replica -> delete
 //! ```
 //!
-//! Holds: a replica of a block in use is deleted only after as many other servers as a block has replicas
-//! have read theirs to the last byte. This server denies having a marked replica, so two servers never rely
-//! on each other, however old their maps are (decision 0027). An unpublished block stays, unless the server
-//! is drained: then it is copied to other servers first.
-//! A shard is deleted in the same way, after its keeper has read the same shard.
+//! Holds: a replica of a block in use is deleted only after other servers have read their replicas to the
+//! last byte, as many servers as a block has replicas. This server denies having a marked replica, so two
+//! servers never rely on each other, however old their maps are (decision 0027). An unpublished block stays,
+//! unless this server is drained: then the block is copied to other servers first. A shard is deleted in the
+//! same way, after the shard's keeper has read its own copy.
 //! Not here: copying to stayers. A stayer fetches a block when it is asked for a replica that it lacks.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,12 +30,12 @@ use crate::wire::RpcError;
 use crate::wire::message::{DataReply, DataRequest, MetaReply, MetaRequest, ReplicaState};
 use crate::wire::upkeep::Home;
 
-/// Blocks per question to a metadata server, and the time for its answer.
+/// Blocks per question to a metadata server, and the longest wait for the answer.
 const PAGE: usize = 1024;
 const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Blocks that a stayer reads for one request: at most 32 MiB.
 const BATCH: usize = 8;
-/// Time between two passes if nothing calls for one earlier.
+/// Time between two passes, unless the worker is called earlier.
 const PERIOD: Duration = Duration::from_secs(600);
 /// Time between two passes while blocks wait for their stayers.
 const RETRY_PERIOD: Duration = Duration::from_secs(20);
@@ -70,7 +70,7 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
     }
 }
 
-/// Looks at every stored block. Returns the number of those that should go and had to stay.
+/// Looks at every stored block. Returns the number of blocks that should go but had to stay.
 async fn pass(core: &Core) -> Result<u64, RpcError> {
     let mut pass = Pass { core, cluster: core.store.cluster(), silent: BTreeSet::new() };
     let map = core.map();
@@ -125,7 +125,7 @@ struct Pass<'c> {
     core: &'c Core,
     /// The cluster that the answers come from.
     cluster: Option<ClusterId>,
-    /// Servers that failed to answer: the pass waits for each of them only once.
+    /// Servers that failed to answer. The pass waits for each such server only once.
     silent: BTreeSet<NodeId>,
 }
 
@@ -141,8 +141,9 @@ impl Pass<'_> {
         core.hand_over.say("gives up blocks that belong elsewhere");
         core.marked.lock().extend(blocks.iter().map(|block| block.id));
         let mut proven = blocks.to_vec();
-        // Only the second question reads the replicas. The first one saves that while a stayer lacks a block.
-        // The third one finds replicas that could be read, but lie in a directory that has failed.
+        // Only the second question reads the replicas. The first question saves these reads while a stayer
+        // lacks a block. The third question finds replicas that could be read, but lie in a directory that
+        // has failed.
         for deep in [false, true, false] {
             if proven.is_empty() {
                 break;
@@ -165,7 +166,7 @@ impl Pass<'_> {
     }
 }
 
-/// Those of `blocks` of which `server` has a good replica that it has not marked.
+/// The ids of the `blocks` for which `server` has a good, unmarked replica.
 async fn good_on(
     core: &Core,
     server: &DataNode,
@@ -182,8 +183,8 @@ async fn good_on(
     }
 }
 
-/// Stores an unpublished block on as many other servers as a block has replicas, and returns them. Servers
-/// that have the block already come first; the put mends their replicas if need be.
+/// Stores an unpublished block on as many other servers as a block has replicas, and returns these servers.
+/// Servers that already have the block come first; the put mends their replicas if necessary.
 async fn lodge(core: &Core, block: BlockRef) -> Result<Vec<NodeId>, String> {
     let map = core.map();
     let wanted = usize::from(map.layout.replica_count);

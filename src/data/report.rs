@@ -1,7 +1,8 @@
-//! Tells the leader how far the background work has come, and takes its duties from the answer.
+//! Tells the leader how far the background work has come, and takes this server's duties from the answer.
 //!
-//! Holds: the server calls itself empty only while it refuses new blocks and stores none that it accepted
-//! before. Not here: heartbeats, which metadata servers of every release understand (`membership`).
+//! Holds: the server reports that it is empty only while it refuses new blocks and is not storing a block
+//! that it accepted before. Not here: heartbeats, which metadata servers of every release understand
+//! (`membership`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -34,7 +35,7 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
                     core.workers().iter().for_each(|worker| worker.obey(&BTreeSet::new()));
                     runtime::sleep(REFUSED_PAUSE).await;
                 }
-                // Heartbeats fail for the same reason, and `membership` warns of it.
+                // Heartbeats fail for the same reason, and `membership` warns of that failure.
                 Err(error) => tracing::debug!(%error, "the leader did not get the report"),
             }
         }
@@ -48,7 +49,7 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
 
 async fn send(core: &Core) -> Result<(), RpcError> {
     let map = core.map();
-    // In this order: a put is counted before it looks at the map.
+    // The order matters: read the map before `puts`, because a put is counted before it looks at the map.
     let is_closed = core.is_closed(&map) && core.puts.load(SeqCst) == 0;
     let (capacity, usage) = core.with_store("report", |store| (store.capacity(), store.usage())).await;
     let copy_count = u64::from(spread(&core.config).copy_count().max(1));

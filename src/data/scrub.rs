@@ -1,7 +1,7 @@
 //! The worker that re-reads every stored block within the configured time and compares checksums.
 //!
-//! Holds: it reads one block at a time, spread evenly over that time. Bad copies are repaired from mirrors;
-//! blocks without a good copy are left to `catch_up`, which is called once for each. When the server starts,
+//! Holds: the worker reads one block at a time, and spreads the reads evenly over that time. It repairs bad
+//! copies from mirrors. For each block without a good copy, it calls `catch_up` once. When the server starts,
 //! a new pass begins.
 
 use std::sync::Arc;
@@ -55,13 +55,14 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
                 let id = block.id;
                 let verify = move |store: &BlockStore| (store.is_corrupt(id), store.verify(id));
                 match core.with_store("scrub", verify).await {
-                    // The block was deleted meanwhile, or its directory is silent: then the next pass
-                    // verifies it.
+                    // The block was deleted meanwhile, or its directory is silent. In the second case, the
+                    // next pass verifies the block.
                     (_, Ok(_) | Err(StoreError::NotFound(_) | StoreError::Silent { .. })) => {}
                     (was_known, Err(error)) => {
                         bad += 1;
                         worker.failed(&error);
-                        // A block already known to be damaged is being fetched, or no server has it.
+                        // If the damage was known, `catch_up` is already fetching the block, or no server has
+                        // the block.
                         if !was_known {
                             core.catch_up.call();
                         }
@@ -72,7 +73,7 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
                 worker.say(format!("verified {seen} of about {count} blocks, {bad} damaged"));
             }
         }
-        // Blocks that were deleted during the pass are not left to do.
+        // Reset the progress, so that blocks deleted during the pass do not count as work that is left.
         worker.begin();
         if seen == 0 {
             worker.say("waits for blocks");

@@ -1,7 +1,7 @@
-//! The worker that moves blocks between the directories of this server, and the orders to drain one.
+//! The worker that moves blocks between the directories of this server, and the orders to drain a directory.
 //!
-//! Holds: it moves one block at a time, at the rate that the leader allows for fetches. Not here: which
-//! copies move, and how (`store/shift`).
+//! Holds: the worker moves one block at a time, at the rate that the leader allows for fetches. Not here:
+//! which copies move, and how (`store/shift`).
 
 use std::path::Path;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::wire::upkeep::{DirectoryDrain, DirectoryOrder};
 const PAGE: usize = 1024;
 /// Pause between two passes: long enough for the directories to report their space again.
 const PAUSE: Duration = Duration::from_secs(2);
-/// The pause doubles up to this while no block can move.
+/// While no block can move, the pause doubles up to this limit.
 const PAUSE_MAX: Duration = Duration::from_secs(64);
 
 /// Carries out an order for the directory at `path`, and tells how far its drain is.
@@ -72,14 +72,14 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
         };
         let moved = tokio::select! {
             () = stop.stopped() => return,
-            // The move of a block that has begun runs to its end.
+            // If the move of a block has begun, that move still runs to its end.
             moved = work => moved,
         };
         pause = if moved > 0 { PAUSE } else { (pause * 2).min(PAUSE_MAX) };
     }
 }
 
-/// Returns the bytes that have moved.
+/// Carries out one shift, and returns the number of bytes that have moved.
 async fn pass(core: &Core, shift: Shift) -> u64 {
     let worker = &core.shift;
     let (count, len) = core.store.held_in(shift.from);

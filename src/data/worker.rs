@@ -1,6 +1,6 @@
 //! The status line of a background worker (what it does now, in words), its progress, and its errors.
 //!
-//! Each worker owns one; `status` reads them. Holds: a line is always replaced as a whole.
+//! Each worker owns one `Worker`, which `status` reads. Holds: a line is always replaced as a whole.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -14,29 +14,29 @@ use crate::types::Job;
 use crate::wire::status::WorkerStatus;
 use crate::wire::upkeep::Progress;
 
-/// The first pause after [`Worker::call_repeatedly`], and the factor by which each further one grows.
+/// The first rest after [`Worker::call_repeatedly`], and the factor by which each further rest grows.
 const ECHO_FIRST: Duration = Duration::from_secs(2);
 const ECHO_GROWTH: u32 = 4;
 
-/// The part of a worker that others see and call.
+/// The part of a worker that other tasks see and call.
 #[derive(Debug)]
 pub(super) struct Worker {
     job: Job,
     line: Mutex<String>,
-    /// When the last pass began, and how far it has come.
+    /// When the last pass began, and how far that pass has come.
     progress: Mutex<(Instant, Progress)>,
-    /// The longest next pause.
+    /// Upper limit of the next rest, set by [`Worker::call_repeatedly`].
     echo: Mutex<Duration>,
     failures: Failures,
     wake: Notify,
     /// A call was made, and the worker has not yet woken up for it.
     called: AtomicBool,
     resting: AtomicBool,
-    /// Whether an operator has paused the job. None: the leader has not said it yet.
+    /// Whether an operator has paused the job. None: the leader has not named the paused jobs yet.
     paused: Mutex<Option<bool>>,
 }
 
-/// Why a worker's pause ended.
+/// Why a worker's rest ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Woken {
     Stop,
@@ -125,14 +125,14 @@ impl Worker {
         self.say(format!("last error: {what}"));
     }
 
-    /// Ends the worker's pause, or the next one if it is busy.
+    /// Ends the worker's rest. If the worker is busy, ends its next rest.
     pub(super) fn call(&self) {
         self.called.store(true, SeqCst);
         self.wake.notify_one();
     }
 
-    /// Calls the worker now, and again after growing pauses: blocks that were uploaded before a change of the
-    /// map may be published at any time after it.
+    /// Calls the worker now, and again after growing rests: blocks that were uploaded before a change of the
+    /// map may be published at any time after that change.
     pub(super) fn call_repeatedly(&self) {
         *self.echo.lock() = ECHO_FIRST;
         self.call();
@@ -141,7 +141,7 @@ impl Worker {
     /// Waits for a call, at most for `pause`.
     pub(super) async fn rest(&self, pause: Duration, stop: &StopSignal) -> Woken {
         let pause = pause.min(*self.echo.lock());
-        // No call is lost when the pause ends otherwise: it ends the next pause.
+        // If another branch wins, no call is lost: the call ends the next rest.
         self.resting.store(true, SeqCst);
         let woken = tokio::select! {
             () = stop.stopped() => Woken::Stop,
@@ -158,7 +158,7 @@ impl Worker {
         woken
     }
 
-    /// True while the worker pauses and nothing has called it.
+    /// True while the worker rests and nothing has called it.
     #[cfg(test)]
     pub(super) fn is_idle(&self) -> bool {
         self.resting.load(SeqCst) && !self.called.load(SeqCst)

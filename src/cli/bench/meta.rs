@@ -20,7 +20,8 @@ use crate::client::{Client, ClientError};
 use crate::runtime::{self, Instant};
 use crate::types::{InodeId, Name};
 
-/// Before each measurement, so that connections are open and caches are warm; at most half of its length.
+/// Time before each measurement in which connections open and caches warm up. The warm-up takes at most half
+/// as long as the measurement.
 const WARM_UP: Duration = Duration::from_millis(500);
 
 /// Pause before the lookups, in which the servers write the new names from memory to their databases.

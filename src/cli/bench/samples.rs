@@ -15,7 +15,7 @@ pub(super) struct Samples {
 pub(super) struct Line {
     /// The kind of operation.
     pub(super) what: &'static str,
-    /// Callers, or files, at the same time.
+    /// Number of callers, or of files, that were active at the same time.
     pub(super) callers: usize,
     /// Number of acknowledged operations.
     pub(super) count: usize,

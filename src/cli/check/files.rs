@@ -1,5 +1,5 @@
-//! Finds the files that have bytes in certain blocks. No index leads from a block to its files, so this walks
-//! the whole tree; the check calls it only after it has found damage.
+//! Finds the files that have bytes in certain blocks. No index leads from a block to its files, so the search
+//! walks the whole tree. The check starts this search only after it has found damage.
 
 use std::collections::BTreeMap;
 
@@ -62,7 +62,7 @@ async fn harm_of(
     }
 }
 
-/// Skips what was removed during the walk, and what the user may not list.
+/// Skips entries that were removed during the walk, and entries that the user may not list.
 fn unless_hidden<T>(result: Result<Option<T>, ClientError>) -> Result<Option<T>, ClientError> {
     match result {
         Err(error) if matches!(error.fs(), Some(FsError::NotFound | FsError::Stale | FsError::Denied)) => {

@@ -38,9 +38,10 @@ const VERIFY_DEEP: usize = 16;
 const VERIFY_IN_FLIGHT: usize = 8;
 /// How often a page with problems is checked again because groups have moved.
 const REPEATS_MAX: u32 = 3;
-/// Problems that are listed; all are counted.
+/// Most problems that the report lists. The count includes all problems.
 const LISTED_MAX: usize = 1000;
-/// Most harmed blocks whose files are looked for: some ten MiB of memory. Half are kept for unreadable ones.
+/// Most harmed blocks whose files the check looks for: some ten MiB of memory. Half of this limit is reserved
+/// for unreadable blocks.
 const HARMED_MAX: usize = 1 << 20;
 
 #[derive(Clone, Debug, Args)]
@@ -403,8 +404,8 @@ async fn ask(
         return Ok(states.into_iter().map(|state| (state, state == ReplicaState::Good)).collect());
     }
     let read = verify(client, node, blocks, true).await?;
-    // Asked after the reads, because a read may have repaired the replica. Without an answer, what the reads
-    // found counts.
+    // Ask for the states after the reads, because a read may have repaired the replica. If the server does
+    // not answer, use the results of the reads.
     let known = verify(client, node, blocks, false).await.unwrap_or_else(|_| read.clone());
     let replica = |(read, known)| match read {
         ReplicaState::Good => (known, true),

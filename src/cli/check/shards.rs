@@ -1,6 +1,6 @@
 //! Judges a coded block by what the members of its group said about its shards.
 //!
-//! Holds: a shard counts once, on whichever member it lies, so a move is no problem.
+//! Holds: a shard counts once, whichever member has it, so a move is not reported as a problem.
 
 use crate::types::{BlockId, BlockRef, ClusterMap, NodeId};
 use crate::wire::message::ReplicaState;
@@ -21,7 +21,7 @@ pub(super) struct Verdict {
     pub is_readable: bool,
 }
 
-/// Which server to ask about which shard: its keeper, and during a move all members.
+/// Which server to ask about which shard: the shard's keeper, and during a move all members.
 pub(super) fn questions(map: &ClusterMap, block: BlockRef) -> Vec<(NodeId, BlockRef)> {
     let members = || map.members(block.group).map(|member| member.node);
     if members().count() == block.shards().count() {

@@ -1,6 +1,6 @@
-//! `pohmelfs cluster` for data servers: lists them, takes them out, and calls that off.
+//! `pohmelfs cluster` for data servers: lists them, takes them out, and calls a drain off.
 //!
-//! Holds: the cluster does the work, so it goes on if the command is interrupted.
+//! Holds: the cluster does the work, so the work goes on if the command is interrupted.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -19,9 +19,9 @@ use crate::wire::upkeep::{Order, Ordered};
 
 /// Pause between two looks at a drain.
 pub(super) const LOOK: Duration = Duration::from_millis(300);
-/// Shortest time between two lines about its progress.
+/// Shortest time between two lines about the progress of a drain.
 pub(super) const TELL: Duration = Duration::from_secs(3);
-/// How long no metadata server may answer before the command stops waiting.
+/// The command stops waiting if no metadata server has answered for this long.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, Args)]
@@ -34,7 +34,7 @@ pub(super) struct Waiting {
     pub(super) timeout: Option<Duration>,
 }
 
-/// The server that an operator means by an id or a name. An id need not be known.
+/// The server that an operator means by an id or a name. An id is accepted even if the status lacks it.
 pub(super) fn node_of(status: &ClusterStatus, word: &str) -> Result<NodeId, Failure> {
     if let Ok(id) = word.parse() {
         return Ok(NodeId(id));

@@ -1,6 +1,6 @@
 //! `pohmelfs cluster drain|remove|replace NODE --dir PATH`: empties one directory of a data server.
 //!
-//! Holds: the data server does the work, so it goes on if the command is interrupted.
+//! Holds: the data server does the work, so the work goes on if the command is interrupted.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -24,7 +24,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(30);
 const EMPTY: &str =
     "the directory is empty: take it out of `directories`, restart the server, and then remove the disk";
 
-/// What the operator wants.
+/// The operator's order for one directory.
 pub(super) struct Drain<'a> {
     pub node: &'a str,
     pub path: &'a str,

@@ -325,8 +325,9 @@ async fn replace(
     printer.show_outcome(&outcome, &MembersRequest::Replace { old, new }).await
 }
 
-/// Which servers prevent a higher format level, as far as the answering server knows. Checked before the
-/// leader is asked, because a program without format levels would not understand that request.
+/// Names the servers that prevent a higher format level, as far as the answering server knows. The command
+/// checks this before it asks the leader, because a program without format levels would not understand that
+/// request.
 fn keeps_level(status: &ClusterStatus) -> Option<String> {
     if status.level == 0 {
         return Some(format!(

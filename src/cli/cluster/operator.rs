@@ -63,8 +63,8 @@ impl Operator {
         Ok(Self::with_key(&global.servers()?, global.key()?))
     }
 
-    /// Adds a waiting server as a learner. With `promote`, waits at most that long for it to catch up, then
-    /// makes it a voter.
+    /// Adds a waiting server as a learner. With `promote`, waits at most that long for the learner to catch
+    /// up, then makes the learner a voter.
     ///
     /// # Errors
     /// The outcome is unknown.
@@ -115,7 +115,7 @@ impl Operator {
         if old == new {
             return Ok(Err(Refusal::SameNode));
         }
-        // Checked before anything changes: no server is added to replace one that is not a member.
+        // Check `old` before anything changes, so that no server is added to replace a non-member.
         let request = MembersRequest::Replace { old, new };
         let role = status.meta.iter().find(|m| m.node == old).map(|m| m.role.as_str());
         if !matches!(role, Some("voter" | "leaving")) {
@@ -158,7 +158,7 @@ impl Operator {
     /// The status of the cluster, from a server that knows a leader if there is one.
     pub(super) async fn look(&mut self) -> Result<ClusterStatus, Failure> {
         let status = status::ask(&self.channels).await?;
-        // New members are added to the list, because those given at first may be removed. The leader comes
+        // Add new members to the list, because the servers given at first may be removed. The leader comes
         // first, so that no server has to forward the request.
         for member in status.meta.iter().filter(|m| m.role == "voter" && m.reachable) {
             let address = NodeAddress(member.address.clone());

@@ -22,7 +22,7 @@ use crate::types::{
 use crate::wire::upkeep::{Order, Ordered};
 
 const DAY_MS: u64 = 24 * 3_600_000;
-/// When a file is cold, unless an operator says otherwise.
+/// The age at which a file is cold, unless an operator says otherwise.
 const COLD_MS: u64 = 7 * DAY_MS;
 
 #[derive(Clone, Debug, Args)]
@@ -215,8 +215,8 @@ async fn change(operator: &mut Operator, dir: InodeId, old: Policy, new: Policy)
     if dir != ROOT_INODE || replica_count.or(durable_min).is_none() {
         return operator.order(order(old, new)).await;
     }
-    // For the root, replicas and write rule are an order of their own: it changes groups, and rewrites no
-    // file. That order comes last, because the order for the other values is cheap to take back.
+    // For the root, replicas and write rule form a separate order, which changes groups and rewrites no file.
+    // That order comes last, because the order for the other values is cheap to take back.
     let new = Policy { replica_count: None, durable_min: None, ..new };
     let first = operator.order(order(old, new)).await?;
     if !matches!(first, Ordered::Done | Ordered::Already) {
@@ -269,7 +269,7 @@ fn render(policy: PolicyOf, cluster: Layout, json: bool) -> String {
     lines.iter().zip(from).map(|((name, value), from)| format!("{name:<11} {value:<15} {from}\n")).collect()
 }
 
-/// A time in the largest unit that tells it exactly.
+/// A time in the largest unit that expresses it exactly.
 fn time(ms: u64) -> String {
     let units = [(DAY_MS, "d"), (3_600_000, "h"), (60_000, "min"), (1000, "s")];
     let (len, unit) = units.into_iter().find(|(len, _)| ms.is_multiple_of(*len)).unwrap_or((1, "ms"));

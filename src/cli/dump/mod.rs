@@ -248,7 +248,7 @@ async fn attempt(channel: &Channel, as_it_is: bool, target: &mut Target<'_>) -> 
     };
     let header = Header { stamp, program: env!("CARGO_PKG_VERSION").to_owned() };
     let written = copy(channel, dump, block_count, header, target.open()?).await;
-    // If this request is lost, the server forgets its copy by itself.
+    // If this request is lost, the server drops its copy of the state without being asked.
     drop(ask(channel, DumpRequest::End { dump }, BLOCK_TIMEOUT).await);
     written
 }

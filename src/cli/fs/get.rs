@@ -161,7 +161,7 @@ struct Temporary(PathBuf);
 
 impl Drop for Temporary {
     fn drop(&mut self) {
-        // If the removal fails, the name tells what kind of file was left.
+        // If the removal fails, the temporary name shows a person what kind of file was left behind.
         if let Err(e) = std::fs::remove_file(&self.0)
             && e.kind() != io::ErrorKind::NotFound
         {

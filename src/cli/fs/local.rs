@@ -21,7 +21,7 @@ use rustix::fs::Advice;
 use crate::client::{BlockReader, BlockWriter};
 use crate::runtime::{self, Buffer};
 
-/// Smaller writes are left to the system; for larger ones the disk starts at once.
+/// The kernel decides when smaller writes reach the disk. For larger writes, the disk starts at once.
 const BEGIN_MIN: usize = 256 << 10;
 
 /// A local file that is read or written from its start.

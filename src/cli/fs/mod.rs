@@ -204,13 +204,14 @@ async fn dispatch(client: &Client, command: &FsCommand) -> Result<ExitCode, Fail
     }
 }
 
-/// Removes a tree. For a person who watches, its names are counted first, which gives the time left.
+/// Removes a tree. If a person watches, first counts the tree's names, so that the bar can show the time
+/// left.
 async fn remove_tree(client: &Client, path: &Path) -> Result<(), ClientError> {
     let mut count = 0;
     if progress::is_watched() {
-        // Refuses the root before everything is counted.
+        // `spot` refuses the root, so that the whole cluster is not counted in vain.
         client.spot(path).await?;
-        // The removal reports a directory that cannot be listed.
+        // Skip a directory that cannot be listed: the removal reports it later.
         let failed = |e: ClientError| if e.fs().is_some() { Ok(()) } else { Err(e) };
         tree::visit(client, path, client.lstat(path).await?, |_| count += 1, failed).await?;
     }
@@ -280,8 +281,8 @@ impl Failures {
         }
     }
 
-    /// Notes an error that concerns one path. An error of the cluster is returned: it would repeat for every
-    /// path, each time after a timeout.
+    /// Notes an error that concerns one path. Returns an error of the cluster instead of noting it, because
+    /// that error would repeat for every path, each time after a timeout.
     fn refused(&mut self, error: ClientError) -> Result<(), ClientError> {
         if error.fs().is_none() {
             return Err(error);
@@ -315,7 +316,8 @@ fn mode_of_copy(mode: u32, is_dir: bool, theirs: (u32, u32), ours: (u32, u32)) -
     mode
 }
 
-/// The progress of a copy. Only one bar is shown: that of the files if they are small, else the bytes.
+/// The progress of a copy. Only one bar is shown: it counts files if the files are small, and bytes
+/// otherwise.
 struct CopyBars {
     bytes: ProgressBar,
     files: ProgressBar,

@@ -174,7 +174,7 @@ pub(in crate::cli) async fn run(global: &Global, args: &KeysArgs) -> Result<Exit
 
 const SERVER_USE: &str = "There, `pohmelfs init ... --start --key FILE`\ninstalls it, or `key_file` in the configuration names it.\n";
 
-/// The same flags, with the admin's key in `dir` if they name no key.
+/// A copy of the flags. If the flags name no key, the copy names the admin's key in `dir`.
 fn as_admin(global: &Global, dir: &Path) -> Global {
     let admin = Some(Folder::file(dir, ADMIN)).filter(|file| file.exists());
     Global { key_file: global.named_key().or(admin), ..global.clone() }

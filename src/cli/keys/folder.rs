@@ -28,7 +28,7 @@ use crate::types::{KeyInfo, KeyRole, KeySerial, Timestamp};
 pub(in crate::cli) const FOLDER: &str = "pohmelfs-keys";
 /// The name of the first key.
 pub(in crate::cli) const ADMIN: &str = "admin";
-/// How long a key is valid by default. A server whose key expires is cut off, so this is long.
+/// How long a key is valid by default. The time is long, because a server whose key expires is cut off.
 pub(super) const DAYS: u16 = 1826;
 /// A key is valid from this many days before it was made, so that a clock may be wrong by a day.
 const EARLY_DAYS: i64 = 2;
@@ -189,7 +189,7 @@ impl Folder {
         Ok(Self { authority, ..self })
     }
 
-    /// The second step.
+    /// The second step of a change of the authority.
     pub(super) fn without_old_authority(self) -> Result<Self, Failure> {
         if !self.authority.has_former() {
             return Err(Failure::usage(

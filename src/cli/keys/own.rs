@@ -34,8 +34,8 @@ impl Global {
         self.key_file.clone().or_else(|| of_variable().map(PathBuf::from))
     }
 
-    /// The key that the command names. Without one, the key of this machine's server, if the command is for
-    /// that server's cluster.
+    /// The key that the command names. If the command names no key and is for the cluster of this machine's
+    /// server, returns that server's key.
     ///
     /// # Errors
     /// That key cannot be used.
@@ -44,7 +44,8 @@ impl Global {
             forbid_core_files()?;
             return Ok(Some(Key::load(file)?));
         }
-        // Most machines have no such file, and `servers` reports its mistakes where they matter.
+        // Ignore errors: most machines have no such file, and `servers` reports mistakes in the file where
+        // they matter.
         let source = Source { file: Some(MACHINE_FILE.into()), ..Source::default() };
         let Ok(machine) = Machine::load(&source) else { return Ok(None) };
         let (own, asked) = (machine.cluster(), self.servers()?);

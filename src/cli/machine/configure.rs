@@ -1,4 +1,5 @@
-//! `pohmelfs config`: an example of a configuration, and what the program understands of a given one.
+//! `pohmelfs config`: prints an example configuration, or a given configuration as the program understands
+//! it.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -83,7 +84,7 @@ pub(in crate::cli) fn run(global: &Global, args: &ConfigArgs) -> Result<ExitCode
     text::end(text::print(&output), ExitCode::SUCCESS)
 }
 
-/// Every key, and then the verdict, where it stays on the screen.
+/// Lists every key. The verdict comes last, so that it stays on the screen.
 fn understood(machine: &Machine) -> String {
     let mut text =
         format!("{}\n# The configuration is fine. It runs:\n", machine.to_toml(Detail::All).trim_start());

@@ -1,7 +1,7 @@
 //! Reads and writes the configuration files of machines for commands.
 //!
-//! Holds: a file that says something else is never replaced, because it may be all that names a cluster's
-//! disks.
+//! Holds: an existing file with another configuration is never replaced, because that file may be the only
+//! record of a cluster's disks.
 
 use std::io::Write;
 use std::path::Path;
@@ -44,7 +44,7 @@ pub(in crate::cli) fn own_cluster() -> Result<Option<Vec<NodeAddress>>, Failure>
     Ok(Some(machine.cluster().into_iter().map(NodeAddress).collect()))
 }
 
-/// Whether `file` still has to be written. Fails if it exists and says something else.
+/// Whether `file` still has to be written. Fails if the file exists with another configuration.
 pub(super) fn is_new(file: &Path, machine: &Machine) -> Result<bool, Failure> {
     if file.symlink_metadata().is_err() {
         return Ok(true);

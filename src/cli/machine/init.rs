@@ -1,6 +1,6 @@
 //! `pohmelfs init`: writes the files of a new cluster, or sets this machine up as one of its hosts.
 //!
-//! Holds: the same command can be given again; a cluster is without keys only if the command says so.
+//! Holds: the same command can be given again; a cluster has no keys only if the command asks for that.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -100,7 +100,7 @@ fn write_all(hosts: &[Host], machines: &[Machine], args: &InitArgs) -> Result<St
     }
     let folder = args.out.join(FOLDER);
     for (host, file) in hosts.iter().zip(Folder::init(&folder, hosts)?) {
-        // A link, so that it also leads to a renewed key.
+        // Use a link instead of a copy, so that the name also leads to a renewed key.
         let (link, target) =
             (args.out.join(name(host, "key")), Path::new(FOLDER).join(file.file_name().unwrap_or_default()));
         if !link.read_link().is_ok_and(|there| there == target) {

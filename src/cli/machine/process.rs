@@ -1,7 +1,7 @@
 //! A server as a child process of `serve` or `try`.
 //!
-//! Holds: a server stops when its parent ends, even by `kill -9`. It gets the signals of a terminal only
-//! through its parent, because a second signal would end it without handing over.
+//! Holds: a server stops when its parent ends, even by `kill -9`. The server gets the signals of a terminal
+//! only through its parent, because a second signal would end the server before it hands over.
 
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -80,7 +80,7 @@ impl Process {
         Ok(self.child.insert(child).id())
     }
 
-    /// Its process id, while it runs.
+    /// The server's process id, while the server runs.
     pub(super) fn id(&self) -> Option<u32> {
         self.child.as_ref().map(Child::id)
     }

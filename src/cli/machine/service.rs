@@ -15,8 +15,9 @@ use crate::cli::{Failure, Global, key_value, logging, run_to_end};
 use crate::config::{MACHINE_FILE, Part};
 use crate::runtime::{self, Instant};
 
-/// The pause before a server is started again. It doubles while the server keeps ending, so that a dead disk
-/// does not flood the log. A server that has run for the longest pause begins with the shortest again.
+/// The pause before a server is started again. The pause doubles while the server keeps ending, so that a
+/// dead disk does not flood the log. If a server has run for as long as the longest pause, its next pause is
+/// the shortest again.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
@@ -75,10 +76,10 @@ pub(in crate::cli) fn run(global: &Global, args: &ServiceArgs) -> Result<ExitCod
 /// When a server is started.
 #[derive(Clone)]
 struct Schedule {
-    /// Its last start while it runs, otherwise its next one.
+    /// While the server runs, the time of its last start. Otherwise the time of its next start.
     start: Instant,
     pause: Duration,
-    /// It has ended with an error of its own, soon after its last start.
+    /// The server has ended with an error of its own, soon after its last start.
     cannot_start: bool,
 }
 

@@ -1,6 +1,6 @@
 //! Sets up and starts the service that the package has installed, for `pohmelfs init --start`.
 //!
-//! Holds: only the servers' own directories are given to the user of the service, never those above them.
+//! Holds: the user of the service becomes the owner of the servers' own directories, never of their parents.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -41,7 +41,7 @@ pub(super) fn check() -> Result<(), Failure> {
     )))
 }
 
-/// The text of the server's key in the `given` file, or else of the one that is installed.
+/// The text of the server's key: from the `given` file, or else from the installed key.
 pub(super) fn read_key(given: Option<&Path>) -> Result<Vec<u8>, Failure> {
     let file = given.or(Some(Path::new(KEY_FILE)).filter(|file| file.exists())).ok_or_else(|| {
         Failure::usage(
@@ -69,7 +69,7 @@ pub(super) async fn start(machine: Machine, key: Option<Vec<u8>>) -> Result<Stri
     run(Command::new("install").args(["-d", "-m", "750", "-o", USER, "-g", USER]).args(&directories))?;
     files::write(file, machine)?;
     if is_new {
-        // The service and the commands of all users read it, whatever the umask of root is.
+        // The service and the commands of all users must be able to read the file, whatever root's umask is.
         std::fs::set_permissions(file, std::fs::Permissions::from_mode(0o644))
             .map_err(cannot("set the mode of", file))?;
     }
@@ -91,7 +91,8 @@ async fn states(machine: &Machine) -> Result<String, Failure> {
         lines += &loop {
             match why_not_ready(&server).await {
                 Ok(None) => break format!("  {name} is ready\n"),
-                // The reasons of the servers are written for failures, and would alarm at a first start.
+                // Do not print the server's reason: it is worded for failures, and would alarm a person at a
+                // first start.
                 Ok(Some(_)) if began.elapsed() > READY_WAIT => {
                     break format!(
                         "  {name} runs, and waits for the others (`pohmelfs health {}`)\n",

@@ -93,7 +93,7 @@ impl Trial {
         let replica_count = self.prepare().await?;
         text::print(&self.welcome(replica_count))?;
         while self.processes.iter().any(|process| process.id().is_some()) {
-            // A signal that comes at another moment is kept for the next round.
+            // A signal that comes outside this select is kept for the next round.
             tokio::select! {
                 _ = again.recv() => self.report_ended().and_then(|()| self.start_missing())?,
                 () = runtime::sleep(LOOK_GAP) => self.report_ended()?,
@@ -227,7 +227,7 @@ impl Trial {
     }
 }
 
-/// How a shell in any directory calls this program.
+/// The command with which a shell in any directory runs this program.
 fn program() -> String {
     let called = PathBuf::from(std::env::args_os().next().unwrap_or_else(|| "pohmelfs".into()));
     let is_on_path = called.components().count() == 1;

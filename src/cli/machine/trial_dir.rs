@@ -21,8 +21,8 @@ use crate::cli::keys::folder::{ADMIN, FOLDER, Folder};
 use crate::config::{Machine, Part, Plan, Server};
 use crate::{net, runtime};
 
-/// Ports are drawn below those that Linux gives to outgoing connections, so that they are still free at the
-/// next start.
+/// Ports are drawn below the range that Linux gives to outgoing connections, so that the drawn ports are
+/// still free at the next start.
 const PORTS: std::ops::Range<u64> = 10_000..32_000;
 /// Even if a tenth of all ports is in use, one of so many draws succeeds.
 const DRAWS_MAX: usize = 100;
@@ -83,7 +83,7 @@ impl TrialDir {
         self.path.join("mnt")
     }
 
-    /// The file that says that the cluster is new. It outlasts a first start that is interrupted.
+    /// The file that marks the cluster as new. The file stays if the first start is interrupted.
     pub(super) fn new_mark(&self) -> PathBuf {
         self.file("try", "new")
     }
@@ -94,7 +94,8 @@ impl TrialDir {
         paths.filter(|file| file.exists()).collect()
     }
 
-    /// The servers that are configured here, the metadata servers first. Without any, it configures new ones.
+    /// The servers that are configured here, the metadata servers first. If there are none, configures new
+    /// ones.
     pub(super) fn servers(
         &self,
         count: Option<u8>,
@@ -182,7 +183,7 @@ impl TrialDir {
             // Another process may get this id later.
             return self.lock.set_len(0).map_err(cannot("empty try.pid in", &self.path));
         }
-        // This fails while something is mounted there.
+        // Removing the mount point fails while something is mounted there.
         match fs::remove_dir(self.mount_point()) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 Err(cannot("delete", &self.mount_point())(error))

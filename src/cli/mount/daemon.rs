@@ -1,7 +1,7 @@
 //! The background mode: starts the same program again in the foreground mode, which reports the outcome
 //! through a pipe.
 //!
-//! A process with threads cannot be forked safely, so a new one is started, before there are any threads.
+//! A process with threads cannot be forked safely, so a new process is started, before there are any threads.
 
 use std::fs::{File, OpenOptions};
 use std::io::{BufRead, BufReader, Write};
@@ -18,7 +18,7 @@ use super::{Failure, MountArgs};
 pub(super) struct Outcome {
     /// Why nothing is mounted. `None`: the mount succeeded, and the directory answers.
     pub(super) failure: Option<String>,
-    /// The directory of the other mount whose program serves this one too.
+    /// The directory of another mount, if that mount's program serves this mount too.
     pub(super) shares_with: Option<String>,
     /// Warnings for the person who mounts.
     pub(super) warnings: Vec<String>,

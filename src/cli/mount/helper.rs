@@ -9,8 +9,8 @@ use std::ffi::OsString;
 
 /// The names under which mount(8) runs this program.
 const NAMES: [&str; 2] = ["mount.pohmelfs", "mount.fuse.pohmelfs"];
-/// The defaults of mount(8), unless `nosuid` or `nodev` is given. Its library (up to 2.38) does not pass
-/// these words on.
+/// The defaults of mount(8), unless `nosuid` or `nodev` is given. The library of mount(8), up to 2.38, does
+/// not pass these words on.
 const MEANT: &str = "suid,dev";
 /// The default port of a metadata server.
 const PORT: &str = "7000";
@@ -35,7 +35,7 @@ fn translate(args: Vec<OsString>) -> Vec<OsString> {
             Some("-t" | "-N") => drop(args.next()),
             // Do everything except the mount itself.
             Some("-f") => out.push("--fake".into()),
-            // Automounters use it to ignore unknown options.
+            // Automounters pass this flag so that unknown options are ignored.
             Some("-s") => out.push("--sloppy".into()),
             // Do not write mtab; be verbose. Neither has a meaning here.
             Some("-n" | "-v") => {}

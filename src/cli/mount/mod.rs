@@ -116,7 +116,7 @@ pub(super) fn run(global: &Global, args: &MountArgs) -> Result<ExitCode, Failure
         (timeout.is_some(), "timeout"),
         (memory.is_some(), "memory"),
         (fuse.transport != Transport::Auto, "transport"),
-        // Only `sync` needs a warning if the shared filesystem lacks it: more syncing does no harm.
+        // Warn if the shared filesystem lacks `sync`, but not if it lacks `async`: more syncing does no harm.
         (fuse.sync, "sync"),
         (given.long_cookies, "long_cookies"),
         (given.write_back.is_some(), "writeback"),
@@ -176,8 +176,8 @@ async fn serve(dir: &Path, tell: bool, options: MountOptions) -> Result<ExitCode
         _ = int.recv() => return Err(Failure::new("a signal stopped the mount: nothing is mounted")),
     };
     if tell {
-        // Detach only now: until the directory is mounted, an automounter lets only processes that it started
-        // itself use it.
+        // Detach only now: until the directory is mounted, an automounter admits only its own child processes
+        // to the directory.
         daemon::detach();
         let shares_with = service.shares_with().map(|dir| dir.display().to_string());
         let is_served_elsewhere = shares_with.is_some();
@@ -192,8 +192,9 @@ async fn serve(dir: &Path, tell: bool, options: MountOptions) -> Result<ExitCode
             () = service.gone() => tracing::info!(dir = %dir.display(), "unmounted"),
             _ = term.recv() => {
                 tracing::info!(signal = "SIGTERM", "asked to stop");
-                // A service manager stops the processes of one directory, but this program may serve others,
-                // which stay mounted. In the foreground, the service manager waits for this process to end.
+                // A service manager stops the processes of one directory, but this program may serve other
+                // directories, which stay mounted. In the foreground, the service manager waits for this
+                // process to end.
                 if tell && !std::mem::replace(&mut is_asked, true) && service.let_go().await {
                     tracing::info!("this program serves the other directories until they are unmounted; a second SIGTERM unmounts them");
                     continue;

@@ -29,7 +29,7 @@ pub(super) struct Given {
     pub(super) transport: Option<Transport>,
     pub(super) memory: Option<usize>,
     pub(super) timeout: Option<Duration>,
-    /// An option that had an effect in the first release: `list_ttl` or `call_window`.
+    /// True if `list_ttl` or `call_window` was given. These options had an effect in the first release.
     pub(super) has_old_times: bool,
     pub(super) long_cookies: bool,
     /// `writeback` or `nowriteback`, if one of them was given; `dirsync` counts as the latter.
@@ -46,8 +46,8 @@ pub(super) struct Given {
     pub(super) remount: bool,
 }
 
-/// Ignored options: those that only mount(8) and systemd read, and those that ask for something that is
-/// always so.
+/// Ignored options: those that only mount(8) and systemd read, and those that ask for behaviour that every
+/// mount has anyway.
 const PASSED_OVER: &[&str] = &[
     "defaults",
     "_netdev",

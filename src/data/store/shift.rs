@@ -1,11 +1,11 @@
-//! Moves copies of blocks between the directories of a store: to empty one, and to fill them evenly.
+//! Moves copies of blocks between the directories of a store: to empty a directory, or to fill all evenly.
 //!
 //! ```text
 //! in use --drain--> leaving (marker file, no new copies) --empty--> retired (no identity names it)
 //! ```
 //!
-//! `data/shift` calls this block by block. Holds: a copy is deleted only after its replacement is durable and
-//! was read back; a crash leaves at worst a surplus copy. Not here: the rate.
+//! `data/shift` calls this module block by block. Holds: a copy is deleted only after its replacement is
+//! durable and was read back; a crash leaves at worst a surplus copy. Not here: the rate.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -22,28 +22,28 @@ use super::index::{DirectorySet, Entry};
 use super::{BlockStore, CopyFault, StoreError, Way};
 use crate::types::{BLOCK_LEN_MAX, BlockId, Storage, fitting};
 
-/// A file in a directory that is leaving or retired. It is empty, or has the path of the successor.
+/// The file that marks a directory as leaving or retired. The file is empty, or holds the successor's path.
 const MARKER: &str = "pohmelfs-data.drain";
 /// Longest path that Linux takes.
 const MARKER_LEN_MAX: usize = 4096;
 /// Directories whose fullness differs by more than a twenty-fifth are evened out, as servers are.
 const GAP_PARTS: u128 = 25;
-/// Most bytes that are evened out before the space is looked at again.
+/// Most bytes that one shift moves before the free space is measured again.
 const STEP_MAX: u64 = 1 << 30;
 
 /// Copies that should move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shift {
-    /// The directory that they leave.
+    /// The directory that the copies leave.
     pub from: usize,
-    /// The directory that they go to. None: any, because `from` is drained.
+    /// The directory that gets the copies. None: any directory, because `from` is being drained.
     pub to: Option<usize>,
-    /// Their bytes.
+    /// Most bytes to move.
     pub len: u64,
 }
 
 impl BlockStore {
-    /// The position of the directory at `path`, as it is configured or as the status shows it.
+    /// The index of the directory at `path`. The path may be the configured one, or the one in the status.
     ///
     /// # Errors
     /// The store has no such directory.
@@ -84,7 +84,7 @@ impl BlockStore {
         self.is_leaving(index) && self.is_listed(index) && self.held_in(index).0 == 0
     }
 
-    /// True if the directory is empty and no identity lists it, so that the server starts without it.
+    /// True if the directory is empty and no identity lists it, so that the server can start without it.
     #[must_use]
     pub fn is_retired(&self, index: usize) -> bool {
         let records = self.records.lock().clone();
@@ -193,8 +193,8 @@ impl BlockStore {
         successor.map_or_else(Vec::new, |index| self.directories[index].path.as_os_str().as_bytes().into())
     }
 
-    /// Looks for the marker in a directory that is taken into use, or writes it if the drain was ordered
-    /// while the directory took no writes.
+    /// Reads the marker of a directory that is taken into use. If the directory is known to be leaving,
+    /// writes the marker instead: the drain may have been ordered while the directory took no writes.
     pub(super) fn read_marker(&self, index: usize) -> io::Result<()> {
         if self.is_leaving(index) {
             return write_marker(&self.directories[index], Some(self.marker(self.successor(index))));
@@ -218,7 +218,7 @@ impl BlockStore {
     /// No identity could be written.
     pub fn retire(&self, index: usize) -> Result<(), StoreError> {
         let _ordering = self.ordering.lock();
-        // Waits for running puts: they may have chosen the directory before its drain began.
+        // Waits for running puts, because a put may have chosen the directory before the drain began.
         let busy = Vec::from_iter(self.busy.blocks.lock().iter().copied());
         busy.into_iter().for_each(|id| drop(self.busy.enter(id)));
         if self.is_drained(index) { self.set_member(index, false) } else { Ok(()) }
@@ -235,8 +235,9 @@ impl BlockStore {
         })
     }
 
-    /// What should move now: all copies in leaving directories. Without a drain, the shifts that even out the
-    /// directories, best first. With mirrors a shift may move nothing, if its target has the same blocks.
+    /// The shifts that are due now. During a drain, they move all copies out of the leaving directories.
+    /// Otherwise they even out the directories, best shift first. With mirrors a shift may move nothing, if
+    /// its target has the same blocks.
     #[must_use]
     pub fn shifts(&self) -> Vec<Shift> {
         let leaving =
@@ -258,7 +259,8 @@ impl BlockStore {
         let mut shifts = Vec::new();
         for &(most, from_total, from_device, from) in all.iter().rev() {
             for &(least, to_total, device, to) in all.iter().take_while(|to| to.0 + FULL / GAP_PARTS < most) {
-                // Half of the gap on the smaller disk, so the target never becomes fuller than the source.
+                // Move half of the gap, measured on the smaller disk, so that the target never becomes fuller
+                // than the source.
                 let len =
                     u64::try_from((most - least) * from_total.min(to_total) / FULL / 2).unwrap_or(STEP_MAX);
                 if device != from_device && len >= BLOCK_LEN_MAX.into() && self.held_in(from).0 > 0 {
@@ -281,7 +283,7 @@ impl BlockStore {
     /// Moves the copy of a block, if `shift` applies to it.
     ///
     /// # Errors
-    /// No copy is good, or no directory takes the new one. The old copy stays then.
+    /// No copy is good, or no directory takes the new copy. In both cases the old copy stays.
     pub fn shift(&self, id: BlockId, shift: Shift) -> Result<(), StoreError> {
         let _guard = self.busy.enter(id);
         if !self.is_to_move(id, shift) {
@@ -315,7 +317,7 @@ impl BlockStore {
             .or_else(|error| if directory.is_trusted() { Err(failed(error)) } else { Ok(()) })
     }
 
-    /// Writes one more copy outside `except`, reads it back, and returns its directory.
+    /// Writes one more copy to a directory outside `except`, reads the copy back, and returns that directory.
     fn copy(&self, id: BlockId, entry: Entry, except: DirectorySet) -> Result<DirectorySet, StoreError> {
         let block = entry.block(id);
         let read =
