@@ -17,6 +17,7 @@ use super::unpublished::State;
 use super::{File, Inner};
 use crate::runtime;
 use crate::types::{Attr, Cred, FileKind, FsError, MakeNode, Update};
+use crate::wire::Applied;
 
 /// A busy writer keeps a recalled claim until the claim is this old. Otherwise two competing writers would
 /// need three commands for each write.
@@ -26,6 +27,10 @@ const BUSY_GAP: Duration = Duration::from_millis(2);
 /// A claim without unpublished writes ends this long after the last write. Until then, a program that writes
 /// and syncs in turns needs no new claim.
 const IDLE_MIN: Duration = Duration::from_secs(2);
+/// Longest wait of a write for the answer to an overdue keep-alive: longer than an election.
+const DOUBT_MAX: Duration = Duration::from_secs(2);
+/// Pause between two looks for that answer.
+const DOUBT_PAUSE: Duration = Duration::from_millis(10);
 
 impl Client {
     /// Like [`Client::make_shared`], for a file that is about to be [written
@@ -63,6 +68,7 @@ impl File {
     /// # Errors
     /// Those of [`File::write_at`] and [`File::flush`].
     pub async fn write_coherently(&self, cred: &Cred, offset: u64, data: Bytes) -> Result<(), ClientError> {
+        self.wait_while_session_is_in_doubt().await;
         let mut state = self.0.state.lock().await;
         self.claim(&mut state).await?;
         self.write_locked(&mut state, cred, offset, data).await?;
@@ -71,7 +77,22 @@ impl File {
         if claim.live_session().is_some_and(|session| session.surely_lives()) {
             return Ok(());
         }
-        self.flush_locked(&mut state).await
+        let (loss_count, session) = (self.loss_count(), self.session().id());
+        self.flush_locked(&mut state).await?;
+        // A flush leaves the report of a loss to fsync. This write must not return as if others could see it.
+        if self.loss_count() > loss_count {
+            return Err(ClientError::SessionExpired { session, applied: Applied::Maybe });
+        }
+        Ok(())
+    }
+
+    /// After a stop of this process, its session may be over and its connections broken. A publish would then
+    /// have an unknown outcome, and could not be repeated in the next session.
+    async fn wait_while_session_is_in_doubt(&self) {
+        let (session, began) = (self.session(), runtime::now());
+        while !session.is_gone() && !session.surely_lives() && began.elapsed() < DOUBT_MAX {
+            runtime::sleep(DOUBT_PAUSE).await;
+        }
     }
 
     /// Makes sure that the file has a claim, if the cluster's format level allows claims.

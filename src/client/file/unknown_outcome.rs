@@ -94,6 +94,27 @@ mod tests {
         assert_eq!(contents(&other).await, b"two");
     }
 
+    /// The writer was stopped for longer than its session lives, and the answer to its next update is lost.
+    #[tokio::test]
+    async fn a_coherent_write_that_is_lost_does_not_succeed() {
+        let fake = Fake::start(1, 0).await;
+        let (client, other) = (connect(&fake).await, fake.client().await);
+        let inode = client.put(&b""[..], "/f", PutOptions::default()).await.unwrap().inode;
+        let file = client.share(inode).await.unwrap();
+        file.write_coherently(&Cred::root(), 0, "one".into()).await.unwrap();
+        file.flush().await.unwrap();
+        assert!(file.0.state.lock().await.claim.is_some());
+        fake.expire_sessions();
+        other.put(&b"two"[..], "/f", PutOptions::default()).await.unwrap();
+        file.session().confirm(crate::runtime::now() - file.session().ttl());
+        let mut is_first = true;
+        let fault = move || if std::mem::take(&mut is_first) { Fault::Forgetful } else { Fault::None };
+        *fake.world.dice.lock() = Some(Box::new(fault));
+        let written = file.write_coherently(&Cred::root(), 3, "three".into()).await;
+        file.flush().await.unwrap();
+        assert_eq!(contents(&other).await, if written.is_ok() { &b"twothree"[..] } else { b"two" });
+    }
+
     /// Flushes while the servers do not answer for longer than a session lives.
     async fn flush_in_doubt(fake: &Fake, file: &File) {
         fake.meta[0].set(Fault::Silent);
