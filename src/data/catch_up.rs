@@ -165,9 +165,9 @@ pub(super) async fn pass(core: &Core) -> Result<Pass, RpcError> {
             None => {
                 let mut whole = core.whole.lock();
                 whole.found(absences, lacking, true);
-                if whole.absences == absences && left_out == 0 {
-                    whole.comparison =
-                        Some(Comparison { epoch, incomplete: incomplete.into_iter().collect() });
+                if whole.absences == absences {
+                    whole.comparison = (left_out == 0)
+                        .then(|| Comparison { epoch, incomplete: incomplete.into_iter().collect() });
                 }
                 return Ok(total);
             }

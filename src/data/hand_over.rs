@@ -107,7 +107,7 @@ async fn pass(core: &Core) -> Result<u64, RpcError> {
                         }
                     }
                 }
-                Home::Nowhere if core.reclaim.is_paused() => core.hand_over.found(1),
+                Home::Nowhere if core.reclaim.is_paused() => core.hand_over.found(is_leaving.into()),
                 Home::Nowhere => unused.push(id),
                 Home::Here | Home::Pending => {}
             }

@@ -139,6 +139,7 @@ async fn register(core: &Core) -> Result<(), Problem> {
             core.learn(*map);
             tracing::info!(%cluster, %with, "registered");
             core.whole.lock().was_away();
+            core.workers().iter().for_each(|worker| worker.was_away());
             core.standing.lock().registered(with);
             for worker in core.workers() {
                 worker.call();
@@ -207,6 +208,7 @@ async fn heartbeat(core: &Core) -> Result<(), Problem> {
         // Writers stored blocks without this server.
         if was_away(before) || was_away(state) {
             core.whole.lock().was_away();
+            core.workers().iter().for_each(|worker| worker.was_away());
             core.catch_up.call();
         }
     }

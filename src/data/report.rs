@@ -4,7 +4,6 @@
 //! that it accepted before. Not here: heartbeats, which metadata servers of every release understand
 //! (`membership`).
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::time::Duration;
@@ -32,7 +31,7 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
             match send(&core).await {
                 Ok(()) => {}
                 Err(RpcError::Refused { .. }) => {
-                    core.workers().iter().for_each(|worker| worker.obey(&BTreeSet::new()));
+                    core.workers().iter().for_each(|worker| worker.assume_unpaused());
                     runtime::sleep(REFUSED_PAUSE).await;
                 }
                 // Heartbeats fail for the same reason, and `membership` warns of that failure.
@@ -66,7 +65,12 @@ async fn send(core: &Core) -> Result<(), RpcError> {
         other => return Err(unexpected(&other)),
     };
     core.rate_max.store(duties.rate_max, Relaxed);
+    let kept_garbage = core.reclaim.is_paused();
     core.workers().iter().for_each(|worker| worker.obey(&duties.paused));
+    if kept_garbage && !core.reclaim.is_paused() {
+        // Garbage of groups that this server has left is not in its reclaim queue.
+        core.hand_over.call();
+    }
     let begun = core.whole.lock().begun;
     if begun < duties.compare_at && duties.compare_at <= core.map().epoch {
         core.catch_up.call();

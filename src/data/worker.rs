@@ -44,6 +44,12 @@ pub(super) enum Woken {
     Time,
 }
 
+/// True for the jobs that wait until the leader has said that they are not paused: a deletion cannot be
+/// undone.
+const fn deletes(job: Job) -> bool {
+    matches!(job, Job::HandOver | Job::Reclaim)
+}
+
 impl Worker {
     pub(super) fn new(job: Job) -> Self {
         let line = Mutex::new("waits until the server is registered".to_owned());
@@ -59,8 +65,7 @@ impl Worker {
             wake: Notify::new(),
             called: AtomicBool::new(false),
             resting: AtomicBool::new(false),
-            // A pause outlasts restarts, so nothing is deleted before the leader has named the paused jobs.
-            paused: Mutex::new((!matches!(job, Job::HandOver | Job::Reclaim)).then_some(false)),
+            paused: Mutex::new((!deletes(job)).then_some(false)),
         }
     }
 
@@ -79,6 +84,18 @@ impl Worker {
         let is_paused = paused.contains(&self.job);
         if self.paused.lock().replace(is_paused) != Some(false) && !is_paused {
             self.call();
+        }
+    }
+
+    /// Notes that an operator may have paused the job while this server was away.
+    pub(super) fn was_away(&self) {
+        self.paused.lock().take_if(|is_paused| !*is_paused && deletes(self.job));
+    }
+
+    /// Stops waiting for a leader that is too old to name paused jobs. A known pause stays.
+    pub(super) fn assume_unpaused(&self) {
+        if !self.is_paused() {
+            self.obey(&BTreeSet::new());
         }
     }
 

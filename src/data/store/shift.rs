@@ -20,6 +20,7 @@ use super::directory::{BLOCK_PATIENCE, Directory};
 use super::identity::Member;
 use super::index::{DirectorySet, Entry};
 use super::{BlockStore, CopyFault, StoreError, Way};
+use crate::runtime::Failures;
 use crate::types::{BLOCK_LEN_MAX, BlockId, Storage, fitting};
 
 /// The file that marks a directory as leaving or retired. The file is empty, or holds the successor's path.
@@ -30,6 +31,8 @@ const MARKER_LEN_MAX: usize = 4096;
 const GAP_PARTS: u128 = 25;
 /// Most bytes that one shift moves before the free space is measured again.
 const STEP_MAX: u64 = 1 << 30;
+
+static SUCCESSOR_FAILURES: Failures = Failures::new();
 
 /// Copies that should move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -119,7 +122,11 @@ impl BlockStore {
                         .into(),
             });
         }
-        self.order(index, true, Some(successor))
+        if self.successor(index) == Some(successor) {
+            Ok(())
+        } else {
+            self.order(index, true, Some(successor))
+        }
     }
 
     fn order(&self, index: usize, leaves: bool, successor: Option<usize>) -> Result<(), StoreError> {
@@ -201,7 +208,9 @@ impl BlockStore {
         }
         let marker = self.directories[index].call(BLOCK_PATIENCE, |disk, path| {
             let is_there = disk.list(path)?.iter().any(|entry| entry.name == MARKER);
-            is_there.then(|| disk.open(&path.join(MARKER))?.read_at(0, MARKER_LEN_MAX)).transpose()
+            // A dying disk must give its blocks even if the marker cannot be read.
+            let read = || disk.open(&path.join(MARKER)).and_then(|file| file.read_at(0, MARKER_LEN_MAX));
+            Ok::<_, io::Error>(is_there.then(|| read().unwrap_or_default()))
         });
         if let Some(marker) = marker.map_err(|_| io::ErrorKind::TimedOut)?? {
             // A successor that is no longer configured leaves a plain drain.
@@ -304,7 +313,12 @@ impl BlockStore {
                 |to: Option<usize>| self.copy(id, entry, entry.copies | to.map_or(0, |to| !(1 << to)));
             let successor = self.successor(shift.from).filter(|to| entry.copies & 1 << to == 0);
             entry.copies |= match successor {
-                Some(to) if shift.to.is_none() => copy_to(Some(to)).or_else(|_| copy_to(None))?,
+                Some(to) if shift.to.is_none() => copy_to(Some(to)).or_else(|error| {
+                    if let Some(failures) = SUCCESSOR_FAILURES.failed(&error) {
+                        tracing::warn!(%error, failures, "blocks go to other directories than the successor");
+                    }
+                    copy_to(None)
+                })?,
                 _ => copy_to(shift.to)?,
             };
         }
@@ -346,7 +360,11 @@ fn write_marker(directory: &Directory, content: Option<Vec<u8>>) -> io::Result<(
         let marker = path.join(MARKER);
         if let Some(content) = content {
             let mut file = disk.create(&marker)?;
-            file.write(&[&content])?;
+            // On a full disk the marker stays empty, and the drain goes on without a successor after a
+            // restart.
+            if let Err(error) = file.write(&[&content]) {
+                tracing::warn!(dir = %path.display(), %error, "the successor of a data directory was not noted");
+            }
             file.sync()?;
         } else if let Err(error) = disk.unlink(&marker)
             && error.kind() != io::ErrorKind::NotFound

@@ -105,9 +105,9 @@ pub(super) fn mark_paused(work: &mut [WorkStatus], paused: &BTreeSet<Job>) {
     for line in work {
         let Some(job) = Job::ALL.into_iter().find(|job| job.name() == line.name) else { continue };
         let needs: &[Job] = match job {
-            Job::Repair | Job::Rebalance => &[Job::CatchUp],
             // A drain ends only when the server is empty.
-            Job::Drain => &[Job::CatchUp, Job::HandOver, Job::Reclaim],
+            Job::Drain if line.blocks_left == 0 => &[Job::HandOver, Job::Reclaim],
+            Job::Repair | Job::Drain | Job::Rebalance => &[Job::CatchUp],
             _ => &[],
         };
         let needed = needs.iter().find(|job| paused.contains(job)).filter(|_| line.state == "running");
