@@ -98,13 +98,17 @@ mod tests {
     #[tokio::test]
     async fn a_coherent_write_that_is_lost_does_not_succeed() {
         let fake = Fake::start(1, 0).await;
-        let (client, other) = (connect(&fake).await, fake.client().await);
+        let client = connect(&fake).await;
         let inode = client.put(&b""[..], "/f", PutOptions::default()).await.unwrap().inode;
         let file = client.share(inode).await.unwrap();
-        file.write_coherently(&Cred::root(), 0, "one".into()).await.unwrap();
+        file.write_at(0, "one".into()).await.unwrap();
         file.flush().await.unwrap();
-        assert!(file.0.state.lock().await.claim.is_some());
+        // The fake's format level has no claims.
+        let mut claim = file.core().claims.begin().unwrap();
+        claim.grant(file.session(), inode);
+        file.0.state.lock().await.claim = Some(claim);
         fake.expire_sessions();
+        let other = fake.client().await;
         other.put(&b"two"[..], "/f", PutOptions::default()).await.unwrap();
         file.session().confirm(crate::runtime::now() - file.session().ttl());
         let mut is_first = true;

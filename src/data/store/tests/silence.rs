@@ -80,7 +80,7 @@ fn an_abandoned_write_does_no_harm() {
         }
         // A question for the space of the directory waits too, but not as long.
         disk.hang_below(Path::new("/b"), true);
-        assert_eq!(store.capacity().block_count, store.block_count());
+        assert!(store.capacity().block_count <= 1, "the write may end meanwhile");
         writing.join().unwrap().unwrap();
     });
     assert_eq!(store.get_all(block).unwrap().1, data);
