@@ -59,7 +59,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} runs, but cannot do its work."
-          description: "Its `/readyz` says what it waits for."
+          description: "Its `/readyz` says what it waits for. If the server was removed, stop it and take it out of the targets."
       - alert: PohmelfsFollowerLags
         expr: max by (job, server) (pohmelfs_cluster_lag_entries) > 500
         for: 5m

@@ -131,7 +131,7 @@ pub(super) fn start_to(global: &Global, level: &str, file: Option<&Path>) -> Res
     };
     let filter = EnvFilter::try_new(&directives).map_err(|e| format!("--log {directives}: {e}"))?;
     let (output, ansi) = match file {
-        None => (Output::new(io::stderr(), global.log_format), io::stderr().is_terminal()),
+        None => (Output::new(super::progress::Stderr, global.log_format), io::stderr().is_terminal()),
         Some(path) => {
             let opened = OpenOptions::new().create(true).append(true).open(path);
             let file = opened.map_err(|e| format!("cannot write the log to {}: {e}", path.display()))?;

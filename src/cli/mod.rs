@@ -75,7 +75,7 @@ const COMMON: &str = "Options of every command";
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Global {
     /// Metadata servers, HOST:PORT, separated by commas
-    #[arg(long, global = true, env = "POHMELFS_CLUSTER", value_name = "ADDRESSES", help_heading = COMMON)]
+    #[arg(long, global = true, env = "POHMELFS_CLUSTER", hide_env_values = true, value_name = "ADDRESSES", help_heading = COMMON)]
     pub(crate) cluster: Option<String>,
     /// The key to show, from `pohmelfs keys`. Default: POHMELFS_KEY, or the key of this machine's servers
     #[arg(long = "key", global = true, value_name = "FILE", help_heading = COMMON)]

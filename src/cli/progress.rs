@@ -41,6 +41,19 @@ pub(super) fn aside<T>(print: impl FnOnce() -> T) -> T {
     LINES.suspend(print)
 }
 
+/// Standard error, for a log whose lines must not mix with the bars.
+pub(super) struct Stderr;
+
+impl io::Write for Stderr {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        aside(|| io::stderr().write(bytes))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        io::stderr().flush()
+    }
+}
+
 /// A bar that counts bytes. Without a total it shows the time so far instead of the time left.
 pub(super) fn bytes(total: Option<u64>) -> ProgressBar {
     let template = match total {
@@ -61,9 +74,10 @@ pub(super) fn things(total: Option<u64>, what: &'static str) -> ProgressBar {
     bar(total, template).with_prefix(what)
 }
 
-/// A bar for a few steps of similar length. Its message names the current one.
-pub(super) fn steps(total: u64) -> ProgressBar {
-    bar(Some(total), "{wide_bar} {pos} of {len}: {msg:24} {left:>13}")
+/// A bar for work whose length is known beforehand. Its message names the current step.
+pub(super) fn timed(length: Duration) -> ProgressBar {
+    let total = u64::try_from(length.as_millis()).unwrap_or(u64::MAX);
+    bar(Some(total), "{spinner} {msg:32} {planned_left:>13}")
 }
 
 /// Shows `what` and the time so far while `work` runs. For work of which a server reports only the end.
@@ -80,7 +94,12 @@ fn bar(total: Option<u64>, template: &str) -> ProgressBar {
     #[expect(clippy::cast_possible_truncation, reason = "a figure for people")]
     let rate = |state: &ProgressState| format!("{}/s", HumanCount(state.per_sec().round() as u64));
     let left = |state: &ProgressState| time_left(state.pos(), state.len().unwrap_or(0), state.eta());
+    let planned_left = |state: &ProgressState| {
+        let left = Duration::from_millis(state.len().unwrap_or(0)).saturating_sub(state.elapsed());
+        time_left(left.is_zero().into(), 1, left)
+    };
     let style = ProgressStyle::with_template(template).expect("the templates of this file are valid");
+    let style = with_key(style, "planned_left", planned_left);
     let bar = LINES.add(bar.with_style(with_key(with_key(style, "rate", rate), "left", left)));
     bar.enable_steady_tick(TICK);
     bar

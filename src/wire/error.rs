@@ -37,9 +37,7 @@ pub enum RpcError {
         reason: String,
     },
     /// No reply before the deadline.
-    #[error(
-        "{peer} gave no reply within {after:?}: it may be overloaded or cut off; ask again with the same request id"
-    )]
+    #[error("{peer} gave no reply within {after:.1?}: it may be overloaded or cut off; try again")]
     TimedOut {
         /// The server that was called.
         peer: NodeAddress,
@@ -49,7 +47,7 @@ pub enum RpcError {
         applied: Applied,
     },
     /// The connection broke while the request was in flight.
-    #[error("the connection to {peer} broke before its reply: ask again with the same request id")]
+    #[error("the connection to {peer} broke before its reply: try again")]
     Disconnected {
         /// The server that was called.
         peer: NodeAddress,
@@ -113,7 +111,7 @@ pub enum RpcError {
         found: NodeId,
     },
     /// The peer had an internal error. The reason is in its log.
-    #[error("the server had an internal error ({reason}): see its log; ask again with the same request id")]
+    #[error("the server had an internal error ({reason}): see its log; try again")]
     Internal {
         /// The reason in short.
         reason: String,
@@ -128,7 +126,7 @@ pub enum RpcError {
         reason: String,
     },
     /// The leader changed while the request was on its way into the log.
-    #[error("the metadata leader changed meanwhile: ask again with the same request id")]
+    #[error("the metadata leader changed meanwhile: try again")]
     LeaderLost,
     /// A disk or database of the server failed.
     #[error("storage of the server failed ({reason}): see its log and its disks; another replica is asked")]

@@ -83,22 +83,35 @@ pub(super) async fn run(global: &Global, args: &MetaArgs) -> Result<(), Failure>
 }
 
 async fn measure(clients: &[Client], dir: &str, args: &MetaArgs) -> Result<Vec<Line>, ClientError> {
-    let mut lines = if args.no_lookups { Vec::new() } else { measure_lookups(clients, dir, args).await? };
-    let progress = progress::steps(args.callers.len() as u64);
+    let time = args.seconds;
+    let trees = if args.no_lookups { Vec::new() } else { make_names(clients, dir, args).await? };
+    let rest = if trees.is_empty() { Duration::ZERO } else { REST };
+    let count = u32::try_from(trees.len() + args.callers.len()).unwrap_or(u32::MAX);
+    let progress = progress::timed(rest + (Window::warm_up(time) + time) * count).with_message("rest");
+    runtime::sleep(rest).await;
+    let mut lines = Vec::new();
+    for (tree, each) in trees {
+        let callers = tree.len();
+        progress.set_message(format!("lookups, {callers} at a time"));
+        let samples = together(tree.into_iter().map(|place| lookups(place, each, time))).await?;
+        lines.push(samples.line("lookup", callers, time));
+    }
     for &callers in &args.callers {
         let places = places(clients, &format!("{dir}/{callers}"), callers, args.shared).await?;
-        progress.set_message(format!("create, {callers} callers"));
-        let samples = together(places.into_iter().map(|place| creates(place, args.seconds))).await?;
-        lines.push(samples.line("create", callers, args.seconds));
-        progress.inc(1);
+        progress.set_message(format!("creates, {callers} at a time"));
+        let samples = together(places.into_iter().map(|place| creates(place, time))).await?;
+        lines.push(samples.line("create", callers, time));
     }
     progress.finish_and_clear();
     Ok(lines)
 }
 
-async fn measure_lookups(clients: &[Client], dir: &str, args: &MetaArgs) -> Result<Vec<Line>, ClientError> {
-    let time = args.seconds;
-    let mut lines = Vec::new();
+/// Makes the names to look up. Returns, for each measurement, its places and the number of names in each.
+async fn make_names(
+    clients: &[Client],
+    dir: &str,
+    args: &MetaArgs,
+) -> Result<Vec<(Vec<Place>, u64)>, ClientError> {
     let made = progress::things(Some(NAMES), "names to look up");
     let names = NAMES / args.callers.len() as u64;
     let mut trees = Vec::new();
@@ -108,20 +121,7 @@ async fn measure_lookups(clients: &[Client], dir: &str, args: &MetaArgs) -> Resu
         fill(&tree, each, &made).await?;
         trees.push((tree, each));
     }
-    drop(made);
-    let progress = progress::steps(args.callers.len() as u64);
-    progress.set_message("rest");
-    runtime::sleep(REST).await;
-    progress.reset_eta();
-    for (tree, each) in trees {
-        let callers = tree.len();
-        progress.set_message(format!("lookup, {callers} callers"));
-        let samples = together(tree.into_iter().map(|place| lookups(place, each, time))).await?;
-        lines.push(samples.line("lookup", callers, time));
-        progress.inc(1);
-    }
-    progress.finish_and_clear();
-    Ok(lines)
+    Ok(trees)
 }
 
 #[derive(Clone)]
@@ -172,8 +172,12 @@ struct Window {
 }
 
 impl Window {
+    fn warm_up(time: Duration) -> Duration {
+        WARM_UP.min(time / 2)
+    }
+
     fn of(time: Duration) -> Self {
-        let begin = runtime::now() + WARM_UP.min(time / 2);
+        let begin = runtime::now() + Self::warm_up(time);
         Self { begin, end: begin + time }
     }
 

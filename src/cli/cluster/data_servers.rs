@@ -20,7 +20,9 @@ use crate::wire::upkeep::{Order, Ordered};
 /// Pause between two looks at a drain.
 pub(super) const LOOK: Duration = Duration::from_millis(300);
 /// Shortest time between two lines about the progress of a drain.
-pub(super) const TELL: Duration = Duration::from_secs(3);
+pub(super) const TELL: Duration = Duration::from_secs(2);
+/// A drain counts as called off after the leader has not named it for this long.
+const UNORDERED_MAX: Duration = Duration::from_secs(3);
 /// The command stops waiting if no metadata server has answered for this long.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(60);
 
@@ -70,6 +72,7 @@ pub(super) async fn take_out(
             json,
         );
     }
+    note_background();
     let began = runtime::now();
     let (mut answered, mut told): (Instant, (Instant, String)) = (began, (began, String::new()));
     let mut unordered_count = 0;
@@ -85,7 +88,7 @@ pub(super) async fn take_out(
                 let is_unordered =
                     status.upkeep.as_ref().is_some_and(|upkeep| !upkeep.draining.contains(&node.0));
                 unordered_count = if is_unordered { unordered_count + 1 } else { 0 };
-                if LOOK * unordered_count > TELL {
+                if LOOK * unordered_count > UNORDERED_MAX {
                     return Err(Failure::new("the drain was called off: the server stays in the cluster"));
                 }
                 if let Some(line) =
@@ -107,13 +110,20 @@ pub(super) async fn take_out(
     }
 }
 
+/// Tells a person who waits for a drain that the command is not needed for it.
+pub(super) fn note_background() {
+    if super::super::progress::is_watched() {
+        text::note("waiting for the drain; after Ctrl-C it goes on in the background\n");
+    }
+}
+
 /// One line about the progress of a drain.
 fn describe(status: &ClusterStatus, node: NodeId) -> Option<String> {
     let (server, upkeep) = (find(status, node)?, status.upkeep.as_ref()?);
     // The groups of a lost server count as a repair.
     let repair = upkeep.of(Job::Repair.name()).filter(|work| server.state == "down" && work.state != "idle");
     let work = repair.or(upkeep.of(Job::Drain.name()))?;
-    Some(format!("{} holds {} blocks; {}", server.name, server.block_count, progress(work)))
+    Some(format!("{}: {} blocks, {}", server.name, server.block_count, progress(work)))
 }
 
 /// The table of the data servers; empty if there are none.

@@ -9,7 +9,7 @@ use indicatif::HumanDuration;
 
 use super::super::connect::connect;
 use super::super::{Failure, Global, text};
-use super::data_servers::{LOOK, SILENCE_MAX, TELL, Waiting, find, node_of};
+use super::data_servers::{LOOK, SILENCE_MAX, TELL, Waiting, find, node_of, note_background};
 use super::operator::Operator;
 use super::orders::{refuse, tell};
 use crate::client::{Client, ClientOptions};
@@ -84,6 +84,7 @@ impl Drain<'_> {
                 self.json,
             );
         }
+        note_background();
         let began = runtime::now();
         let (mut answered, mut told) = (began, began);
         while self.waiting.timeout.is_none_or(|timeout| began.elapsed() < timeout) {

@@ -144,13 +144,14 @@ fn time_left(work: &WorkStatus) -> Option<HumanDuration> {
 
 /// The progress of some work, as a part of a sentence.
 pub(super) fn progress(work: &WorkStatus) -> String {
-    let mut line =
-        format!("the {} is {}, {} left to copy", work.name, work.state, text::size(work.bytes_left, false));
+    let mut line = format!("{} to copy", text::size(work.bytes_left, false));
     if let Some(time) = time_left(work) {
         line += &format!(" at {}/s, about {time}", text::size(work.rate, false));
     }
-    if !work.waits_for.is_empty() {
-        line += &format!("; it waits for {}", work.waits_for);
+    if work.state == "paused" {
+        line += &format!("; the {} is paused", work.name);
+    } else if !work.waits_for.is_empty() {
+        line += &format!("; the {} waits for {}", work.name, work.waits_for);
     }
     line
 }

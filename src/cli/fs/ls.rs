@@ -23,7 +23,7 @@ use crate::types::{Attr, FileKind};
 /// Spaces between two columns of names.
 const GAP: usize = 2;
 /// A smaller directory is listed too quickly for a progress bar.
-const LARGE_DIR: u64 = 10_000;
+const LARGE_DIR: u64 = 500;
 
 #[derive(Clone, Debug, Args)]
 #[command(

@@ -258,6 +258,14 @@ fn refusal(said: &str) -> MountError {
     let unknown = said.split_once("unknown option '").and_then(|(_, behind)| behind.split('\'').next());
     match unknown {
         Some(option) => MountError::OldHelper(option.to_owned()),
+        None if said.contains("failed to open /dev/fuse: Permission denied") => MountError::NoRights {
+            what: "open /dev/fuse",
+            remedy: "mount as root, or ask root to give this user access to the device",
+        },
+        None if said.contains("mount failed: Operation not permitted") => MountError::NoRights {
+            what: "mount",
+            remedy: "fusermount3 is not setuid root here, or a container forbids mounts; mount as root",
+        },
         None => MountError::Helper(said.trim().to_owned()),
     }
 }
@@ -310,5 +318,12 @@ mod tests {
         assert!(refused.contains("option nosymfollow") && refused.contains("newer"), "{refused}");
         let refused = refusal("fusermount3: user has no write access to mountpoint /mnt\n").to_string();
         assert!(refused.contains("no write access"), "{refused}");
+        for (said, advice) in [
+            ("failed to open /dev/fuse: Permission denied", "access to the device"),
+            ("mount failed: Operation not permitted", "not setuid root"),
+        ] {
+            let refused = refusal(&format!("fusermount3: {said}\n")).to_string();
+            assert!(refused.contains(advice) && !refused.contains("directory"), "{refused}");
+        }
     }
 }
