@@ -96,6 +96,23 @@ async fn updates_go_to_the_leader_or_to_others_when_it_fails() {
     }
 }
 
+#[tokio::test]
+async fn a_client_that_only_updates_follows_the_leader() {
+    let fake = Fake::start(3, 0).await;
+    let client = fake.client().await;
+    let servers = &client.core.servers;
+    for (leader, node) in fake.meta.iter().zip(1..) {
+        *fake.world.leader.lock() = Some(NodeId(node));
+        let followed = async {
+            while *servers.pick(servers.start_of_update(), 0).address() != leader.address {
+                client.set_label("label").await.unwrap();
+                runtime::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        runtime::timeout(Duration::from_secs(30), followed).await.expect("the leader becomes known");
+    }
+}
+
 /// Calls from another runtime use connections of their own, which end with that runtime without harm to other
 /// calls.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

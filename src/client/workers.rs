@@ -28,6 +28,8 @@ use super::{claims, records, rights};
 const KEEP_ALIVES: u32 = 4;
 /// Pause between two probes of servers that failed.
 const PROBE_PERIOD: Duration = Duration::from_millis(250);
+/// Pause between two questions who leads. Until then, updates take a detour after a change of the leader.
+const LEADER_PERIOD: Duration = Duration::from_secs(1);
 /// Longest wait for the answer to a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Longest wait for the end of the session to be acknowledged; otherwise the session expires by itself.
@@ -48,6 +50,7 @@ pub(super) fn start(core: &Arc<Core>, settling: mpsc::UnboundedReceiver<Ticket>)
     tasks.spawn("client-claims", claims::exchange::serve(core.clone(), tasks.stopping()));
     tasks.spawn("client-write-back", super::owner::sender::serve(core.clone(), tasks.stopping()));
     tasks.spawn("client-probe", probe(core.clone(), tasks.stopping()));
+    tasks.spawn("client-leader", follow_leader(core.clone(), tasks.stopping()));
 }
 
 /// Keeps the current session alive, and opens one if files are open without a session. Closes the session at
@@ -202,6 +205,22 @@ async fn settle_one(core: &Core, mut ticket: Ticket) {
         }
     }
     ticket.answered();
+}
+
+/// Keeps the client's updates going straight to the leader.
+async fn follow_leader(core: Arc<Core>, stop: StopSignal) {
+    let following = async {
+        loop {
+            runtime::sleep(LEADER_PERIOD).await;
+            core.servers.check_leader().await;
+        }
+    };
+    // Nothing is lost: the question changes nothing.
+    tokio::select! {
+        biased;
+        () = stop.stopped() => {}
+        () = following => {}
+    }
 }
 
 /// Probes failed servers until they answer, so that no call has to test them. At the start, this worker also

@@ -256,6 +256,8 @@ pub(in crate::client) struct MetaServers {
     turn: AtomicUsize,
     /// The leader, as a server said lately; 0: not known. The leader may have changed since.
     leader: AtomicU64,
+    /// A call was meant for the leader since [`MetaServers::check_leader`] last asked who leads.
+    needs_leader: AtomicBool,
     /// When this client's latest update was answered, in milliseconds since `began`.
     updated: AtomicU64,
     /// The longest time that a call may take.
@@ -292,6 +294,7 @@ impl MetaServers {
             list: RwLock::new(Arc::new(list)),
             turn: AtomicUsize::new(0),
             leader: AtomicU64::new(0),
+            needs_leader: AtomicBool::new(false),
             updated: AtomicU64::new(0),
             call_timeout: options.call_timeout,
             in_vain: AtomicBool::new(false),
@@ -337,12 +340,29 @@ impl MetaServers {
     /// The server at which an update begins: the leader, because any other server would only forward the
     /// update to it.
     pub(in crate::client) fn start_of_update(&self) -> usize {
+        if !self.needs_leader.load(Ordering::Relaxed) {
+            self.needs_leader.store(true, Ordering::Relaxed);
+        }
         let leader = NodeId(self.leader.load(Ordering::Relaxed));
         if self.spread == Spread::Even || leader == NodeId(0) {
             return self.next_turn();
         }
         let at_leader = self.list.read().iter().position(|s| s.node() == Some(leader) && !s.is_suspect());
         at_leader.unwrap_or_else(|| self.next_turn())
+    }
+
+    /// Asks who leads, if calls were meant for the leader since the last time. Answers to updates do not say
+    /// whether a follower forwarded them, and a client that answers from its records hears no witness.
+    pub(in crate::client) async fn check_leader(&self) {
+        if self.spread == Spread::Even || !self.needs_leader.load(Ordering::Relaxed) {
+            return;
+        }
+        let server = self.pick(self.start_of_update(), 0);
+        self.needs_leader.store(false, Ordering::Relaxed);
+        // If the server does not answer, the calls notice that themselves.
+        if let Ok(LogEnd { leader: Some(leader), .. }) = server.sign_of_life().await {
+            self.note_leader(Some(leader));
+        }
     }
 
     fn next_turn(&self) -> usize {
