@@ -100,12 +100,12 @@ async fn updates_go_to_the_leader_or_to_others_when_it_fails() {
 async fn a_client_that_only_updates_follows_the_leader() {
     let fake = Fake::start(3, 0).await;
     let client = fake.client().await;
-    let servers = &client.core.servers;
+    let (servers, name) = (&client.core.servers, crate::types::Name::new("f").unwrap());
     for (leader, node) in fake.meta.iter().zip(1..) {
         *fake.world.leader.lock() = Some(NodeId(node));
         let followed = async {
             while *servers.pick(servers.start_of_update(), 0).address() != leader.address {
-                client.set_label("label").await.unwrap();
+                client.create_at(crate::types::ROOT_INODE, name.clone(), 0o600, false).await.unwrap();
                 runtime::sleep(Duration::from_millis(20)).await;
             }
         };

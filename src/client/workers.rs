@@ -210,8 +210,11 @@ async fn settle_one(core: &Core, mut ticket: Ticket) {
 /// Keeps the client's updates going straight to the leader.
 async fn follow_leader(core: Arc<Core>, stop: StopSignal) {
     let following = async {
+        // Short pauses first, for programs that end within a second.
+        let mut pause = LEADER_PERIOD / 128;
         loop {
-            runtime::sleep(LEADER_PERIOD).await;
+            runtime::sleep(pause).await;
+            pause = (pause * 2).min(LEADER_PERIOD);
             core.servers.check_leader().await;
         }
     };

@@ -36,7 +36,7 @@ use super::format::{
 use super::identity::{self, LOCK, Record};
 use super::space::Taken;
 use super::status::{DirectoryState, count};
-use super::{StoredBlock, checksums, pages};
+use super::{StoredBlock, checksums, format, pages};
 use crate::runtime::disk::{Disk, DiskFile, DiskLock, DiskSpace, Way};
 use crate::runtime::{BUFFER_KEPT_MIN, Buffer, Instant, now};
 use crate::types::{PAGE_LEN, SECTOR_LEN};
@@ -533,6 +533,16 @@ impl Directory {
             self.fall_silent();
             Err(CopyFault::Silent)
         })
+    }
+
+    /// See [`pages::is_table_damaged`]. False if the file cannot be opened: the next read reports that.
+    pub(super) fn is_table_damaged(&self, head: &Head) -> bool {
+        let has_table = format::page_table_len(head.block.len as usize) > 0;
+        let (head, path) = (head.clone(), self.files.block_path(&head.block));
+        let look = move |disk: &dyn Disk, _: &Path| {
+            disk.open(&path).is_ok_and(|file| pages::is_table_damaged(&*file, &head))
+        };
+        has_table && self.call(BLOCK_PATIENCE, look).unwrap_or(false)
     }
 
     /// Removes a block; it is no error if the block is not there. A block that stays in a silent directory is

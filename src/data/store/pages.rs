@@ -16,6 +16,16 @@ const READ_LEN_MAX: u32 = SECTOR_LEN / 2;
 /// Bytes of the page table for one sector.
 const ROW_LEN: usize = 4 * SECTOR_PAGES;
 
+/// True if the file has a page table that does not match its verified `head`, or cannot be read. A file of
+/// the first release has zeros or nothing there.
+pub(super) fn is_table_damaged(file: &dyn DiskFile, head: &Head) -> bool {
+    let len = page_table_len(head.block.len as usize);
+    let Ok(table) = file.read_at(HEAD_LEN as u64 + u64::from(head.block.len), len) else { return true };
+    let sums: Vec<u32> = table.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect();
+    let wanted = head.sectors.iter().copied().take(len / ROW_LEN);
+    table.iter().any(|byte| *byte != 0) && !checksums::of_sectors(&sums).eq(wanted)
+}
+
 /// Bytes `start..end` of a block. `None`: the caller reads whole sectors, which also finds and reports any
 /// fault of the file.
 pub(super) fn read(file: &dyn DiskFile, block: &StoredBlock, start: u32, end: u32) -> Option<(Head, Bytes)> {

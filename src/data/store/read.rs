@@ -177,12 +177,13 @@ impl BlockStore {
     pub(super) fn mend_locked(&self, id: BlockId, entry: Entry) -> Result<Verified, StoreError> {
         let block = entry.block(id);
         let (mut good, mut bad, mut silent): (DirectorySet, DirectorySet, DirectorySet) = (0, 0, 0);
-        let mut whole = None;
-        let mut last = CopyFault::Missing;
+        // `slow`: good copies with a damaged page table.
+        let (mut whole, mut last, mut slow) = (None, CopyFault::Missing, 0);
         for (index, copy) in self.holders(entry.copies) {
             match copy.read(&block, 0, block.len, Way::Direct) {
                 Ok(found) => {
                     good |= 1 << index;
+                    slow |= DirectorySet::from(copy.is_table_damaged(&found.0)) << index;
                     whole = Some(found);
                 }
                 Err(CopyFault::Silent) => silent |= 1 << index,
@@ -204,7 +205,7 @@ impl BlockStore {
             });
         };
         let mut mended: DirectorySet = 0;
-        for (index, copy) in self.holders(bad).filter(|(_, copy)| copy.takes_writes()) {
+        for (index, copy) in self.holders(bad | slow).filter(|(_, copy)| copy.takes_writes()) {
             match copy.write(&head, &data) {
                 Ok(()) => mended |= 1 << index,
                 Err(error) => tracing::warn!(block = %id, dir = %copy.path.display(), step = "mend",

@@ -103,8 +103,14 @@ fn a_block_is_read_and_verified_without_a_good_page_table() {
     reads_right();
     disk.flip(&file, 512 + 300_000 + 70, 1);
     reads_right();
+    assert_eq!(
+        [(); 2].map(|()| store.verify(block).unwrap().mended_count),
+        [1, 0],
+        "the scrub mends the table"
+    );
     disk.cut(&file, 512 + 300_000);
     reads_right();
+    assert_eq!(store.verify(block).unwrap().mended_count, 0, "an old block is not rewritten");
     assert!(store.corrupt(1).is_empty());
     disk.flip(&file, 512 + 5000, 1);
     assert!(store.get(block, 4096..8192).is_err());
