@@ -28,7 +28,8 @@ use super::{claims, records, rights};
 const KEEP_ALIVES: u32 = 4;
 /// Pause between two probes of servers that failed.
 const PROBE_PERIOD: Duration = Duration::from_millis(250);
-/// Pause between two questions who leads. Until then, updates take a detour after a change of the leader.
+/// Pause between two checks of the leader. After an election, a follower forwards updates until the next
+/// check.
 const LEADER_PERIOD: Duration = Duration::from_secs(1);
 /// Longest wait for the answer to a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -210,7 +211,7 @@ async fn settle_one(core: &Core, mut ticket: Ticket) {
 /// Keeps the client's updates going straight to the leader.
 async fn follow_leader(core: Arc<Core>, stop: StopSignal) {
     let following = async {
-        // Short pauses first, for programs that end within a second.
+        // The first pauses are short, because many programs end within a second.
         let mut pause = LEADER_PERIOD / 128;
         loop {
             runtime::sleep(pause).await;
@@ -218,7 +219,7 @@ async fn follow_leader(core: Arc<Core>, stop: StopSignal) {
             core.servers.check_leader().await;
         }
     };
-    // Nothing is lost: the question changes nothing.
+    // Nothing is lost: a check of the leader changes nothing on the servers.
     tokio::select! {
         biased;
         () = stop.stopped() => {}

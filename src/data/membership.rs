@@ -138,8 +138,7 @@ async fn register(core: &Core) -> Result<(), Problem> {
             core.server.set_cluster(cluster);
             core.learn(*map);
             tracing::info!(%cluster, %with, "registered");
-            core.whole.lock().was_away();
-            core.workers().iter().for_each(|worker| worker.was_away());
+            note_absence(core);
             core.standing.lock().registered(with);
             for worker in core.workers() {
                 worker.call();
@@ -188,6 +187,12 @@ async fn capacity(core: &Core) -> Capacity {
     capacity
 }
 
+/// While this server was away, clients may have stored blocks, and an operator may have paused jobs.
+fn note_absence(core: &Core) {
+    core.whole.lock().was_away();
+    core.workers().iter().for_each(|worker| worker.was_away());
+}
+
 async fn heartbeat(core: &Core) -> Result<(), Problem> {
     let capacity = capacity(core).await;
     let load = core.load();
@@ -207,8 +212,7 @@ async fn heartbeat(core: &Core) -> Result<(), Problem> {
         tracing::info!(from = ?before, to = ?state, "the cluster changed the state of this server");
         // Writers stored blocks without this server.
         if was_away(before) || was_away(state) {
-            core.whole.lock().was_away();
-            core.workers().iter().for_each(|worker| worker.was_away());
+            note_absence(core);
             core.catch_up.call();
         }
     }

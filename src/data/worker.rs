@@ -44,8 +44,8 @@ pub(super) enum Woken {
     Time,
 }
 
-/// True for the jobs that wait until the leader has said that they are not paused: a deletion cannot be
-/// undone.
+/// True for the jobs that delete blocks. A deletion cannot be undone, so their workers begin only after the
+/// leader has named the paused jobs.
 const fn deletes(job: Job) -> bool {
     matches!(job, Job::HandOver | Job::Reclaim)
 }

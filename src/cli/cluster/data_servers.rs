@@ -21,7 +21,7 @@ use crate::wire::upkeep::{Order, Ordered};
 pub(super) const LOOK: Duration = Duration::from_millis(300);
 /// Shortest time between two lines about the progress of a drain.
 pub(super) const TELL: Duration = Duration::from_secs(2);
-/// A drain counts as called off after the leader has not named it for this long.
+/// A drain counts as called off if the leader's status has lacked the drain for this long.
 const UNORDERED_MAX: Duration = Duration::from_secs(3);
 /// The command stops waiting if no metadata server has answered for this long.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(60);
@@ -110,7 +110,7 @@ pub(super) async fn take_out(
     }
 }
 
-/// Tells a person who waits for a drain that the command is not needed for it.
+/// Tells the user at a terminal that the drain goes on after Ctrl-C.
 pub(super) fn note_background() {
     if super::super::progress::is_watched() {
         text::note("waiting for the drain; after Ctrl-C it goes on in the background\n");

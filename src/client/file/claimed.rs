@@ -29,7 +29,7 @@ const BUSY_GAP: Duration = Duration::from_millis(2);
 const IDLE_MIN: Duration = Duration::from_secs(2);
 /// Longest wait of a write for the answer to an overdue keep-alive: longer than an election.
 const DOUBT_MAX: Duration = Duration::from_secs(2);
-/// Pause between two looks for that answer.
+/// Pause between two checks whether the keep-alive has been answered.
 const DOUBT_PAUSE: Duration = Duration::from_millis(10);
 
 impl Client {
@@ -79,15 +79,17 @@ impl File {
         }
         let (loss_count, session) = (self.loss_count(), self.session().id());
         self.flush_locked(&mut state).await?;
-        // A flush leaves the report of a loss to fsync. This write must not return as if others could see it.
+        // A flush succeeds even if it has lost bytes. This write must fail, because no reader will see its
+        // bytes.
         if self.loss_count() > loss_count {
             return Err(ClientError::SessionExpired { session, applied: Applied::Maybe });
         }
         Ok(())
     }
 
-    /// After a stop of this process, its session may be over and its connections broken. A publish would then
-    /// have an unknown outcome, and could not be repeated in the next session.
+    /// Waits until the client knows whether its session lives. A process that was stopped may have lost its
+    /// session and its connections. A publish would then have an unknown outcome, so the client could not
+    /// repeat it.
     async fn wait_while_session_is_in_doubt(&self) {
         let (session, began) = (self.session(), runtime::now());
         while !session.is_gone() && !session.surely_lives() && began.elapsed() < DOUBT_MAX {

@@ -63,6 +63,12 @@ mod tests {
         }
     }
 
+    /// The fake applies the next update and loses the answer. Later updates meet the fault `then`.
+    fn lose_next_answer(fake: &Fake, then: Fault) {
+        let mut first = Some(Fault::Forgetful);
+        *fake.world.dice.lock() = Some(Box::new(move || first.take().unwrap_or(then)));
+    }
+
     async fn contents(client: &Client) -> Vec<u8> {
         let mut out = Vec::new();
         client.get("/f", &mut out).await.unwrap();
@@ -79,9 +85,7 @@ mod tests {
         let file = client.share(inode).await.unwrap();
         let told = file.told();
         file.write_at(0, "one".into()).await.unwrap();
-        let mut is_first = true;
-        let fault = move || if std::mem::take(&mut is_first) { Fault::Forgetful } else { Fault::Refuses };
-        *fake.world.dice.lock() = Some(Box::new(fault));
+        lose_next_answer(&fake, Fault::Refuses);
         assert!(matches!(file.flush().await, Err(ClientError::Unsettled { .. })));
         fake.expire_sessions();
         *fake.world.dice.lock() = None;
@@ -111,9 +115,7 @@ mod tests {
         let other = fake.client().await;
         other.put(&b"two"[..], "/f", PutOptions::default()).await.unwrap();
         file.session().confirm(crate::runtime::now() - file.session().ttl());
-        let mut is_first = true;
-        let fault = move || if std::mem::take(&mut is_first) { Fault::Forgetful } else { Fault::None };
-        *fake.world.dice.lock() = Some(Box::new(fault));
+        lose_next_answer(&fake, Fault::None);
         let written = file.write_coherently(&Cred::root(), 3, "three".into()).await;
         file.flush().await.unwrap();
         assert_eq!(contents(&other).await, if written.is_ok() { &b"twothree"[..] } else { b"two" });

@@ -256,7 +256,7 @@ pub(in crate::client) struct MetaServers {
     turn: AtomicUsize,
     /// The leader, as a server said lately; 0: not known. The leader may have changed since.
     leader: AtomicU64,
-    /// A call was meant for the leader since [`MetaServers::check_leader`] last asked who leads.
+    /// True if a call has needed the leader since the last [`MetaServers::check_leader`].
     needs_leader: AtomicBool,
     /// When this client's latest update was answered, in milliseconds since `began`.
     updated: AtomicU64,
@@ -351,8 +351,8 @@ impl MetaServers {
         at_leader.unwrap_or_else(|| self.next_turn())
     }
 
-    /// Asks who leads, if calls were meant for the leader since the last time. Answers to updates do not say
-    /// whether a follower forwarded them, and a client that answers from its records hears no witness.
+    /// Asks a server for the current leader, if a call has needed the leader since the last check. Otherwise
+    /// only majority reads name the leader, and a client with leased records hardly makes any.
     pub(in crate::client) async fn check_leader(&self) {
         if self.spread == Spread::Even || !self.needs_leader.load(Ordering::Relaxed) {
             return;

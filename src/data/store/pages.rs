@@ -21,9 +21,14 @@ const ROW_LEN: usize = 4 * SECTOR_PAGES;
 pub(super) fn is_table_damaged(file: &dyn DiskFile, head: &Head) -> bool {
     let len = page_table_len(head.block.len as usize);
     let Ok(table) = file.read_at(HEAD_LEN as u64 + u64::from(head.block.len), len) else { return true };
-    let sums: Vec<u32> = table.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect();
-    let wanted = head.sectors.iter().copied().take(len / ROW_LEN);
-    table.iter().any(|byte| *byte != 0) && !checksums::of_sectors(&sums).eq(wanted)
+    table.iter().any(|byte| *byte != 0) && verified(&table, &head.sectors[..len / ROW_LEN]).is_none()
+}
+
+/// The page checksums in `rows` of a page table, if they add up to the checksums of their `sectors`.
+fn verified(rows: &[u8], sectors: &[u32]) -> Option<Vec<u32>> {
+    let sums: Vec<u32> = rows.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect();
+    let add_up = checksums::of_sectors(&sums).eq(sectors.iter().copied());
+    add_up.then_some(sums)
 }
 
 /// Bytes `start..end` of a block. `None`: the caller reads whole sectors, which also finds and reports any
@@ -36,10 +41,7 @@ pub(super) fn read(file: &dyn DiskFile, block: &StoredBlock, start: u32, end: u3
     let read = |at: usize, len: usize| file.read_at(at as u64, len).ok().filter(|bytes| bytes.len() == len);
     let head = Head::decode(&read(0, HEAD_LEN)?, block).ok()?;
     let rows = read(HEAD_LEN + block.len as usize + sectors.start * ROW_LEN, sectors.len() * ROW_LEN)?;
-    let sums: Vec<u32> = rows.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect();
-    if !checksums::of_sectors(&sums).eq(head.sectors[sectors].iter().copied()) {
-        return None;
-    }
+    let sums = verified(&rows, &head.sectors[sectors])?;
     let from = start - start % PAGE_LEN;
     let pages = read(HEAD_LEN + from as usize, (end.next_multiple_of(PAGE_LEN) - from) as usize)?;
     let wanted = &sums[(from % SECTOR_LEN / PAGE_LEN) as usize..];

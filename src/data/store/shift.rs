@@ -208,7 +208,7 @@ impl BlockStore {
         }
         let marker = self.directories[index].call(BLOCK_PATIENCE, |disk, path| {
             let is_there = disk.list(path)?.iter().any(|entry| entry.name == MARKER);
-            // A dying disk must give its blocks even if the marker cannot be read.
+            // An unreadable marker counts as empty, so that the drain of a dying disk goes on.
             let read = || disk.open(&path.join(MARKER)).and_then(|file| file.read_at(0, MARKER_LEN_MAX));
             Ok::<_, io::Error>(is_there.then(|| read().unwrap_or_default()))
         });
