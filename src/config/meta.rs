@@ -87,7 +87,8 @@ pub struct MetaConfig {
     /// The program that this server says it runs. Not a key: tests set it to another program.
     #[serde(skip, default = "Program::this")]
     pub program: Program,
-    /// The protocol versions that this server speaks. Not a key: tests set it.
+    /// The protocol versions that this server speaks. The configuration file has no key for this field; tests
+    /// set it.
     #[serde(skip, default = "MetaConfig::protocol")]
     pub versions: VersionRange,
 }

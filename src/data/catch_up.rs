@@ -45,7 +45,7 @@ const PERIOD: Duration = Duration::from_secs(600);
 /// Pause after a pass that failed or left blocks missing. Doubles, up to [`PERIOD`], while no block can be
 /// fetched.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
-/// Most blocks that one pass logs as failed; the rest is only counted.
+/// Maximum number of blocks that one pass logs as failed; the rest is only counted.
 const FAILURES_TOLD: u64 = 10;
 /// Delay before a pass, so that a burst of triggers starts only one pass: a scrub or reader that finds damage
 /// soon finds more.

@@ -26,12 +26,14 @@ use crate::wire::message::{Kept, Trouble};
 use crate::wire::upkeep::Comparison;
 use crate::wire::{Class, Hello, Role, RpcError};
 
-/// Store calls that the background workers may make at a time, on top of those of requests.
+/// Number of store calls that the background workers may make at a time, in addition to the calls for
+/// requests.
 const WORKERS: usize = 32;
-/// Most threads that wait for the store: half of what the runtime has.
+/// At most this many threads wait for the store: half of the runtime's threads for blocking calls.
 const THREADS_MAX: usize = 256;
 
-/// Coded blocks that are put together at a time: each takes up to about 20 MiB of memory.
+/// At most this many coded blocks are put together from their shards at a time: each takes up to about 20 MiB
+/// of memory.
 const GATHERS_MAX: usize = 16;
 
 /// Why a removed server does not work.
@@ -47,8 +49,9 @@ pub(super) struct Core {
     pub store: Arc<BlockStore>,
     pub server: Server,
     pub guard: Guard,
-    /// Permits for threads that wait for the store: one for each request that may be in flight, so that a
-    /// slow directory delays only its own requests. The threads that wait for the disks belong to the store.
+    /// Permits for threads that wait for the store: one for each request that may be in flight (up to
+    /// [`THREADS_MAX`]), so that a slow directory delays only its own requests. The store has other threads,
+    /// which wait for the disks.
     threads: Arc<Semaphore>,
     /// Permits to gather shards from other servers.
     pub gathers: Semaphore,
@@ -63,11 +66,11 @@ pub(super) struct Core {
     pub shift: Worker,
     /// Replicas that `hand_over` is about to delete: no other server may rely on them.
     pub marked: Mutex<BTreeSet<BlockId>>,
-    /// Puts of other processes that have not ended.
+    /// Number of puts that other processes have sent and that the store is carrying out now.
     pub puts: AtomicU64,
-    /// Most bytes per second to fetch, as the leader last said.
+    /// Maximum number of bytes per second to fetch, as the leader last said.
     pub rate_max: AtomicU64,
-    /// The moment from which the rate limit allows all bytes fetched so far.
+    /// The moment when all fetches so far would end if they ran exactly at the rate limit.
     pub fetches_due: Mutex<Instant>,
     pub reclaimed: AtomicU64,
     /// Blocks kept for the grace period after a restore. None: no grace runs, or no sweep has ended since it
@@ -101,8 +104,8 @@ impl Standing {
         self.problem = None;
     }
 
-    /// Notes the `state` that a heartbeat was answered with, and returns the one before. None: the cluster
-    /// does not know this server, which has to register again.
+    /// Notes the `state` that a heartbeat was answered with, and returns the previous state. If `state` is
+    /// `None`, the cluster does not know this server, and the server has to register again.
     pub(super) fn heard(&mut self, state: Option<NodeState>) -> Option<NodeState> {
         self.problem = None;
         if state.is_none() {
@@ -122,7 +125,7 @@ pub(super) struct Whole {
     pub compared: bool,
     /// Blocks that are missing or damaged here, among those compared so far.
     pub lacking: u64,
-    /// The map under which the newest pass began.
+    /// The epoch of the cluster map when the newest pass began.
     pub begun: Epoch,
     /// The result of the last pass that has ended.
     pub comparison: Option<Comparison>,
@@ -134,8 +137,8 @@ impl Whole {
         *self = Self { absences: self.absences + 1, ..Self::default() };
     }
 
-    /// Notes that a pass found `lacking` blocks missing or damaged, after it compared `all` blocks or some of
-    /// them. The server had been away `absences` times when the pass began.
+    /// Notes that a pass found `lacking` blocks missing or damaged. `all` is true if the pass compared every
+    /// block. The server had been away `absences` times when the pass began.
     pub(super) fn found(&mut self, absences: u64, lacking: u64, all: bool) {
         if self.absences == absences && (all || !self.compared || lacking > self.lacking) {
             self.lacking = lacking;

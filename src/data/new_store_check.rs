@@ -22,10 +22,10 @@ use crate::wire::message::{BLOCKS_MAX, DataReply, DataRequest, MetaReply, MetaRe
 
 /// Blocks that the metadata server scans for one page.
 const PAGE: u32 = 1024;
-/// Most pages of blocks that one attempt searches for on other servers. The next attempt continues with the
-/// following pages, because the first blocks may be lost for good.
+/// Maximum number of pages of blocks that one attempt searches for on other servers. The next attempt
+/// continues with the following pages, because the first blocks may be lost for good.
 const PAGES: usize = 16;
-/// Most coded blocks of one page whose shards are searched for.
+/// Maximum number of coded blocks of one page whose shards are searched for.
 const CODED_MAX: usize = 8;
 /// Timeout for fetching one page, and for the answer of another data server.
 const ANSWER_MAX: Duration = Duration::from_secs(5);

@@ -2,8 +2,8 @@
 //!
 //! `net` calls [`Entrance`] for each request. Holds: bytes are verified before they are sent. A reader names
 //! the length and checksum of the block, and never gets another block under the same id. A put is answered
-//! when it is durable; the store alone verifies its bytes. A request holds at most one block in memory, so
-//! all together take at most 4 MiB times the requests in flight, which `net` limits.
+//! when it is durable; the store alone verifies its bytes. A request holds at most one block (4 MiB) in
+//! memory, and `net` limits the number of requests in flight.
 //! Not here: deleting. No request can delete a block; `reclaim` asks the metadata servers which ones may go.
 
 use std::sync::atomic::Ordering::SeqCst;
@@ -22,10 +22,11 @@ use crate::wire::{Role, RpcError};
 
 /// Longest `meta` of a request, in bytes: a question about [`BLOCKS_MAX`] blocks, each of at most 40 bytes.
 const REQUEST_META_MAX: u32 = 256 << 10;
-/// Blocks that one store call reads to their last byte: between two calls, other requests have their turn.
+/// Number of blocks that a deep verification reads in one store call. Other requests have their turn between
+/// two calls.
 const DEEP_BATCH: usize = 8;
 
-/// Most bytes of `meta` and of payload in a request, by its kind.
+/// Maximum number of bytes of `meta` and of payload in a request, by its kind.
 pub(super) fn frame_limit(kind: u16) -> (u32, u32) {
     match kind {
         kind::DATA => (REQUEST_META_MAX, BLOCK_LEN_MAX),
@@ -114,8 +115,9 @@ async fn answer(
             let get = move |store: &BlockStore| {
                 let was_known = store.is_corrupt(block.id);
                 let bytes = read(store, block, offset, end);
-                // Called in the store's thread, because the reader may have given up on a slow disk. A block
-                // already known to be damaged is being fetched, or no server has it.
+                // Wake the catch-up worker from this thread: if the disk is slow, the reader may have
+                // cancelled the request by now. Damage that was known before needs no call: either the worker
+                // is fetching that block, or no server has it.
                 if !was_known && matches!(bytes, Err(StoreError::BlockCorrupt { .. })) {
                     called.catch_up.call();
                 }
@@ -203,9 +205,10 @@ pub(super) fn look(store: &BlockStore, blocks: &[BlockRef], deep: bool) -> (Vec<
     let state = |block: &BlockRef| {
         let was_known = store.is_corrupt(block.id);
         let state = replica_state(store, block, deep);
-        // Missing blocks count too: a writer may have left out this server, and nobody noticed.
+        // Missing blocks count too: a writer may have left out this server without anybody noticing.
         let lacks = replica_state(store, block, false) != ReplicaState::Good;
-        // Another server may have the damaged block by now; but without room here, it cannot be fetched.
+        // Try again for known damage too, because another server may have a good replica by now; but only if
+        // this server has room for the block.
         to_fetch = to_fetch || (lacks && (!was_known || store.has_place(block.id, block.len)));
         state
     };
@@ -214,7 +217,7 @@ pub(super) fn look(store: &BlockStore, blocks: &[BlockRef], deep: bool) -> (Vec<
 
 /// State of the replica of `wanted` on this server. A replica that is known to be damaged, or lies in a
 /// failed directory, is `Corrupt`. With `deep`, the block is read to its last byte, and is `Good` if its
-/// bytes are, whichever directory they are in.
+/// bytes are intact, even in a failed directory.
 pub(super) fn replica_state(store: &BlockStore, wanted: &BlockRef, deep: bool) -> ReplicaState {
     match store.stat(wanted.id) {
         Err(_) => ReplicaState::Missing,

@@ -107,7 +107,8 @@ async fn gather(
     {
         return Ok([(wanted.start, bytes)].into());
     }
-    // Readers that wait for a permit must leave room for the requests of other servers for shards.
+    // Refuse a reader that would have to wait while half of the requests allowed in flight are taken. Other
+    // servers need the other half to ask this server for its shards.
     if core.gathers.available_permits() == 0
         && 2 * core.server.in_flight() > core.config.limits.in_flight as usize
     {

@@ -250,8 +250,8 @@ async fn only_unreferenced_blocks_are_deleted() {
     assert!(reclaim::queue(server.core()).await.is_err());
     assert_eq!(stored().len(), 6);
 
-    // One stored block is in the queue, and one that was never here. One stays pending. The writer of the
-    // last one is gone.
+    // The reclaim queue names one stored block, and one block that was never here. Another stored block stays
+    // pending. The writer of the last stored block is gone.
     {
         let mut n = fake.namespace.lock();
         n.queue.extend([id(3), id(9)]);
@@ -269,8 +269,8 @@ async fn only_unreferenced_blocks_are_deleted() {
     fake.tasks.stop().await;
 }
 
-/// Blocks kept only for the grace period after a restore are counted. All blocks here belong to session 7. As
-/// a metadata server does, the fake calls them pending while the grace lasts.
+/// The server counts the blocks that it keeps only for the grace period after a restore. All blocks here
+/// belong to session 7. While the grace lasts, the fake reports them as pending, like a real metadata server.
 #[tokio::test]
 async fn blocks_kept_for_the_grace_period_after_a_restore_are_counted() {
     let place = tempfile::tempdir().unwrap();
@@ -359,9 +359,9 @@ async fn missing_and_damaged_blocks_are_fetched_from_the_group() {
     fake.tasks.stop().await;
 }
 
-/// Replicas in a directory that takes no more writes are not good, because they cannot be kept there; but
-/// while they can be read, `check --deep` does not call them lost. A known bad replica that has nowhere to go
-/// calls for no further catch-up pass.
+/// Replicas in a directory that takes no more writes do not count as good, because they cannot be kept there.
+/// But `check --deep` does not report them as lost while they can be read. A replica that is known to be bad
+/// starts no further catch-up pass if no directory can take its replacement.
 #[tokio::test]
 async fn replicas_on_a_disk_that_takes_no_more_writes_do_not_count_and_are_not_lost() {
     let disk = Arc::new(MemoryDisk::new());
@@ -413,8 +413,9 @@ async fn a_server_that_was_away_catches_up_by_itself() {
     fake.tasks.stop().await;
 }
 
-/// A check that finds a block missing starts a catch-up. If a put fails for the writer alone, the server
-/// never counts as away, and would otherwise notice only ten minutes later.
+/// A check that finds a block missing starts a catch-up. If only the writer could not reach the server, the
+/// server never counts as away. Without the check, the server would notice the missing block only ten minutes
+/// later.
 #[tokio::test]
 async fn blocks_that_a_check_misses_are_fetched() {
     let place = tempfile::tempdir().unwrap();

@@ -14,7 +14,8 @@ use crate::types::Job;
 use crate::wire::status::WorkerStatus;
 use crate::wire::upkeep::Progress;
 
-/// The first rest after [`Worker::call_repeatedly`], and the factor by which each further rest grows.
+/// After [`Worker::call_repeatedly`], the worker rests at most `ECHO_FIRST` before its next pass. Each
+/// further rest may be `ECHO_GROWTH` times as long as the one before.
 const ECHO_FIRST: Duration = Duration::from_secs(2);
 const ECHO_GROWTH: u32 = 4;
 
@@ -92,7 +93,8 @@ impl Worker {
         self.paused.lock().take_if(|is_paused| !*is_paused && deletes(self.job));
     }
 
-    /// Stops waiting for a leader that is too old to name paused jobs. A known pause stays.
+    /// Lets the worker begin although the leader has not named the paused jobs, because the leader's program
+    /// is too old to do so. A job that is known to be paused stays paused.
     pub(super) fn assume_unpaused(&self) {
         if !self.is_paused() {
             self.obey(&BTreeSet::new());
@@ -148,8 +150,8 @@ impl Worker {
         self.wake.notify_one();
     }
 
-    /// Calls the worker now, and again after growing rests: blocks that were uploaded before a change of the
-    /// map may be published at any time after that change.
+    /// Wakes the worker now, and again and again at growing intervals: blocks that were uploaded before a
+    /// change of the map may be published at any time after that change.
     pub(super) fn call_repeatedly(&self) {
         *self.echo.lock() = ECHO_FIRST;
         self.call();

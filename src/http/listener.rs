@@ -1,8 +1,9 @@
 //! A listener that limits the number of connections and how long each lives.
 //!
 //! Holds: at most [`CONNECTION_COUNT_MAX`] connections, none older than [`CONNECTION_LIFE`]. A client that
-//! opens many connections and sends nothing can delay other HTTP clients for that time at most.
-//! A server with a key speaks TLS on the same port, and closes the oldest connections of such a client.
+//! opens many connections and sends nothing can delay other HTTP clients for that time at most. A server with
+//! a key also speaks TLS on the same port. When such a server is full, it makes room by closing the oldest
+//! connections of that client.
 
 use std::io;
 use std::net::SocketAddr;

@@ -38,10 +38,10 @@ const VERIFY_DEEP: usize = 16;
 const VERIFY_IN_FLIGHT: usize = 8;
 /// How often a page with problems is checked again because groups have moved.
 const REPEATS_MAX: u32 = 3;
-/// Most problems that the report lists. The count includes all problems.
+/// Maximum number of problems that the report lists. The count includes all problems.
 const LISTED_MAX: usize = 1000;
-/// Most harmed blocks whose files the check looks for: some ten MiB of memory. Half of this limit is reserved
-/// for unreadable blocks.
+/// Maximum number of harmed blocks whose files the check looks for: some ten MiB of memory. Half of this
+/// limit is reserved for unreadable blocks.
 const HARMED_MAX: usize = 1 << 20;
 
 #[derive(Clone, Debug, Args)]

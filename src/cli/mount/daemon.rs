@@ -1,7 +1,8 @@
-//! The background mode: starts the same program again in the foreground mode, which reports the outcome
-//! through a pipe.
+//! The background mode: starts this program again as a child in the foreground mode. The child reports the
+//! outcome of the mount through a pipe.
 //!
-//! A process with threads cannot be forked safely, so a new process is started, before there are any threads.
+//! The child is a new process, not a fork, because a process with threads cannot be forked safely. The parent
+//! starts the child before it starts any threads.
 
 use std::fs::{File, OpenOptions};
 use std::io::{BufRead, BufReader, Write};

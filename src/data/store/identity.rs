@@ -38,7 +38,7 @@ const VERSION_MOVED: u32 = 2;
 const RECORD_AT: usize = 16;
 /// Longest identity file, in bytes: 16 members with paths of 4 KiB fit.
 const LEN_MAX: usize = 128 << 10;
-/// Most earlier clusters that are remembered.
+/// Maximum number of earlier clusters that are remembered.
 const LIVES_MAX: usize = 16;
 
 /// One directory of the set that makes up a store.

@@ -19,7 +19,7 @@ pub const INDEX_BYTES_PER_BLOCK: usize = 64;
 /// A set of directories, by position: bit `i` is directory `i`.
 pub(super) type DirectorySet = u16;
 
-/// Most directories of one store: the width of a [`DirectorySet`].
+/// Maximum number of directories of one store: the width of a [`DirectorySet`].
 pub(super) const DIRECTORY_COUNT_MAX: usize = DirectorySet::BITS as usize;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -107,7 +107,8 @@ pub struct StoreConfig {
     pub create: bool,
     /// Gives up directories of the store that are missing, because they are lost for good.
     pub forget_missing: bool,
-    /// Most blocks that the store takes; bounds the index at this many times [`INDEX_BYTES_PER_BLOCK`].
+    /// Maximum number of blocks that the store takes; bounds the index at this many times
+    /// [`INDEX_BYTES_PER_BLOCK`].
     pub block_count_max: usize,
     /// Threads for each directory.
     pub threads: usize,

@@ -29,7 +29,7 @@ const MARKER: &str = "pohmelfs-data.drain";
 const MARKER_LEN_MAX: usize = 4096;
 /// Directories whose fullness differs by more than a twenty-fifth are evened out, as servers are.
 const GAP_PARTS: u128 = 25;
-/// Most bytes that one shift moves before the free space is measured again.
+/// Maximum number of bytes that one shift moves before the free space is measured again.
 const STEP_MAX: u64 = 1 << 30;
 
 static SUCCESSOR_FAILURES: Failures = Failures::new();
@@ -41,7 +41,7 @@ pub struct Shift {
     pub from: usize,
     /// The directory that gets the copies. None: any directory, because `from` is being drained.
     pub to: Option<usize>,
-    /// Most bytes to move.
+    /// Maximum number of bytes to move.
     pub len: u64,
 }
 
