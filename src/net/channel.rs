@@ -39,7 +39,7 @@ pub struct ChannelOptions {
     pub silence_timeout: Duration,
     /// Longest time between two attempts to connect.
     pub backoff_max: Duration,
-    /// Most requests in flight. The peer may grant fewer.
+    /// Maximum number of requests in flight. The peer may grant fewer.
     pub in_flight_max: u32,
     /// The node that must answer; `None` accepts any node.
     pub node: Option<NodeId>,

@@ -26,7 +26,7 @@ use super::pipe::Pipe;
 pub const TLS_FIRST_BYTE: u8 = 22;
 /// Type, version and length of a TLS record.
 const RECORD_HEADER_LEN: usize = 5;
-/// Most bytes that a peer may send during the handshake. A usual key needs 2 KB, the longest 12 KB.
+/// A peer may send at most this many bytes during the handshake. A usual key needs 2 KB, the longest 12 KB.
 const HANDSHAKE_LEN_MAX: usize = 16 << 10;
 const WELCOME: u8 = 0;
 

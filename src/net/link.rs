@@ -39,7 +39,8 @@ const PACKED_LEN_MAX: usize = 8 << 10;
 /// How long a connection may dispatch frames before it yields to the other connections of its thread.
 /// Handlers start in the task that reads the requests, and one read may bring hundreds of requests.
 const TURN: Duration = Duration::from_millis(2);
-/// Most slices in one vectored write. Linux takes 1024; this many are enough for the blocks of 32 frames.
+/// Maximum number of slices in one vectored write. Linux takes 1024; this many are enough for the blocks of
+/// 32 frames.
 const SLICES_MAX: usize = 64;
 
 /// Frames that wait to be sent. Any task may push. A server stops reading requests while the outbox exceeds a
@@ -128,7 +129,7 @@ impl Outbox {
     }
 }
 
-/// Receives the frames of a link: the calling or the serving end.
+/// The calling or the serving end of a connection. The link hands it the frames that arrive.
 pub(super) trait Side {
     /// Takes one frame that has arrived.
     fn frame(&mut self, frame: Frame) -> Result<(), FrameError>;
@@ -148,7 +149,8 @@ pub(super) trait Side {
     /// True while other tasks are likely to push soon. The link lets them run before it writes.
     fn expects_more(&self) -> bool;
 
-    /// True when a link that no longer reads may end.
+    /// True if this side has no work left. After [`Link::stop_reading`], the link ends only when this is
+    /// true.
     fn is_done(&self) -> bool {
         true
     }

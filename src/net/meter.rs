@@ -17,10 +17,11 @@ use crate::wire::traffic::{
     Amounts, BUCKET_MICROS, ClientStatus, RequestKind, RequestTally, Tallies, Traffic,
 };
 
-/// Most clients with a line of their own, of less than 1 KiB each. Further ones share the line [`OTHERS`].
+/// Maximum number of clients with a line of their own, of less than 1 KiB each. Further ones share the line
+/// [`OTHERS`].
 const CLIENTS_MAX: usize = 1024;
 const OTHERS: &str = "(other clients)";
-/// Most clients in a status, which servers send to each other every second while somebody looks.
+/// Maximum number of clients in a status, which servers send to each other every second while somebody looks.
 const LISTED_MAX: usize = 100;
 /// A client stays in the table this long after it has left, so that the status also shows short-lived
 /// commands.

@@ -40,7 +40,8 @@ pub use visitors::{PeerInfo, Proof};
 
 use bytes::Bytes;
 
-/// Most connections that wait to be accepted. All clients of a restarted server come back at once.
+/// Maximum number of connections that wait to be accepted. All clients of a restarted server come back at
+/// once.
 const BACKLOG: u16 = 1024;
 
 /// The result of a call, and the answer of a handler.

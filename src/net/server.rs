@@ -32,10 +32,11 @@ use super::{Reply, serve, socket};
 /// A client that acknowledges nothing for this long counts as gone, so that nothing waits for its locks and
 /// leases.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Most surplus connections that are being refused with Busy at one time. Each refusal takes up to a second
-/// and some memory.
+/// The server refuses at most this many surplus connections with Busy at a time. Each refusal takes up to a
+/// second and some memory.
 pub(super) const REFUSED_MAX: usize = 64;
-/// Most connections that have not shown a key yet: as many as may wait to be accepted. Each takes some KiB.
+/// At most this many connections may be open without having shown a key yet: as many as may wait to be
+/// accepted. Each takes some KiB.
 const LOBBY_MAX: usize = super::BACKLOG as usize;
 /// Wait after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -60,15 +61,15 @@ pub trait Handler: Send + Sync + 'static {
     /// as soon as it is ready.
     ///
     /// The first poll runs in the task of the connection, so the handler must not compute for long or block
-    /// before its first await. It is dropped at an await when the caller cancels or its connection breaks:
-    /// work that has to be finished belongs in a task of its own.
+    /// before its first await. The future is dropped at an await when the caller cancels or its connection
+    /// breaks: work that has to be finished belongs in a task of its own.
     fn handle(
         &self,
         from: &PeerInfo,
         request: Request,
     ) -> impl Future<Output = Result<Reply, RpcError>> + Send;
 
-    /// True for a request that must not wait for the limited rate, because it keeps something alive.
+    /// True if the rate limit must not delay this request, because the request keeps something alive.
     fn is_urgent(&self, _request: &Request) -> bool {
         false
     }
@@ -77,24 +78,25 @@ pub trait Handler: Send + Sync + 'static {
 /// Limits of a server.
 #[derive(Clone, Debug)]
 pub struct Limits {
-    /// Most connections at a time. Further ones are answered with Busy and closed. One address gets at most
-    /// three quarters of them.
+    /// Maximum number of connections at a time. Further ones are answered with Busy and closed. One address
+    /// gets at most three quarters of them.
     pub connections_max: usize,
     /// Requests that the clients of one address may begin per second, on average. Further ones wait for their
     /// turn. 0: no limit.
     pub rate_max: u32,
-    /// Most requests in flight over all connections. Further ones are answered with Busy. The last quarter is
-    /// for connections that hold few.
+    /// Maximum number of requests in flight over all connections. Further ones are answered with Busy. The
+    /// last quarter is reserved for connections with few requests in flight.
     pub in_flight_max: usize,
-    /// Most bytes of meta of the requests in flight, under the same rules.
+    /// Maximum total length of `meta` in the requests in flight, in bytes. The rules of `in_flight_max`
+    /// apply.
     pub in_flight_bytes_max: usize,
-    /// Most requests over all connections that wait for something to happen. Further ones are answered with
-    /// Busy, and their callers ask again. These requests count towards no other limit, so that waiting
-    /// clients keep no others from working.
+    /// At most this many requests, over all connections, may wait for an event such as the release of a lock.
+    /// Further ones are answered with Busy, and their callers ask again. These requests count towards no
+    /// other limit, so that waiting clients do not keep other clients from working.
     pub waits_max: usize,
-    /// Most requests in flight on a connection for consensus or metadata.
+    /// Maximum number of requests in flight on a connection for consensus or metadata.
     pub credits_small: u32,
-    /// Most requests in flight on a bulk connection; each may hold a block in memory.
+    /// Maximum number of requests in flight on a bulk connection; each may hold a block in memory.
     pub credits_bulk: u32,
     /// A connection that stops for this long in the middle of a frame or before its hello is closed.
     pub stall_timeout: Duration,
@@ -116,7 +118,7 @@ impl Default for Limits {
             rate_max: 0,
             in_flight_max: 16 << 10,
             in_flight_bytes_max: usize::MAX,
-            // Enough for four mounts that each wait for as many locks as one may. Each request takes some
+            // Enough for four mounts that each wait for the maximum number of locks. Each request takes some
             // KiB.
             waits_max: 4 * WAITS_MAX as usize,
             credits_small: 1024,
@@ -161,7 +163,7 @@ pub(super) struct Shared {
     pub(super) meter: Arc<Meter>,
 }
 
-/// Adds one to a counter for as long as it lives.
+/// A guard that adds one to a counter, and subtracts one when the guard is dropped.
 pub(super) struct Counted {
     shared: Arc<Shared>,
     of: fn(&Shared) -> &AtomicUsize,
@@ -225,19 +227,19 @@ impl Server {
         self.local
     }
 
-    /// Sets the cluster that our hello names and that the hellos of peers are checked against, once it is
-    /// known.
+    /// Sets the cluster id once this server has learned it. Our hello then names this cluster, and the hellos
+    /// of peers are checked against it.
     pub fn set_cluster(&self, cluster: ClusterId) {
         self.shared.hello.lock().cluster = Some(cluster);
     }
 
-    /// Its key, if it has one.
+    /// The key of this server, if it has one.
     #[must_use]
     pub fn key(&self) -> Option<&Key> {
         self.shared.limits.key.as_ref()
     }
 
-    /// What an operator should know about its key, and about the keys of its callers.
+    /// What an operator should know about the key of this server, and about the keys of its callers.
     #[must_use]
     pub fn key_notes(&self) -> Vec<String> {
         self.shared.visitors.notes(self.key(), self.local)

@@ -1,9 +1,9 @@
 //! Sockets: resolving names, connecting, listening, and the options that all our sockets have.
 //!
-//! Holds: a name is resolved at every connect, because a restarted container may have another address; a
-//! silent address delays the connection to the next one only for a moment; the kernel notices a peer that
-//! falls silent (keepalive for an idle connection, user timeout for one with unacknowledged bytes); within
-//! one machine the deadlines of calls notice it.
+//! Holds: a name is resolved at every connect, because a restarted container may have another address. If one
+//! address of a name is silent, the next address is tried after a moment. Over TCP, the kernel notices a peer
+//! that falls silent (keepalive for an idle connection, user timeout for one with unacknowledged bytes). Over
+//! a Unix socket, only the deadlines of calls reveal a silent peer.
 
 use std::io;
 use std::net::SocketAddr;

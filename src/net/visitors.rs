@@ -14,7 +14,7 @@ use crate::wire::{Class, Program, Role};
 
 use super::keys::Key;
 
-/// Most callers that are named.
+/// Maximum number of notes about callers in [`Visitors::notes`].
 const NAMED_MAX: usize = 10;
 
 /// How a peer has shown that it belongs to the cluster.
@@ -45,7 +45,7 @@ pub struct PeerInfo {
     pub name: String,
     /// Its program and version.
     pub program: Program,
-    /// The protocol version agreed with the peer. It is sent nothing that later versions added.
+    /// The protocol version agreed with the peer. We send the peer nothing that later versions added.
     pub version: u16,
     /// What the peer has proved. The fields above, except `remote`, are only what the peer states.
     pub proof: Proof,
@@ -56,7 +56,7 @@ pub struct PeerInfo {
 pub(super) struct Visitors(Mutex<Vec<Weak<PeerInfo>>>);
 
 impl Visitors {
-    /// Lists `peer` for as long as the result lives.
+    /// Adds `peer` to the list, until the returned `Arc` and its clones are dropped.
     pub(super) fn enter(&self, peer: PeerInfo) -> Arc<PeerInfo> {
         let (peer, mut all) = (Arc::new(peer), self.0.lock());
         if all.len() == all.capacity() {
@@ -66,7 +66,7 @@ impl Visitors {
         peer
     }
 
-    /// The notes of a server that listens at `local`.
+    /// What an operator should know about the keys of the server that listens at `local`, and of its callers.
     pub(super) fn notes(&self, key: Option<&Key>, local: SocketAddr) -> Vec<String> {
         let Some(key) = key else {
             let open = "no key: everybody who reaches the port may read and change all files; see \

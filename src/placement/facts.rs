@@ -24,7 +24,8 @@ pub struct Space {
 }
 
 impl Space {
-    /// The space that blocks can have: other programs may use the same disks.
+    /// The space that blocks can use. It may be less than `total`, because other programs may use the same
+    /// disks.
     #[must_use]
     pub fn usable(self) -> u64 {
         self.free.saturating_add(self.stored).min(self.total)
@@ -35,7 +36,8 @@ impl Space {
         u64::try_from(u128::from(len) * u128::from(FULL) / u128::from(self.total.max(1))).unwrap_or(u64::MAX)
     }
 
-    /// The fullness with blocks of `len` bytes in all, in millionths.
+    /// How full the server would be if it stored `len` bytes of blocks, in millionths. The space that other
+    /// programs use counts as full.
     pub(super) fn fullness(self, len: u64) -> u64 {
         self.share((self.total - self.usable()).saturating_add(len))
     }
@@ -61,7 +63,7 @@ pub struct Facts {
     pub lost: BTreeSet<NodeId>,
     /// Stayers that have lacked blocks of a group for too long, because they have no room.
     pub cramped: BTreeSet<(GroupId, NodeId)>,
-    /// Groups whose last stayer is fetching their blocks.
+    /// Groups in which a new stayer is still fetching the blocks.
     pub copying: BTreeSet<GroupId>,
     /// The sizes of the groups that have blocks.
     pub sizes: BTreeMap<GroupId, Size>,
@@ -103,7 +105,7 @@ impl Facts {
         map.groups.values().filter_map(|group| Some((group, job(group)?))).collect()
     }
 
-    /// True if the servers are filled so unevenly that moves may help. Needs no sizes.
+    /// True if the servers are filled so unevenly that moves may help. Does not need `sizes`.
     #[must_use]
     pub fn is_uneven(&self) -> bool {
         let all = || self.takers.values().map(|space| space.fullness(space.stored));

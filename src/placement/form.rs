@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::types::{ClusterMap, DataNode, Group, NodeId, StorageClass};
 
-/// Most groups formed by one call. The next call continues, so that each change of the map stays a small
-/// record.
+/// One call forms at most this many groups, so that each change of the map stays a small record. The next
+/// call forms more.
 const NEW_GROUPS_MAX: usize = 64;
 
 /// The groups that `map` lacks, numbered from the first free id on; empty if it has all it needs.

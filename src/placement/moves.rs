@@ -12,25 +12,26 @@ use crate::types::{
     BLOCK_LEN_MAX, ClusterMap, DomainLabel, Group, GroupId, Job, NodeId, StorageClass, UpkeepStep,
 };
 
-/// Most moves in one plan, so that its command stays small.
+/// A plan has at most this many moves, so that its command stays small.
 const MOVES_MAX: usize = 256;
 /// Planning stops once this many groups wait for a busy server, because each such group costs a pass over all
 /// servers.
 const WAITING_MAX: usize = 256;
-/// Most splits in one plan: each is a command that reads all groups.
+/// A plan has at most this many splits, because each split is a command that reads all groups.
 const SPLITS_MAX: usize = 16;
-/// Most groups that one server fetches at a time. So an urgent repair waits for at most this many groups.
+/// One server fetches at most this many groups at a time, so an urgent repair never waits for more groups
+/// than that.
 const INCOMING_MAX: usize = 8;
-/// Most groups that one server fetches at a time for a rebalance. The limit is lower, to leave room for
-/// repairs.
+/// For a rebalance, one server fetches at most this many groups at a time. The limit is below
+/// [`INCOMING_MAX`], to leave room for repairs.
 const INCOMING_REBALANCED_MAX: usize = 4;
 /// While the emptiest server is busy, a repair uses other servers up to this fullness: 90 %.
 const SPARE_FULLNESS_MAX: u64 = FULL / 10 * 9;
 /// One move carries at most a fiftieth of a member's space: half of the difference in fullness that a
 /// rebalance tolerates.
 const STEPS_PER_SERVER: u64 = 50;
-/// Most bytes of one move away from a full server. Writers wait for such a move, which takes half a second at
-/// the default rate.
+/// One move away from a full server carries at most this many bytes. Writers wait for such a move, which
+/// takes half a second at the default rate.
 const URGENT_LEN_MAX: u64 = 64 << 20;
 const BLOCK: u64 = BLOCK_LEN_MAX as u64;
 
@@ -48,7 +49,7 @@ pub struct Plan {
 }
 
 /// Plans repairs and drains, beginning with the groups that can afford to lose the fewest members. Plans a
-/// rebalance only if that gave no move and no split.
+/// rebalance only if repairs and drains gave no move and no split.
 #[must_use]
 pub fn plan(map: &ClusterMap, facts: &Facts) -> Plan {
     let mut planner = Planner::new(map, facts);
@@ -82,8 +83,9 @@ pub fn call_back(map: &ClusterMap, node: NodeId) -> Vec<Group> {
     map.groups.values().filter_map(back).collect()
 }
 
-/// Puts the best `replica_count` stayers of each group first, and returns the groups that change. The leader
-/// commits them before it lowers the number of replicas: otherwise the same servers would leave all groups.
+/// Reorders each group so that its best `replica_count` stayers come first, and returns the groups that
+/// change. Lowering the number of replicas turns the last stayers into leavers, so the leader commits the new
+/// order first. Otherwise the same servers would leave all groups.
 #[must_use]
 pub fn thin_out(map: &ClusterMap, facts: &Facts, replica_count: u8) -> Vec<Group> {
     let mut planner = Planner::new(map, facts);
@@ -310,7 +312,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Most bytes of one move of `group`.
+    /// The maximum number of bytes that one move of `group` may carry.
     fn step(&self, group: &Group) -> u64 {
         let totals = self.map.members(group.group).map(|member| member.capacity.total);
         (totals.filter(|total| *total > 0).min().unwrap_or(u64::MAX) / STEPS_PER_SERVER).max(BLOCK)
@@ -406,7 +408,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Chooses which of `groups` moves from `from` to `to`: the largest group that needs no split, or else
-    /// the smallest group. Also returns the most bytes that this move may carry.
+    /// the smallest group. Also returns the maximum number of bytes that this move may carry.
     fn offer(&self, groups: &[&'a Group], from: NodeId, to: NodeId) -> Option<(&'a Group, u64)> {
         let (source, target) = (self.facts.takers.get(&from)?, self.facts.takers.get(&to)?);
         let step = (source.total.min(target.total) / STEPS_PER_SERVER).max(BLOCK);

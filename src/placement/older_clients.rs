@@ -7,9 +7,10 @@
 use super::choose::choose;
 use crate::types::{ClusterMap, GroupId, NodeId, StorageClass};
 
-/// Default groups among which the entries of other classes are divided.
+/// At most this many groups of the default class stand in for the groups of other classes when an old client
+/// writes.
 const STAND_INS_MAX: u64 = 16;
-/// A member that no map has.
+/// A node id that no server has.
 const NOBODY: NodeId = NodeId(0);
 
 /// Changes `map` for a client of format level 2 or older.

@@ -21,8 +21,8 @@ use super::{Instant, now};
 
 /// Shortest buffer that is kept. For shorter ones the allocator is as fast.
 pub const BUFFER_KEPT_MIN: usize = 256 << 10;
-/// Most unused bytes that one process keeps: sixteen blocks, as many as four clients of a data server have in
-/// flight.
+/// Maximum number of unused bytes that one process keeps: sixteen blocks, as many as four clients of a data
+/// server have in flight.
 pub const KEPT_MAX: usize = 64 << 20;
 /// A buffer that was unused for this long is freed when the next one is dropped.
 const IDLE_MAX: Duration = Duration::from_secs(10);
@@ -35,7 +35,8 @@ const HUGE: usize = 2 << 20;
 pub const HEAD_ROOM: usize = 512;
 /// Lengths are rounded up to a multiple of this, so that a kept buffer fits the next request.
 const STEP: usize = 256 << 10;
-/// Most bytes that come with a block: its head and padding on disk, or the message around it on the wire.
+/// Maximum number of bytes that come with a block: its head and padding on disk, or the message around it on
+/// the wire.
 const BESIDE_MAX: usize = 16 << 10;
 
 static KEPT: Mutex<Kept> = Mutex::new(Kept { unused: Vec::new(), byte_count: 0 });
@@ -82,8 +83,9 @@ enum Memory {
 }
 
 impl Memory {
-    /// `len` zeroed bytes; in huge pages if one fits in and the system has some. A disk request handles each
-    /// page of memory separately, so one huge page costs less than 512 small ones (decision 0012).
+    /// Allocates `len` zeroed bytes. Uses huge pages if `len` fills at least one and the system has some. A
+    /// disk request handles each page of memory separately, so one huge page costs less than 512 small ones
+    /// (decision 0012).
     fn new(len: usize) -> Self {
         if len >= HUGE
             // Only pages that are used take memory, so the skipped bytes before the first huge page cost

@@ -16,8 +16,9 @@ use super::{Instant, now};
 const REMINDER_MIN: Duration = Duration::from_secs(60);
 /// Longest time between two reminders.
 const REMINDER_MAX: Duration = Duration::from_secs(3600);
-/// Most new reasons that are logged in quick succession. After that only one in [`CHANGE_PERIOD`] is logged,
-/// because an operation may fail and succeed in turns, or name another file each time.
+/// Maximum number of new reasons that are logged in quick succession. After that only one in
+/// [`CHANGE_PERIOD`] is logged, because an operation may fail and succeed in turns, or name another file each
+/// time.
 const CHANGES_MAX: u32 = 8;
 /// How long it takes until one more new reason may be logged.
 const CHANGE_PERIOD: Duration = Duration::from_secs(300);

@@ -19,7 +19,8 @@ use super::file::KeyError;
 use super::key::Key;
 
 const BEGIN: &str = "-----BEGIN ";
-/// Most host names of a server, and most bytes of one. They keep a handshake within its limit.
+/// Maximum number of host names of a server, and maximum length of one name. These limits keep a handshake
+/// within its limit.
 const HOSTS_MAX: usize = 32;
 const HOST_LEN_MAX: usize = 253;
 

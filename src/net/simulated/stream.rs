@@ -18,7 +18,7 @@ use super::HostId;
 use super::connection::{End, Stage, WINDOW, What};
 use super::world::World;
 
-/// Most bytes that one write takes.
+/// Maximum number of bytes that one write takes.
 const PIECE_MAX: usize = 64 << 10;
 /// One in this many writes takes only a part of its bytes.
 const SHORT_WRITES: usize = 16;
