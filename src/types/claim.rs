@@ -19,7 +19,7 @@ pub struct Claim {
 }
 
 impl Claim {
-    /// Most claims in one message or command: one for each entry in a page of a directory.
+    /// Maximum number of claims in one message or command: one for each entry in a page of a directory.
     pub const BATCH_MAX: usize = 4096;
     /// A grant is recalled like a claim on one of its inodes. This bit of the number tells the two apart.
     pub const GRANT: u64 = 1 << 63;

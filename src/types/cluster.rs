@@ -129,7 +129,7 @@ pub struct Group {
 }
 
 impl Group {
-    /// Most members: enough for each stayer to be replaced twice before a move ends.
+    /// Maximum number of members: enough for each stayer to be replaced twice before a move ends.
     pub const MEMBERS_MAX: usize = 16;
 }
 
@@ -146,7 +146,7 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// Most replicas of a block.
+    /// Maximum number of replicas of a block.
     pub const REPLICAS_MAX: u8 = 5;
 }
 

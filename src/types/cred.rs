@@ -18,8 +18,8 @@ pub struct Cred {
 const NO_GROUP: u32 = u32::MAX;
 
 impl Cred {
-    /// Most supplementary groups a request carries; more are refused. (Linux allows 65,536 to a process, the
-    /// NFS protocol 16; a list of 256 keeps a request small.)
+    /// Maximum number of supplementary groups a request carries; more are refused. (Linux allows 65,536 to a
+    /// process, the NFS protocol 16; a list of 256 keeps a request small.)
     pub const GROUPS_MAX: usize = 256;
 
     /// A caller whose rights the client has checked itself. A mount uses this: the kernel knows the

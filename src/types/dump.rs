@@ -13,9 +13,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{ClusterId, LogIndex, StateHash, Tally, Timestamp};
 
-/// Most bytes of packed records in one block of a dump, which is sent as a whole. The block comes from a
-/// snapshot, whose blocks end with the first record that reaches 256 KiB; no single record is nearly as long
-/// as the remaining 256 KiB.
+/// Maximum number of bytes of packed records in one block of a dump, which is sent as a whole. The block
+/// comes from a snapshot, whose blocks end with the first record that reaches 256 KiB; no single record is
+/// nearly as long as the remaining 256 KiB.
 pub const DUMP_BLOCK_LEN_MAX: usize = 512 << 10;
 
 /// Which state a dump contains.

@@ -34,9 +34,9 @@ pub enum OwnerUpdate {
 }
 
 impl OwnerUpdate {
-    /// Most inodes that are taken at a time.
+    /// Maximum number of inodes that are taken at a time.
     pub const TAKE_MAX: usize = 512;
-    /// Most steps in a batch: a server applies them within some milliseconds.
+    /// Maximum number of steps in a batch: a server applies them within some milliseconds.
     pub const STEPS_MAX: usize = 2048;
 
     /// The inodes that the update asks for.
@@ -94,7 +94,7 @@ pub enum Logged {
 }
 
 impl Logged {
-    /// Most bytes that the step takes in a message.
+    /// Maximum number of bytes that the step takes in a message.
     #[must_use]
     pub fn weight(&self) -> usize {
         32 + match self {

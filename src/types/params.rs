@@ -206,8 +206,8 @@ pub struct CloneRange {
 }
 
 impl CloneRange {
-    /// Most extents that one command clones or replaces. The limit keeps each command down to a few
-    /// milliseconds.
+    /// Maximum number of extents that one command clones or replaces. The limit keeps each command down to a
+    /// few milliseconds.
     pub const EXTENTS_MAX: usize = 1024;
 }
 

@@ -144,7 +144,7 @@ pub enum RewriteStep {
 }
 
 impl RewriteStep {
-    /// Most pieces, dentries or blocks of one step, so that `apply` takes about a millisecond.
+    /// Maximum number of pieces, dentries or blocks of one step, so that `apply` takes about a millisecond.
     pub const ITEMS_MAX: usize = 256;
 }
 

@@ -9,12 +9,13 @@
 pub struct Storage {
     /// Copies that it has room for.
     pub room: u64,
-    /// Most copies of the same thing that it may take.
+    /// Maximum number of copies of the same thing that this place may take.
     pub each_max: u64,
 }
 
-/// How many things of equal size fit with `copies` copies each. If one place has more room than all others
-/// together, some of its room may be useless.
+/// How many things of equal size fit into `places` if each thing is stored `copies` times. If one place has
+/// more room than all others together, some of its room may be useless, because the copies of a thing must be
+/// spread.
 #[must_use]
 pub fn fitting(places: &[Storage], copies: u64) -> u64 {
     let copies = copies.max(1);

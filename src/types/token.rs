@@ -73,7 +73,7 @@ pub struct Token {
 }
 
 impl Token {
-    /// Most tokens in one message: one for each entry in a page of a directory.
+    /// Maximum number of tokens in one message: one for each entry in a page of a directory.
     pub const BATCH_MAX: usize = 4096;
 }
 
@@ -148,6 +148,6 @@ pub enum RightsStep {
 }
 
 impl RightsStep {
-    /// Most revoked keys. Each data server fetches the whole list every second.
+    /// Maximum number of revoked keys. Each data server fetches the whole list every second.
     pub const REVOKED_MAX: usize = 16_384;
 }

@@ -71,7 +71,7 @@ pub enum Update {
 }
 
 impl Update {
-    /// Most names in [`Update::UnlinkMany`]: a server removes them within a millisecond or two.
+    /// Maximum number of names in [`Update::UnlinkMany`]: a server removes them within a millisecond or two.
     pub const UNLINKS_MAX: usize = 256;
 
     /// The format level that a program must know to apply this update. New variants belong to the newest
@@ -271,7 +271,7 @@ pub enum Query {
         inode: InodeId,
         /// Return entries after this cookie; 0: from the start.
         after: super::Cookie,
-        /// Most entries to return (the server has its own limit as well).
+        /// Maximum number of entries to return (the server has its own limit as well).
         limit: u32,
         /// True: with the attributes and servers of each entry. False: only names, inodes and kinds.
         with_attrs: bool,
@@ -296,7 +296,7 @@ pub enum Query {
         offset: u64,
         /// Length in bytes; `u64::MAX`: to the end of the file.
         len: u64,
-        /// Most extents to return.
+        /// Maximum number of extents to return.
         limit: u32,
     },
     /// Totals of the filesystem.
@@ -342,7 +342,7 @@ pub enum Query {
         inode: InodeId,
         /// Return entries after this cookie; 0: from the start.
         after: super::Cookie,
-        /// Most entries to return (the server has its own limit as well).
+        /// Maximum number of entries to return (the server has its own limit as well).
         limit: u32,
     },
     /// The sizes to which a file must be cut before it is cut to `size`: first to the largest, then to the
@@ -364,15 +364,15 @@ pub enum Query {
 }
 
 impl Query {
-    /// Most names of one [`Query::Walk`], [`Query::Steps`] or [`Query::Here`].
+    /// Maximum number of names of one [`Query::Walk`], [`Query::Steps`] or [`Query::Here`].
     pub const WALK_MAX: usize = 256;
-    /// Most entries in one page of a directory.
+    /// Maximum number of entries in one page of a directory.
     pub const READDIR_MAX: u32 = 4096;
-    /// Most extents in one answer.
+    /// Maximum number of extents in one answer.
     pub const EXTENTS_MAX: u32 = 4096;
     /// Number of extents between two sizes of [`Query::Cuts`].
     pub const CUT_EXTENTS: usize = 4096;
-    /// Most sizes in one answer to [`Query::Cuts`].
+    /// Maximum number of sizes in one answer to [`Query::Cuts`].
     pub const CUTS_MAX: usize = 16;
 }
 

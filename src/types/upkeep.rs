@@ -77,12 +77,12 @@ pub struct Orders {
     pub drains: BTreeMap<NodeId, Drain>,
     /// Jobs that begin nothing new.
     pub paused: BTreeSet<Job>,
-    /// Most bytes per second that one data server fetches from others.
+    /// Maximum number of bytes per second that one data server fetches from others.
     pub rate_max: u64,
 }
 
 impl Orders {
-    /// Most drains at a time: their record stays below 4 KiB.
+    /// Maximum number of drains at a time: their record stays below 4 KiB.
     pub const DRAINS_MAX: usize = 128;
     /// Lowest limit of the rate. A block takes some seconds then, so a higher limit takes effect soon.
     pub const RATE_MIN: u64 = 1 << 20;
@@ -131,6 +131,7 @@ pub enum UpkeepStep {
 }
 
 impl UpkeepStep {
-    /// Most parts of one split. Only parts that have to move are split again, which keeps the map small.
+    /// Maximum number of parts of one split. Only parts that have to move are split again, which keeps the
+    /// map small.
     pub const PARTS_MAX: u8 = 16;
 }

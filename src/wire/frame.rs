@@ -30,8 +30,8 @@ pub const META_LEN_MAX: u32 = codec::ENCODED_LEN_MAX as u32;
 const _: () = assert!(META_LEN_MAX as u64 == codec::ENCODED_LEN_MAX);
 /// Largest payload, in bytes: a block, and room for what may precede it.
 pub const PAYLOAD_LEN_MAX: u32 = crate::types::BLOCK_LEN_MAX + (64 << 10);
-/// Most requests with [`Flags::WAITS`] at a time on one connection. If the programs of a mount wait for more
-/// locks than this, the mount asks for the others again and again.
+/// Maximum number of requests with [`Flags::WAITS`] at a time on one connection. If the programs of a mount
+/// wait for more locks than this, the mount asks for the others again and again.
 pub const WAITS_MAX: u32 = 4096;
 /// Kind of the first frame in each direction. Kinds of messages start at 0x100.
 pub const KIND_HELLO: u16 = 1;

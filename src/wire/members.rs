@@ -9,11 +9,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::{ClusterId, Level, NodeAddress, NodeId};
 
-/// Most members, voters and learners together. Seven voters survive three failures; each further voter slows
-/// down every commit.
+/// Maximum number of members (voters and learners together). Seven voters survive three failures; each
+/// further voter slows down every commit.
 pub const MEMBERS_MAX: usize = 7;
-/// Most log entries that a learner may lack when it becomes a voter: about what arrives in a moment under
-/// load.
+/// Maximum number of log entries that a learner may lack when it becomes a voter: about what arrives in a
+/// moment under load.
 pub const PROMOTE_LAG_MAX: u64 = 500;
 
 /// A change that an operator asks for. It is idempotent, so it may be sent again. New variants go to the end.

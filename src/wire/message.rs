@@ -86,7 +86,7 @@ pub enum MetaRequest {
         node: NodeId,
         /// Only blocks after this one.
         after: Option<BlockId>,
-        /// Most blocks in the answer.
+        /// Maximum number of blocks in the answer.
         limit: u32,
     },
     /// A data server has deleted its replicas of these blocks, or never had any. Answered by
@@ -109,7 +109,7 @@ pub enum MetaRequest {
         node: Option<NodeId>,
         /// Only blocks after this one.
         after: Option<BlockId>,
-        /// Most blocks that the server looks at; the answer may have fewer.
+        /// Maximum number of blocks that the server looks at; the answer may have fewer.
         limit: u32,
     },
     /// Test the invariants of the whole namespace. Answered by [`MetaReply::Checked`].
@@ -192,7 +192,7 @@ pub enum MetaRequest {
     Policy(InodeId),
 }
 
-/// Most troubles in one report of a data server.
+/// Maximum number of troubles in one report of a data server.
 pub const TROUBLES_MAX: usize = 64;
 
 /// A problem of a server that still runs, worded for people.
@@ -291,8 +291,9 @@ pub struct ChangeRequest {
     pub update: UpdateRequest,
     /// The client that sends the update.
     pub holder: Holder,
-    /// Inodes whose records the client does not use until the reply arrives, at most
-    /// [`ChangeRequest::OWN_MAX`]. Records of all other touched inodes are recalled from this client too.
+    /// The client promises not to use its records of these inodes until the reply arrives; at most
+    /// [`ChangeRequest::OWN_MAX`] inodes. If the update touches any other inode, its records are recalled
+    /// from this client too.
     pub own: Vec<InodeId>,
     /// Queries that run with the rights of root after the update, at most [`ChangeRequest::THEN_MAX`]. The
     /// reply brings the records that answer them.
@@ -300,9 +301,9 @@ pub struct ChangeRequest {
 }
 
 impl ChangeRequest {
-    /// Most inodes in `own`: as many as an owner takes at a time.
+    /// Maximum number of inodes in `own`: as many as an owner takes at a time.
     pub const OWN_MAX: usize = crate::types::OwnerUpdate::TAKE_MAX;
-    /// Most queries in `then`.
+    /// Maximum number of queries in `then`.
     pub const THEN_MAX: usize = 4;
 }
 
@@ -322,7 +323,7 @@ pub enum Reading {
     Beside(Vec<NodeId>),
 }
 
-/// Most blocks in one request or reply.
+/// Maximum number of blocks in one request or reply.
 pub const BLOCKS_MAX: usize = 4096;
 
 /// Longest request to a metadata server, in bytes. The server closes the connection that brings a longer one.
@@ -636,7 +637,7 @@ pub enum DataRequest {
     List {
         /// Only blocks after this one.
         after: Option<BlockId>,
-        /// Most blocks in the answer.
+        /// Maximum number of blocks in the answer.
         limit: u32,
     },
     /// Status of this server as JSON, as its HTTP endpoint gives it. Answered by [`DataReply::Status`].

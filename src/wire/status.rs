@@ -54,7 +54,7 @@ impl fmt::Display for ServerRole {
 pub struct ServerStatus {
     /// Version of the program.
     pub version: String,
-    /// Format levels that the program knows; only the first if it does not say.
+    /// Format levels that the program knows; only the first level if the program does not report them.
     pub levels: LevelsStatus,
     /// Its role.
     pub role: ServerRole,
@@ -86,9 +86,9 @@ pub struct ServerStatus {
     /// What an operator should know about its key and those of its callers; absent if there is nothing.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub key_notes: Vec<String>,
-    /// The rest, of a metadata server.
+    /// The values that only a metadata server has.
     pub meta: Option<MetaStatus>,
-    /// The rest, of a data server.
+    /// The values that only a data server has.
     pub data: Option<DataStatus>,
 }
 
@@ -182,11 +182,13 @@ pub struct MetaStatus {
     pub sled_bytes: u64,
     /// Bytes of its raft log on disk.
     pub log_bytes: u64,
-    /// Size of the filesystem that both are on. 0: not known yet; the same holds for the next two.
+    /// Size of the filesystem that holds the database and the log. 0: not known yet, also in `disk_free` and
+    /// `disk_needed`.
     pub disk_total: u64,
-    /// Bytes free there.
+    /// Free bytes on that filesystem.
     pub disk_free: u64,
-    /// Free bytes needed for its next snapshot and for the log meanwhile. With less no snapshot is built.
+    /// Free bytes needed for its next snapshot and for the log meanwhile. With less, the server builds no
+    /// snapshot.
     pub disk_needed: u64,
     /// Voters and learners.
     pub members: Vec<MemberStatus>,
@@ -254,9 +256,10 @@ pub struct HeardStatus {
     pub write_rate: u64,
     /// True: since it was last away, it has compared the blocks it should hold with those it holds.
     pub compared: bool,
-    /// Blocks known to be missing on it; until it has compared all, those found so far.
+    /// Blocks known to be missing on the server. The count may be too low until `compared` is true.
     pub lacking: u64,
-    /// What it keeps for the grace period after a restore; absent without one, or before it has looked.
+    /// The replicas that the server keeps only for the grace period after a restore. Absent if no grace
+    /// period runs, or if the server has not counted them yet.
     pub kept: Option<KeptStatus>,
     /// Its space and blocks. They are newer than those in the cluster map, which follows only large changes.
     /// Absent if the program of the leader does not say.
@@ -279,7 +282,7 @@ impl From<Kept> for KeptStatus {
     }
 }
 
-/// The grace period after a restore: blocks from before it are kept although nothing refers to them.
+/// The grace period after a restore: blocks from before the restore are kept although nothing refers to them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct GraceStatus {
@@ -287,9 +290,10 @@ pub struct GraceStatus {
     pub restored: i64,
     /// When the grace period ends: seconds since 1970.
     pub until: i64,
-    /// What the data servers keep because of it, as far as they have looked.
+    /// The replicas that data servers keep only because of the grace period. Sums up the servers that have
+    /// counted theirs so far.
     pub kept: KeptStatus,
-    /// Number of data servers that have looked.
+    /// Number of data servers that have counted those replicas.
     pub looked: u64,
 }
 
@@ -334,9 +338,10 @@ pub struct DataStatus {
     pub write_rate: u64,
     /// True: since it was last away, it has compared the blocks it should hold with those it holds.
     pub compared: bool,
-    /// Blocks known to be missing on it; until it has compared all, those found so far.
+    /// Blocks known to be missing on the server. The count may be too low until `compared` is true.
     pub lacking: u64,
-    /// What it keeps for the grace period after a restore; absent without one, or before it has looked.
+    /// The replicas that the server keeps only for the grace period after a restore. Absent if no grace
+    /// period runs, or if the server has not counted them yet.
     pub kept: Option<KeptStatus>,
 }
 
@@ -457,7 +462,7 @@ pub struct ClusterStatus {
     pub grace: Option<GraceStatus>,
     /// Remarks that need no action at once.
     pub notes: Vec<String>,
-    /// The policy and the background work; absent if no leader has told them.
+    /// The policy and the background work; absent if no leader has reported them.
     pub upkeep: Option<UpkeepStatus>,
 }
 
@@ -486,7 +491,8 @@ pub struct MetaNodeStatus {
     pub raft_state: String,
     /// Raft term, if known.
     pub term: Option<u64>,
-    /// Index of the last entry in its log; if not reachable, up to which it matched the leader's.
+    /// Index of the last entry in its log. If the server is not reachable: the index up to which its log
+    /// matched the leader's.
     pub last_log: Option<u64>,
     /// Index up to which its state has applied entries.
     pub applied: Option<u64>,
@@ -556,14 +562,16 @@ pub struct DataNodeStatus {
     /// True: since it was last away, it has compared the blocks it should hold with those it holds. Absent
     /// while the leader has no heartbeat of it.
     pub compared: Option<bool>,
-    /// Blocks known to be missing on it at its last heartbeat; until it has compared all, those found so far.
+    /// Blocks known to be missing on the server at its last heartbeat. The count may be too low until
+    /// `compared` is true.
     pub lacking: u64,
-    /// Replicas that readers miss on it: those that it lacks, and while it is silent also those that it held
-    /// last. 0 once no group needs it.
+    /// Replicas that readers cannot get from the server: those that it lacks and, while it is silent, also
+    /// those that it last held. 0 once no group needs the server.
     pub missing: u64,
     /// Version of its program, from its last connection to a metadata server; empty: not known.
     pub version: String,
-    /// What it keeps for the grace period after a restore; absent without one, or before it has looked.
+    /// The replicas that the server keeps only for the grace period after a restore. Absent if no grace
+    /// period runs, or if the server has not counted them yet.
     pub kept: Option<KeptStatus>,
 }
 

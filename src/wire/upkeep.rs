@@ -60,7 +60,7 @@ pub struct Progress {
 pub struct Duties {
     /// The leader waits for a comparison that begins under this map or a newer one.
     pub compare_at: Epoch,
-    /// Most bytes per second to fetch.
+    /// Maximum number of bytes per second to fetch.
     pub rate_max: u64,
     /// The jobs that are paused.
     pub paused: BTreeSet<Job>,

@@ -32,8 +32,8 @@ pub struct PathStatus {
 }
 
 impl PathStatus {
-    /// Most extents listed. 256 blocks are 1 GiB of a file written in one go, and a person can still read the
-    /// list.
+    /// Maximum number of extents listed. 256 blocks are 1 GiB of a file written in one go, and a person can
+    /// still read the list.
     pub const EXTENTS_MAX: u32 = 256;
 }
 

@@ -23,7 +23,7 @@ pub struct UpkeepStatus {
     pub replicas: u8,
     /// Replicas that must be durable before a write is acknowledged.
     pub write_rule: u8,
-    /// Most bytes per second that one data server fetches.
+    /// Maximum number of bytes per second that one data server fetches.
     pub rate_max: u64,
     /// Ids of the data servers that are being taken out.
     pub draining: Vec<u64>,
