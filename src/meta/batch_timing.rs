@@ -19,7 +19,8 @@ pub(super) const ENTRY_OPS_MAX: usize = 512;
 const IN_FLIGHT_MAX: usize = 4;
 /// An entry waits until the queue holds this fraction of the operations that were recently in flight.
 const COMPANY: (usize, usize) = (7, 8);
-/// Longest wait for those operations. The clock of the runtime can add up to a millisecond.
+/// Longest time that an entry waits for more operations. The clock of the runtime can add up to a
+/// millisecond.
 const PATIENCE: Duration = Duration::from_millis(1);
 /// If the last entry took less than this, the next one does not wait: there is little to win, and the clock
 /// is too coarse.

@@ -33,9 +33,9 @@ pub struct Linearizer {
 /// Rounds since the start.
 #[derive(Default)]
 pub struct RoundCounts {
-    /// Rounds, each for all readers that waited for it.
+    /// All rounds. One round serves all readers that waited for it.
     pub all: AtomicU64,
-    /// Those of them that asked the leader.
+    /// Rounds that asked the leader.
     pub by_leader: AtomicU64,
 }
 
@@ -60,7 +60,7 @@ impl Linearizer {
     /// Waits until this server's state holds every write acknowledged before the call.
     ///
     /// # Errors
-    /// No leader before the deadline, or for as long as the configuration lets a request wait.
+    /// When there is no leader before the deadline, or within `leader_wait_max`.
     pub(super) async fn linearize(self: &Arc<Self>, deadline: Instant) -> Result<LogIndex, RpcError> {
         let leader_by = deadline.min(runtime::now() + self.leader_wait_max);
         loop {
@@ -86,7 +86,8 @@ impl Linearizer {
         }
     }
 
-    /// One question for all readers that wait: to a majority, or else to the leader, here or elsewhere.
+    /// Asks once for all waiting readers which index they need. The question goes to a majority, or else to
+    /// the leader, which may be this server.
     async fn round(&self) -> Result<LogIndex, RpcError> {
         self.counts.all.fetch_add(1, Ordering::Relaxed);
         if let Some(index) = self.quorum.index(&self.consensus, &self.peers).await {

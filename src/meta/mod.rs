@@ -5,10 +5,10 @@
 //! `raft`, and arrives through `machine` in `state`. A query waits until it may be answered (`linearizer`,
 //! `quorum`) and then reads the state (`reader`); a client that waits for a lock is answered when something
 //! has changed (`lock_waits`). `leader` and `worker` watch over sessions and data servers; `data_servers`
-//! answers the requests of data servers. `membership` adds and removes metadata servers, `backup` dumps and
-//! restores the state, `leases` and `recalls` keep the answers true that clients may reuse, `status` reports
-//! how the server and the cluster are, `upkeep` moves blocks between data servers.
-//! `claims` makes a writer publish what other clients need. `rewrite` compacts and converts files.
+//! answers the requests of data servers. `membership` adds and removes metadata servers, and `backup` dumps
+//! and restores the state. `leases` and `recalls` make sure that an answer stays true while a client may
+//! reuse it. `status` reports how the server and the cluster are, and `upkeep` moves blocks between data
+//! servers. `claims` makes a writer publish what other clients need. `rewrite` compacts and converts files.
 //!
 //! Each part owns its state and is handed what it needs. Only `updates`, `worker` and `status` see
 //! the whole `service`: they bring its parts together.

@@ -58,12 +58,12 @@ pub struct Proposer {
     counts: Arc<Counts>,
 }
 
-/// What has passed through, since the start.
+/// What this server has proposed since its start.
 #[derive(Default)]
 pub struct Counts {
     /// Operations proposed.
     pub ops: AtomicU64,
-    /// Entries they made.
+    /// Log entries proposed. One entry holds one or more operations.
     pub entries: AtomicU64,
 }
 
@@ -104,7 +104,7 @@ impl Proposer {
         answered.await.unwrap_or(Err(RpcError::LeaderLost))
     }
 
-    /// What has passed through.
+    /// What this server has proposed since its start.
     #[must_use]
     pub fn counts(&self) -> &Counts {
         &self.counts

@@ -51,9 +51,9 @@ fn gone_since<K: Ord + Copy, V>(
 /// How long a data server may be silent.
 #[derive(Clone, Copy, Debug)]
 pub struct NodeTimes {
-    /// After this, new blocks avoid the server.
+    /// After this much silence, new blocks avoid the server.
     pub suspect_after: Duration,
-    /// After this, clients no longer ask the server.
+    /// After this much silence, clients no longer ask the server.
     pub down_after: Duration,
 }
 

@@ -29,11 +29,11 @@ pub(super) struct Seen {
     pub(super) address: NodeAddress,
     /// True for a voter, false for a learner.
     pub(super) is_voter: bool,
-    /// It answers now.
+    /// The member answers now.
     pub(super) answers: bool,
-    /// It remembers everything it ever accepted. A server whose disk was emptied must catch up first.
+    /// The member remembers everything it ever accepted. A server whose disk was emptied must catch up first.
     pub(super) remembers: bool,
-    /// Log entries of the leader that it may lack.
+    /// How many of the leader's log entries the member may lack.
     pub(super) lag: u64,
 }
 
@@ -53,9 +53,9 @@ pub(super) struct Stranger {
 /// What to do about an allowed change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// Make it.
+    /// Make the change.
     Go,
-    /// Nothing: it is made already.
+    /// Do nothing: the change is made already.
     Already,
 }
 
@@ -99,8 +99,8 @@ impl View {
 }
 
 fn majority<'a>(voters: impl Iterator<Item = (NodeId, &'a Seen)>) -> Result<(), Refusal> {
-    // A voter whose disk was wiped answers, but neither votes nor counts before it has caught up. Without the
-    // members that leave, it may never catch up.
+    // A voter whose disk was wiped answers, but neither votes nor counts before it has caught up. It may
+    // never catch up once the leaving members are gone.
     let (answering, silent): (Vec<_>, Vec<_>) = voters.partition(|(_, seen)| seen.answers && seen.remembers);
     if answering.len() > silent.len() {
         return Ok(());
@@ -188,7 +188,8 @@ pub(super) fn may_replace(view: &View, old: NodeId, new: NodeId) -> Decision {
         return Err(Refusal::SameNode);
     }
     let is_in = view.members.get(&new).is_some_and(|seen| seen.is_voter);
-    // Check the leaving server first, because an operator asks before adding the new one.
+    // Check `old` first: the command line may send this request before it adds `new`, only to learn whether
+    // `old` can be replaced.
     let going = match view.learner_or_voter(old) {
         Err(Refusal::Removed { .. }) if is_in => return Ok(Step::Already),
         found => found?,

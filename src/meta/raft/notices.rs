@@ -24,7 +24,7 @@ const PATIENCE: Duration = Duration::from_millis(1);
 
 type Append = AppendEntriesRequest<TypeConfig>;
 
-/// `appends` without the notices that later appends replace.
+/// Passes `appends` on, but drops each notice that another append follows within [`PATIENCE`].
 pub(super) fn with_next_entries<S>(appends: S) -> impl Stream<Item = Append>
 where
     S: Stream<Item = Append> + Unpin,

@@ -13,7 +13,7 @@ use crate::types::LogIndex;
 
 type Answer = Result<LogIndex, ConsensusError>;
 
-/// The calls that wait. Clones share them.
+/// The calls that wait for a read index. Clones share these calls.
 #[derive(Clone, Default)]
 pub(super) struct ReadIndexes {
     waiting: Arc<Mutex<Waiting>>,
@@ -50,7 +50,7 @@ impl ReadIndexes {
             };
             let answer = round().await;
             for call in calls {
-                // The caller may no longer wait.
+                // Sending fails if the caller has stopped waiting; that does no harm.
                 drop(call.send(answer.clone()));
             }
         }

@@ -32,7 +32,8 @@ pub struct LockWatch {
 #[derive(Default)]
 struct Watched {
     places: HashMap<LockPlace, watch::Sender<()>>,
-    /// Where requests were found, so that a caller that asks again needs no search.
+    /// The place of each request among the locks of its file, so that a caller that asks again needs no
+    /// search.
     found: HashMap<LockRequest, u64>,
     /// How many places or requests remained when those without a waiting caller were last dropped.
     kept: usize,
@@ -55,7 +56,7 @@ impl Watched {
 }
 
 impl LockWatch {
-    /// Where a request was last found to wait. It may no longer wait.
+    /// The place at which a request was last found waiting. The request may have stopped waiting since.
     pub fn place(&self, request: LockRequest) -> Option<u64> {
         self.state.lock().found.get(&request).copied()
     }

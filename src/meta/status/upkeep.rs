@@ -21,7 +21,8 @@ pub(super) fn in_use<'m>(map: &'m ClusterMap, upkeep: Option<&UpkeepStatus>) -> 
     map
 }
 
-/// Names repairs that have not ended, and moves that cannot go on.
+/// The reasons that upkeep adds to the health: groups that lack servers, unfinished repairs, and work that is
+/// paused or waits.
 pub(super) fn reasons(map: &ClusterMap, upkeep: Option<&UpkeepStatus>) -> Vec<HealthReason> {
     let reason = |health, what| HealthReason { health, what, hint: "see `pohmelfs workers`".into() };
     let replica_count = map.layout.replica_count;
@@ -36,7 +37,7 @@ pub(super) fn reasons(map: &ClusterMap, upkeep: Option<&UpkeepStatus>) -> Vec<He
             format!("{short} groups have fewer than {replica_count} data servers"),
         ));
     }
-    // In a deserted group the new members answer, but too few old members are left to fetch from.
+    // A group is deserted if its new members answer, but too few old members are left to fetch blocks from.
     let is_away = |node: &&NodeId| map.data.get(node).is_some_and(|server| !server.state.answers());
     let is_deserted = |group: &&Group| {
         let away = group.members.iter().filter(is_away).count();

@@ -113,8 +113,8 @@ fn require_servers(map: &ClusterMap, facts: &Facts, class: StorageClass, width: 
     ))
 }
 
-/// An error unless the blocks of each class fit, and those of all classes together. The default class has
-/// `replica_count` replicas.
+/// Fails unless the data servers have room for each class by itself, and for all classes together. The
+/// default class has `replica_count` replicas.
 fn require_room(map: &ClusterMap, facts: &Facts, replica_count: u8) -> Result<(), String> {
     let fits = |what: &str, len: u64, room: u64| {
         if len <= room {

@@ -339,7 +339,7 @@ impl Log {
     /// As [`Log::update`], but returns when the change is on disk.
     pub(super) async fn update_durably(&self, change: impl FnOnce(&mut HardState)) -> io::Result<()> {
         let (tx, rx) = tokio::sync::oneshot::channel();
-        // The caller may no longer wait.
+        // The caller may have stopped waiting.
         self.update(change, Some(Box::new(move |result| drop(tx.send(result)))))?;
         rx.await.unwrap_or_else(|_| Err(closed()))
     }

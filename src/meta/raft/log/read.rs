@@ -75,7 +75,8 @@ impl Log {
 }
 
 impl State {
-    /// How to read `from..to`: the runs from disk first, then the returned entries, which were in memory.
+    /// Plans a read of `from..to`. Returns the entries that are in memory, and the runs to read from disk. In
+    /// the log, the runs come before those entries.
     fn plan(&self, from: u64, to: u64, len_max: usize) -> (Vec<StoredEntry>, Vec<Run>) {
         let to = to.min(self.first + self.slots.len() as u64);
         let cached_from = self.first + (self.slots.len() - self.cache.len()) as u64;
