@@ -1,4 +1,5 @@
-//! The memory budget for blocks in flight: a semaphore that counts units of 4 KiB, so that the counts fit.
+//! The memory budget for blocks in flight. It is a semaphore that counts units of 4 KiB instead of bytes, so
+//! that a large budget stays within the semaphore's limit.
 //!
 //! Each upload and download holds a permit for the bytes of its block. Holds: no deadlock, because a permit
 //! is taken before the first byte of a block arrives, and no task waits for a permit while it holds a block

@@ -309,7 +309,7 @@ mod tests {
         for node in map.data.values().skip(1) {
             let server = client.core.data.get(&map, node);
             server.gave(60_000, Duration::from_millis(1));
-            // Avoided, so that the slow server is asked first.
+            // The client avoids the fast servers, so that it asks the slow server first.
             server.avoid();
         }
         let began = runtime::now();

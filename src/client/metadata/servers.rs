@@ -351,8 +351,9 @@ impl MetaServers {
         at_leader.unwrap_or_else(|| self.next_turn())
     }
 
-    /// Asks a server for the current leader, if a call has needed the leader since the last check. Otherwise
-    /// only majority reads name the leader, and a client with leased records hardly makes any.
+    /// Asks a server for the current leader, if a call has needed the leader since the last check. Without
+    /// this check, the client would learn the leader only from majority reads, and a client with leased
+    /// records makes hardly any.
     pub(in crate::client) async fn check_leader(&self) {
         if self.spread == Spread::Even || !self.needs_leader.load(Ordering::Relaxed) {
             return;

@@ -74,7 +74,7 @@ impl Window {
 /// (`O_PATH`).
 const DENIED_MAX: usize = 1 << 15;
 
-/// Inodes that the session has told the cluster it does not hold. That answer is final.
+/// Inodes for which the session has told the cluster "I do not hold it". That answer is final.
 #[derive(Debug, Default)]
 struct Denied {
     inodes: HashSet<InodeId>,
@@ -105,8 +105,8 @@ struct Handles {
     /// the answer.
     making: BTreeSet<u64>,
     next_making: u64,
-    /// Inodes that the cluster asked about during creates, each with the first create that began after the
-    /// question.
+    /// Inodes that the cluster asked about while creates were on their way. The value is the number of the
+    /// first create that began after the question.
     asked: HashMap<InodeId, u64>,
 }
 
@@ -328,7 +328,7 @@ pub(in crate::client) struct Handle {
 }
 
 impl Handle {
-    /// The session that holds it.
+    /// The session that holds the inode.
     pub(in crate::client) const fn session(&self) -> &Arc<Session> {
         &self.session
     }
@@ -486,7 +486,8 @@ mod tests {
         assert!(!session.holds(InodeId(3)));
     }
 
-    /// An open is in time after a lookup and an unlink, unless the session has denied the inode before.
+    /// A handle is late if the session has already told the cluster that it does not hold the inode. In a
+    /// renewed session, the first handle on any inode is late.
     #[test]
     fn an_open_is_late_after_the_session_said_no() {
         let session = Arc::new(Session::new(SessionId(7), Duration::from_secs(15), None));

@@ -52,7 +52,8 @@ pub(in crate::client) struct Ticket {
     in_doubt: bool,
     /// The caller has left: only the settling worker and later updates wait for the answer.
     given_up: bool,
-    /// Why the update was refused, if a change without effect is sent in its place.
+    /// The error with which a server refused the update. Set only when an update without effect has taken its
+    /// place ([`Ticket::is_refused_in_doubt`]).
     refusal: Option<FsError>,
     /// The kept records that the update touches.
     updating: Option<Updating>,

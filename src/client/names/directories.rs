@@ -22,7 +22,7 @@ const PAGE: u32 = 1024;
 const DIRS_IN_FLIGHT: usize = 16;
 /// Steps in flight in each of these directories. A step removes many names in one update.
 const STEPS_IN_FLIGHT: usize = 4;
-/// Single names in flight, in a step that the cluster has not done as a whole.
+/// Unlinks in flight for one step. The names that the step's update has left are removed one by one.
 const REMOVALS_IN_FLIGHT: usize = 16;
 
 /// The entries of a directory, fetched page by page.
@@ -52,7 +52,7 @@ impl DirStream {
         Ok(self.page.pop_front())
     }
 
-    /// The next name with its attributes. Leaves out an entry that is removed before they are known.
+    /// The next name with its attributes. Skips an entry that is removed before its attributes are known.
     ///
     /// # Errors
     /// Those of [`DirStream::next`] and [`Client::getattr`].
@@ -108,7 +108,7 @@ struct Removal<F> {
     is_one_by_one: AtomicBool,
 }
 
-/// How many of some names were removed, and the first name that was not.
+/// The result of removing some names: how many were removed, and the first name that failed.
 #[derive(Default)]
 struct Outcome {
     count: u64,

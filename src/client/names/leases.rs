@@ -1,9 +1,9 @@
 //! Answers with a lease. Until the lease ends, the leader delays updates by other clients that would make the
 //! answer wrong.
 //!
-//! The mount asks for a lease when it lets the kernel cache the answer. The leader is asked once. If the
-//! leader is unknown, does not answer or runs an older program, the query is sent without a lease, and the
-//! answer must not be cached.
+//! Programs that use the library ask for such a lease to cache an answer; the mount uses `client/records`
+//! instead. The leader is asked once. If the leader is unknown, does not answer or runs an older program, the
+//! query is sent without a lease, and the answer must not be cached.
 //! Holds: the lease is counted from before the question was sent, so it ends here before it ends at the
 //! leader (decision 0021, `meta::leases`).
 
