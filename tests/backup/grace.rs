@@ -80,8 +80,8 @@ async fn after_the_restore_of_an_old_dump_a_newer_dump_can_be_restored() {
     assert_eq!((grace.kept.bytes, grace.until - grace.restored), (6 * LEN as u64, 24 * 3600), "{grace:?}");
     let told = run(&cluster, &["status"]).unwrap();
     assert!(told.contains("6 replicas") && told.contains("restore a newer one"), "{told}");
-    // Files written and removed after the restore are reclaimed as always. Once these blocks are gone, all
-    // others could have been deleted as well.
+    // Files written and removed after the restore are reclaimed as always. When the blocks of such a file are
+    // gone, reclaim has run, so the kept blocks would be gone too if the grace did not protect them.
     let client = cluster.client().await;
     write(&client, "fresh").await;
     replicas_are(&cluster, "the new file's blocks", 18).await;

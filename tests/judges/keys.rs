@@ -24,7 +24,7 @@ pub fn of(role: KeyRole) -> Option<Key> {
     bound_to(role, None)
 }
 
-/// The same, with the directory to which the key is bound.
+/// A new key of this role that is bound to the directory `path`, if the cluster has keys.
 pub fn bound_to(role: KeyRole, path: Option<&str>) -> Option<Key> {
     AUTHORITY.with(|authority| {
         let authority = authority.get()?;

@@ -29,7 +29,8 @@ async fn empty_directories_of_all_data_servers_are_not_taken_for_new_ones() {
         .await;
     }
 
-    // One disk is mounted. The other server may have a new disk now, which is filled from the first.
+    // The first server gets its disk back. Then the second server is allowed to take its empty directory as a
+    // new one, and fetches the blocks from the first.
     let node = &mut cluster.nodes[first];
     node.kill();
     node.wipe();

@@ -196,7 +196,8 @@ fn client(number: u32, seed: u64, work: &Work, owners: &Owners) -> Program {
         let (work, owners) = shared.clone();
         Box::pin(async move {
             if has_owners(seed) {
-                // The history knows nothing of these calls, so it gets no others.
+                // The history does not record the calls of owners, so it could not judge other calls next to
+                // them. Therefore the usual workload makes none.
                 work.stop();
                 Box::pin(owners.run(number, seed, FAULTS_UNTIL)).await;
             }
