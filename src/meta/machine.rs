@@ -121,7 +121,7 @@ pub trait Machine: Send + Sync + 'static {
     /// When the disk does not report it.
     fn room(&self) -> Result<Room, StoreError>;
 
-    /// Deletes files that are kept only for safety. Called when there is no room for the next snapshot.
+    /// Deletes files that are kept only for safety. Called while the disk is nearly full.
     fn make_room(&self) {}
 
     /// Builds a snapshot of a consistent cut while entries are applied. It is durable when this returns. Of

@@ -100,7 +100,7 @@ struct Heard {
     answers: BTreeMap<NodeId, Answer>,
     /// Servers that do not answer, and since when.
     silent: BTreeMap<NodeId, Instant>,
-    /// Metadata servers that asked, by id and by life of the process.
+    /// Metadata servers that asked, by node id and by the random number that a process draws at its start.
     callers: BTreeMap<(NodeId, u64), Caller>,
     /// Data servers that still run although another one has taken their id.
     replaced: BTreeMap<NodeId, (NodeAddress, Instant)>,

@@ -109,9 +109,11 @@ impl Consensus {
     async fn look_at_room(&self, asked: &mut Instant) {
         let shared = &self.shared;
         let (node, machine) = (shared.config.node, shared.machine.clone());
+        let reserve = shared.disk_reserve.load(Ordering::Relaxed);
         let look = move || {
             let room = machine.room()?;
-            if !room.is_short() {
+            // The older snapshot goes before updates are refused: it may be full of removed files.
+            if !room.is_short() && !room.is_low(room.reserve.max(reserve)) {
                 return Ok(room);
             }
             machine.make_room();

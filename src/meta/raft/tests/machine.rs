@@ -25,6 +25,8 @@ pub(super) struct MemMachine {
     pub(super) breaks: AtomicBool,
     /// Room on its disk.
     pub(super) room: Mutex<Room>,
+    /// Bytes that `make_room` frees.
+    pub(super) spare: Mutex<u64>,
     incoming: AtomicU64,
 }
 
@@ -41,6 +43,7 @@ impl MemMachine {
             mem: Mutex::default(),
             breaks: AtomicBool::new(false),
             room: Mutex::new(Room { total: 1 << 40, free: 1 << 40, ..Room::default() }),
+            spare: Mutex::new(0),
             incoming: AtomicU64::new(0),
         }
     }
@@ -104,6 +107,10 @@ impl Machine for MemMachine {
             });
         }
         Ok(replies)
+    }
+
+    fn make_room(&self) {
+        self.room.lock().free += std::mem::take(&mut *self.spare.lock());
     }
 
     fn room(&self) -> Result<Room, StoreError> {

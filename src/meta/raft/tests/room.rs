@@ -40,6 +40,18 @@ async fn without_room_there_is_no_snapshot_and_the_cluster_works_on() {
     cluster.until_purged(LogIndex(200)).await;
 }
 
+/// Otherwise a cluster that was emptied would soon refuse files again, because its older snapshot still holds
+/// all removed ones.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_older_snapshot_goes_before_the_reserve_is_reached() {
+    let cluster = Cluster::running(|_: &mut RaftConfig| {}).await;
+    let room = |free| Room { total: 1 << 40, free, needed: 1 << 30, reserve: 2 << 30, disk: 0 };
+    cluster.with(1, |node| *node.machine.spare.lock() = 2 << 30);
+    until_room(&cluster, room(4 << 30)).await;
+    cluster.with(1, |node| *node.machine.room.lock() = room(3 << 30));
+    until("more room", || (cluster.consensus(1).room() == Some(room(5 << 30))).then_some(())).await;
+}
+
 /// A log is cut by its bytes, not only by its number of entries: entries may be long.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_log_that_is_too_long_is_cut() {
