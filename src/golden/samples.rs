@@ -158,6 +158,8 @@ pub(super) fn updates() -> Vec<Update> {
         name: name("a"),
         dir: true,
     }]));
+    let read = crate::types::Accessed { inode: InodeId(3), before: Timestamp(5), at: Timestamp(300) };
+    all.push(Update::Accessed(vec![read]));
     all
 }
 

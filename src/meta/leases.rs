@@ -127,7 +127,9 @@ impl Touched {
             }
             Update::Range(range) => vec![Fact::Attrs(range.inode)],
             Update::Clone(clone) => vec![Fact::Attrs(clone.to)],
-            Update::MakeUnnamed(_)
+            // An access time is late anyway, and these leases end soon.
+            Update::Accessed(_)
+            | Update::MakeUnnamed(_)
             | Update::Claim { .. }
             | Update::OpenSession(_)
             | Update::CloseSession

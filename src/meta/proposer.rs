@@ -193,6 +193,7 @@ fn weight(op: &Op) -> usize {
         Op::Client { update: Update::UnlinkMany(unlinks), .. } => {
             unlinks.iter().map(|unlink| 16 + unlink.name.as_bytes().len()).sum()
         }
+        Op::Client { update: Update::Accessed(reads), .. } => size_of_val(reads.as_slice()),
         Op::EndClaims(claims) => size_of_val(claims.as_slice()),
         Op::Client { update: Update::Publish(publish), .. } => publish
             .extents

@@ -15,7 +15,7 @@ use super::recalls::Own;
 use super::service::Service;
 use crate::namespace;
 use crate::runtime;
-use crate::types::{Cred, Epoch, FsError, InodeId, Level, Update, UpdateResult};
+use crate::types::{Cred, Epoch, FsError, InodeId, Level, Query, Update, UpdateResult};
 use crate::wire::RpcError;
 use crate::wire::claims::ClaimsRequest;
 use crate::wire::message::{ChangeRequest, Holder, MetaReply, UpdateRequest};
@@ -41,6 +41,9 @@ impl Service {
         }
         if matches!(&request.update, Update::UnlinkMany(unlinks) if unlinks.len() > Update::UNLINKS_MAX) {
             return Err(RpcError::Refused { reason: format!("more than {} names", Update::UNLINKS_MAX) });
+        }
+        if matches!(&request.update, Update::Accessed(reads) if reads.len() > Update::ACCESSED_MAX) {
+            return Err(RpcError::Refused { reason: format!("more than {} inodes", Update::ACCESSED_MAX) });
         }
         self.allowed(request.update.level())?;
         let is_owner = self.admit_owner(&request)?;
@@ -92,9 +95,12 @@ impl Service {
         leader: &Leader,
         request: ChangeRequest,
     ) -> Result<MetaReply, RpcError> {
-        let ChangeRequest { update, holder, own, then } = request;
+        let ChangeRequest { update, holder, own, mut then } = request;
         if own.len() > ChangeRequest::OWN_MAX || then.len() > ChangeRequest::THEN_MAX {
             return Err(RpcError::Refused { reason: "too much comes with one update".into() });
+        }
+        if let Update::Accessed(reads) = &update.update {
+            then = reads.iter().map(|read| Query::Here { start: read.inode, names: Vec::new() }).collect();
         }
         // Without leases, this client is treated like one that keeps no records.
         let has_leases = self.allow_records(&holder).is_ok();

@@ -25,6 +25,8 @@ pub struct MountOptions {
     /// Use all 63 bits for positions in a directory. File servers need that, because they continue a listing
     /// in another open directory.
     pub long_cookies: bool,
+    /// Which reads set access times.
+    pub atime: super::fs::Atime,
     /// Whether changes may return before they are durable. None: as the cluster says.
     pub write_back: Option<bool>,
     /// The host name, for labels.

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::fs::{FsOptions, MountFs};
+use super::fs::{Atime, FsOptions, MountFs};
 use super::fuse::{self, Mount, MountError, Notifier, Stats};
 pub use super::options::MountOptions;
 use super::sharing::{self, DeviceSocket, Joined, Others, Turn};
@@ -103,7 +103,8 @@ impl Service {
             None => client.cluster_writes_back().await.map_err(StartError::Cluster)?,
         };
         let write_back = is_wanted && client.start_write_back();
-        let options = &MountOptions { write_back: Some(write_back), ..options.clone() };
+        let atime = if options.fuse.read_only { Atime::Off } else { options.atime };
+        let options = &MountOptions { write_back: Some(write_back), atime, ..options.clone() };
         let unreached = super::reach::warning(client).await;
         let may_share = !options.separate && rustix::process::geteuid().is_root();
         // Held until other mounts can find this one.
@@ -240,6 +241,7 @@ impl Server {
             signal_grace: SIGNAL_GRACE,
             flush_age: if options.write_back == Some(true) { WRITE_BACK_AGE } else { FLUSH_AGE },
             long_cookies: options.long_cookies,
+            atime: options.atime,
         };
         let notifier = Notifier::default();
         let fs = MountFs::new(client.clone(), fs_options, notifier.clone());
@@ -251,6 +253,7 @@ impl Server {
         let mount = Mount::start(Arc::new(fs.clone()), notifier, dir, fuse).await?;
         let tasks = Tasks::new();
         tasks.spawn("mount-flush", fs.clone().flush_behind(tasks.stopping()));
+        tasks.spawn("mount-access-times", fs.clone().report_reads(tasks.stopping()));
         let root_dir = if root == ROOT_INODE { Path::new("/") } else { &options.subdir };
         let server = Self { mount, fs, tasks };
         server.tell(options, root_dir);

@@ -136,6 +136,7 @@ pub(super) fn settings(options: &MountOptions) -> BTreeMap<String, String> {
         ("transport", options.fuse.transport.name().to_owned()),
         ("sync", yes(options.fuse.sync)),
         ("long_cookies", yes(options.long_cookies)),
+        ("atime", options.atime.name().to_owned()),
         ("writeback", yes(options.write_back == Some(true))),
     ];
     all.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()

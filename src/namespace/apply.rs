@@ -110,6 +110,7 @@ pub(super) fn client_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Upd
     match update {
         Update::Make(make) => ops::make::make(txn, caller, make),
         Update::SetAttrs(set) => ops::set_attrs::set_attrs(txn, caller, set),
+        Update::Accessed(reads) => ops::accessed::note(txn, caller, reads),
         Update::Link(link) => ops::link::link(txn, caller, link),
         Update::Unlink(unlink) => ops::unlink::unlink(txn, caller, unlink),
         Update::UnlinkMany(unlinks) => ops::unlink::many(txn, caller, unlinks),

@@ -248,6 +248,14 @@ impl Partial {
             .for_each(|range| self.remove(&range));
     }
 
+    /// Forgets the attributes of an inode, and none of its other records.
+    pub fn forget_attrs(&mut self, inode: InodeId) {
+        let key = Key::from(&keys::inode(inode)[..]);
+        if let Some(known) = self.records.remove(&key) {
+            self.len -= weight(&key, known.value.as_ref());
+        }
+    }
+
     fn remove(&mut self, range: &keys::Range) {
         let (from, to) = (Key::from(&range.from[..]), Key::from(&range.to[..]));
         let gone = self.records.extract_if((Included(from), Excluded(to)), |_, _| true);

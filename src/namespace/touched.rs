@@ -32,6 +32,9 @@ impl Touched {
             }
             // Nobody has a lease on what a batch changes.
             Update::Owner(update) => return Self { inodes: update.taken().to_vec(), ..Self::default() },
+            Update::Accessed(reads) => {
+                return Self { inodes: reads.iter().map(|read| read.inode).collect(), ..Self::default() };
+            }
             Update::Link(link) => (vec![(link.parent, link.name.clone())], false),
             Update::Unlink(unlink) => (vec![(unlink.parent, unlink.name.clone())], true),
             Update::UnlinkMany(unlinks) => {

@@ -42,6 +42,8 @@ impl Level {
     pub const POLICIES: Self = Self(3);
     /// From this level on, blocks move between data servers.
     pub const UPKEEP: Self = Self(3);
+    /// From this level on, reads on mounts set access times.
+    pub const ACCESS_TIMES: Self = Self(3);
     /// The newest level that this program knows.
     pub const NEWEST: Self = Self(3);
 }

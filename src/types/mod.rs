@@ -58,8 +58,8 @@ pub use level::{Level, LevelRange};
 pub use lock::{CancelLock, HeldLock, Lock, LockKind, LockOwner, LockRange, Unlock};
 pub use name::{NAME_LEN_MAX, Name, NameError, SYMLINK_LEN_MAX, XATTR_NAME_LEN_MAX, XATTR_VALUE_LEN_MAX};
 pub use params::{
-    CloneRange, FallocateMode, Link, MakeNode, MakeUnnamed, NodeReport, NodeSpec, OpenSession, Publish,
-    RangeChange, RemoveXattr, Rename, RenameMode, SetAttrs, SetLabel, SetXattr, Unlink, XattrMode,
+    Accessed, CloneRange, FallocateMode, Link, MakeNode, MakeUnnamed, NodeReport, NodeSpec, OpenSession,
+    Publish, RangeChange, RemoveXattr, Rename, RenameMode, SetAttrs, SetLabel, SetXattr, Unlink, XattrMode,
 };
 pub use policy::{Copied, Erasure, FilesOrder, Policy, PolicyOf, RewriteStep, SwapPiece};
 pub use records::{RecordRange, Records};

@@ -8,6 +8,17 @@ use super::{
     Capacity, DomainLabel, Extent, FileKind, InodeId, Name, NodeAddress, NodeId, NodeLoad, SetAttr, Timestamp,
 };
 
+/// A read that sets the access time of an inode.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Accessed {
+    /// The inode.
+    pub inode: InodeId,
+    /// The access time that the reader found. If the inode has another one by now, that one stays.
+    pub before: Timestamp,
+    /// The time of the read.
+    pub at: Timestamp,
+}
+
 /// Make a file, directory, symlink or special file and its first dentry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MakeNode {

@@ -68,11 +68,15 @@ pub enum Update {
     /// One step in the removal of a tree: at most [`Update::UNLINKS_MAX`] names, in order. The step ends
     /// before the first name that cannot be removed.
     UnlinkMany(Vec<Unlink>),
+    /// Set the access times of at most [`Update::ACCESSED_MAX`] inodes that were read.
+    Accessed(Vec<super::Accessed>),
 }
 
 impl Update {
     /// Maximum number of names in [`Update::UnlinkMany`]: a server removes them within a millisecond or two.
     pub const UNLINKS_MAX: usize = 256;
+    /// Maximum number of inodes in [`Update::Accessed`].
+    pub const ACCESSED_MAX: usize = 256;
 
     /// The format level that a program must know to apply this update. New variants belong to the newest
     /// level.
@@ -99,6 +103,7 @@ impl Update {
             Self::RenameWithWhiteout(_) => Level::CALLERS,
             Self::Claim { .. } | Self::MakeClaimed { .. } => Level::CLAIMS,
             Self::Owner(_) | Self::UnlinkMany(_) => Level::OWNERS,
+            Self::Accessed(_) => Level::ACCESS_TIMES,
         }
     }
 
@@ -120,6 +125,7 @@ impl Update {
             Self::SetAttrs(_)
             | Self::Unlink(_)
             | Self::UnlinkMany(_)
+            | Self::Accessed(_)
             | Self::Rename(_)
             | Self::RemoveXattr(_)
             | Self::OpenSession(_)
@@ -169,6 +175,7 @@ impl Update {
             | Self::MakeUnnamed(_)
             | Self::Unlink(_)
             | Self::UnlinkMany(_)
+            | Self::Accessed(_)
             | Self::Rename(_)
             | Self::RenameWithWhiteout(_)
             | Self::OpenSession(_)

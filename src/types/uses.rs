@@ -39,6 +39,7 @@ impl Update {
             Self::Rename(rename) | Self::RenameWithWhiteout(rename) => {
                 vec![(rename.from_parent, Use::Checked), (rename.to_parent, Use::Checked)]
             }
+            Self::Accessed(reads) => reads.iter().map(|read| (read.inode, Use::Checked)).collect(),
             Self::SetXattr(set) => vec![(set.inode, Use::Checked)],
             Self::RemoveXattr(remove) => vec![(remove.inode, Use::Checked)],
             Self::Publish(publish) => vec![(publish.inode, Use::Write)],

@@ -296,7 +296,7 @@ pub struct ChangeRequest {
     /// from this client too.
     pub own: Vec<InodeId>,
     /// Queries that run with the rights of root after the update, at most [`ChangeRequest::THEN_MAX`]. The
-    /// reply brings the records that answer them.
+    /// reply brings the records that answer them. For `Accessed`, it brings those of the inodes instead.
     pub then: Vec<Query>,
 }
 

@@ -135,6 +135,7 @@ impl Need {
             | Update::Link(_)
             | Update::Unlink(_)
             | Update::UnlinkMany(_)
+            | Update::Accessed(_)
             | Update::Rename(_)
             | Update::RenameWithWhiteout(_)
             | Update::SetXattr(_)

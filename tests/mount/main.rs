@@ -11,6 +11,7 @@
 mod common;
 mod mounts;
 
+mod access_times;
 mod bad_input;
 mod bound_keys;
 mod callers;

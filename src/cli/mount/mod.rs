@@ -48,7 +48,7 @@ pub(crate) struct MountArgs {
     /// memory=, timeout=, connect_timeout=SECONDS (longest wait for a cluster that does not answer yet;
     /// default 10), log=FILE, fsname=NAME (shown as the source), separate (see
     /// --help), writeback (changes are durable after fsync or a second), nowriteback, long_cookies,
-    /// key=FILE, remount, and those that only mount(8) reads
+    /// noatime, nodiratime, key=FILE, remount, and those that only mount(8) reads
     #[arg(long = "options", short = 'o', value_name = "OPTIONS")]
     options: Vec<String>,
     /// How requests come from the kernel: auto, uring, dev
@@ -92,6 +92,7 @@ pub(super) fn run(global: &Global, args: &MountArgs) -> Result<ExitCode, Failure
         let outcome = if args.fake { Ok(()) } else { remount(&args.dir, &given.fuse, given.sync) };
         return outcome.map(|()| ExitCode::SUCCESS).map_err(Failure::new);
     }
+    let atime = given.atime();
     let log_file = args.log_file.clone().or_else(|| given.log_file.clone());
     let cluster = global.servers()?;
     if args.fake {
@@ -129,6 +130,7 @@ pub(super) fn run(global: &Global, args: &MountArgs) -> Result<ExitCode, Failure
         connect_timeout: given.connect_timeout.unwrap_or(options::CONNECT_TIMEOUT),
         memory_max: memory.unwrap_or(options::MEMORY),
         long_cookies: given.long_cookies,
+        atime,
         write_back: if fuse.sync { Some(false) } else { given.write_back },
         separate: given.separate,
         asked: asked.iter().filter(|(is_asked, _)| *is_asked).map(|(_, name)| *name).collect(),

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::config::units;
+use crate::mount::fs::Atime;
 use crate::mount::fuse::{self, Transport};
 
 /// Default for the longest time of an operation.
@@ -32,6 +33,8 @@ pub(super) struct Given {
     /// True if `list_ttl` or `call_window` was given. These options had an effect in the first release.
     pub(super) has_old_times: bool,
     pub(super) long_cookies: bool,
+    no_atime: bool,
+    no_dir_atime: bool,
     /// `writeback` or `nowriteback`, if one of them was given; `dirsync` counts as the latter.
     pub(super) write_back: Option<bool>,
     pub(super) connect_timeout: Option<Duration>,
@@ -44,6 +47,17 @@ pub(super) struct Given {
     pub(super) separate: bool,
     /// Only change the options of a mounted directory.
     pub(super) remount: bool,
+}
+
+impl Given {
+    /// Which reads set access times.
+    pub(super) const fn atime(&self) -> Atime {
+        match (self.no_atime, self.no_dir_atime) {
+            (true, _) => Atime::Off,
+            (false, true) => Atime::NoDirs,
+            (false, false) => Atime::All,
+        }
+    }
 }
 
 /// Ignored options: those that only mount(8) and systemd read, and those that ask for behaviour that every
@@ -59,13 +73,7 @@ const PASSED_OVER: &[&str] = &[
     "nouser",
     "owner",
     "group",
-    "atime",
-    "noatime",
-    "relatime",
     "norelatime",
-    "diratime",
-    "nodiratime",
-    "strictatime",
     "nostrictatime",
     "lazytime",
     "nolazytime",
@@ -119,6 +127,8 @@ pub(super) fn parse(list: &str, sloppy: bool) -> Result<Given, String> {
                 milliseconds(value("milliseconds")?).map_err(named)?;
                 given.has_old_times = true;
             }
+            "atime" | "relatime" | "strictatime" | "noatime" => given.no_atime = name == "noatime",
+            "diratime" | "nodiratime" => given.no_dir_atime = name == "nodiratime",
             "long_cookies" => given.long_cookies = true,
             "writeback" | "nowriteback" if option != name => {
                 return Err(format!("-o {name} takes no value: use writeback or nowriteback"));
@@ -134,7 +144,7 @@ pub(super) fn parse(list: &str, sloppy: bool) -> Result<Given, String> {
                 return Err(format!(
                     "unknown option -o {name}: use ro, suid, dev, noexec, sync, allow_other, separate, subdir=PATH, \
                      transport=auto|uring|dev, memory=SIZE, timeout=SECONDS, connect_timeout=SECONDS, \
-                     writeback, nowriteback, long_cookies, key=FILE, log=FILE, fsname=NAME, and those of mount(8)"
+                     writeback, nowriteback, noatime, long_cookies, key=FILE, log=FILE, fsname=NAME, and those of mount(8)"
                 ));
             }
         }

@@ -1,7 +1,7 @@
 //! Reads an open file for one reader, from unpublished writes, read-ahead data, the sector cache, or data
 //! servers.
 //!
-//! The mount makes a [`Reader`] for each open. Each read asks the cluster which extents the file has now, so
+//! The mount makes a [`Reader`] for each open. Each read looks up which extents the file has now, so
 //! it sees everything that was published before it began. Blocks never change, so bytes that were fetched
 //! earlier are right as long as an extent refers to them.
 //!
@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::runtime::{self, Instant, Task};
-use crate::types::{BlockId, BlockRef, Cred, PAGE_LEN, SECTOR_LEN};
+use crate::types::{Attr, BlockId, BlockRef, Cred, PAGE_LEN, SECTOR_LEN};
 
 use super::super::blocks::budget;
 use super::super::blocks::extents::{Piece, Planned, Source};
@@ -153,6 +153,7 @@ impl Drop for Reading<'_> {
 pub struct Reader {
     file: File,
     ahead: Mutex<Ahead>,
+    found: Mutex<Option<Attr>>,
 }
 
 impl std::fmt::Debug for Reader {
@@ -165,7 +166,13 @@ impl Reader {
     /// A reader without a position yet.
     #[must_use]
     pub fn new(file: File) -> Self {
-        Self { file, ahead: Mutex::new(Ahead::default()) }
+        Self { file, ahead: Mutex::default(), found: Mutex::default() }
+    }
+
+    /// The published attributes of the file, as the last read found them.
+    #[must_use]
+    pub fn found(&self) -> Option<Attr> {
+        self.found.lock().clone()
     }
 
     /// Drops read-ahead data if the reader is idle. Call this from time to time.
@@ -262,6 +269,7 @@ impl Reader {
             let reach = if from == offset { plan_to } else { end };
             let page = core.plan_some(&cred, inode, from..reach, AHEAD_EXTENTS).await?;
             size = page.attr.size;
+            *self.found.lock() = Some(page.attr);
             let covered = page.next.unwrap_or(reach);
             for mut piece in page.pieces {
                 if piece.offset >= end {

@@ -139,6 +139,14 @@ impl Client {
         self.change_attr(Update::SetAttrs(SetAttrs { inode, set, by_handle })).await
     }
 
+    /// Sets the access times of at most [`Update::ACCESSED_MAX`] inodes. Reads of the library set none.
+    ///
+    /// # Errors
+    /// When no server answers, or the cluster works below format level 3.
+    pub async fn report_reads(&self, reads: Vec<crate::types::Accessed>) -> Result<(), ClientError> {
+        self.core.update(&self.cred, Update::Accessed(reads)).await.map(drop)
+    }
+
     /// Creates a node, and returns true. With `exclusive` false, an existing regular file is returned, with
     /// false.
     ///

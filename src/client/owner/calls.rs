@@ -81,6 +81,12 @@ impl Client {
         self.core.owner.state.write().losses.tell_sync(inode, mark)
     }
 
+    /// True if this client changes the inode without asking, in the write-back mode.
+    #[must_use]
+    pub fn owns(&self, inode: InodeId) -> bool {
+        self.core.owner.has(inode)
+    }
+
     /// How this client writes back.
     #[must_use]
     pub fn write_back_use(&self) -> WriteBackUse {
@@ -124,8 +130,7 @@ impl Core {
     /// batch has the cluster's replica count and write rule, so a file whose policy sets either must store
     /// its own block.
     pub(in crate::client) async fn may_pack(&self, inode: InodeId, len: usize) -> bool {
-        let is_owned = self.owner.usable().is_some_and(|grant| grant.records.has(inode));
-        if !is_owned || len > self.packed_max(&self.owner.state.read()) {
+        if !self.owner.has(inode) || len > self.packed_max(&self.owner.state.read()) {
             return false;
         }
         // After an error, the file's own upload asks again, and reports the error.

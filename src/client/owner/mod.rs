@@ -133,6 +133,11 @@ impl Ownership {
         RwLockReadGuard::try_map(state, |state| state.grant.as_ref().filter(|grant| grant.is_usable())).ok()
     }
 
+    /// True if the inode is owned.
+    pub(super) fn has(&self, inode: InodeId) -> bool {
+        self.usable().is_some_and(|grant| grant.records.has(inode))
+    }
+
     /// True if a kernel may be keeping attributes of an owned inode.
     pub(super) fn is_shown(&self, inode: InodeId) -> bool {
         self.is_on() && self.state.read().grant.as_ref().is_some_and(|grant| grant.is_shown(inode))

@@ -427,8 +427,9 @@ impl Updating {
             let keeps = state.keeps(&self.asked, &brought);
             (brought, keeps)
         });
+        let forget = if self.touching.only_attrs { Partial::forget_attrs } else { Partial::forget_but_names };
         for inode in &self.touching.inodes {
-            state.part.forget_but_names(*inode);
+            forget(&mut state.part, *inode);
             state.note(*inode, false);
         }
         for (dir, _) in &self.touching.slots {

@@ -14,6 +14,8 @@ pub(super) struct Touching {
     pub(super) slots: Vec<(InodeId, Cookie)>,
     /// Questions whose answers bring the new records. The leader answers them after the update.
     pub(super) then: Vec<Query>,
+    /// True if only the attributes of `inodes` change, so that their extents stay valid.
+    pub(super) only_attrs: bool,
 }
 
 impl Touching {
@@ -25,6 +27,10 @@ impl Touching {
             return None;
         }
         let mut touching = Self { inodes: touched.inodes.clone(), ..Self::default() };
+        if matches!(update, Update::Accessed(_)) {
+            // The reply brings the new attributes without being asked.
+            return Some(Self { only_attrs: true, ..touching });
+        }
         for (dir, name) in touched.names {
             touching.slots.push(part.slot(dir, &name)?);
             if touched.targets {

@@ -171,6 +171,9 @@ impl MountFs {
         if set == SetAttr::default() {
             return self.getattr(inode).await;
         }
+        if set.atime.is_some() {
+            self.shared.accesses.forget(inode).await;
+        }
         // Publish what was written before. Otherwise a later flush would undo the change.
         if let (Some(file), Some(mtime), 0) = (&file, only_mtime(&set), caller.uid)
             && let Some(attr) = file.flush_stamped(mtime).await.map_err(|e| errno(&e))?

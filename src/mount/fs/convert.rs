@@ -45,7 +45,7 @@ impl MountFs {
             size: attr.size,
             blocks: used.div_ceil(512),
             block_size: if attr.kind == FileKind::File { IO_LEN } else { 4096 },
-            atime: attr.atime,
+            atime: self.shared.accesses.of(attr),
             mtime: attr.mtime,
             ctime: attr.ctime,
             btime: attr.btime,

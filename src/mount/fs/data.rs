@@ -68,9 +68,12 @@ impl MountFs {
         self.shared.files.get(handle).ok_or(Errno::BADF)
     }
 
-    pub(super) async fn read(&self, handle: u64, offset: u64, len: u32) -> Result<Answer, Errno> {
+    pub(super) async fn read(&self, handle: u64, offset: u64, len: u32, flags: u32) -> Result<Answer, Errno> {
         let open = self.file(handle)?;
         let bytes = open.reader.read(offset, u64::from(len)).await.map_err(|e| errno(&e))?;
+        if let Some(attr) = open.reader.found().filter(|_| flags & flag::NO_ATIME == 0) {
+            self.note_read(&attr);
+        }
         Ok(Answer::Data(bytes))
     }
 

@@ -29,6 +29,8 @@ const DOT_DOT: u64 = 2;
 #[derive(Debug)]
 pub(super) struct OpenDir {
     inode: InodeId,
+    /// Opened with `O_NOATIME`.
+    no_atime: bool,
     reader: Mutex<Reader>,
     sync_mark: crate::client::SyncMark,
 }
@@ -143,8 +145,8 @@ impl MountFs {
         let is_long = self.shared.options.long_cookies || goes_on_elsewhere(&caller, flags);
         let places = if is_long { Places::long() } else { Places::default() };
         let reader = Mutex::new(Reader { places, at: 0, ahead: Ahead::default() });
-        let handle =
-            self.shared.dirs.insert(OpenDir { inode, sync_mark: self.shared.client.sync_mark(), reader });
+        let (no_atime, sync_mark) = (flags & flag::NO_ATIME != 0, self.shared.client.sync_mark());
+        let handle = self.shared.dirs.insert(OpenDir { inode, no_atime, reader, sync_mark });
         Ok(Answer::Open(Opened { handle, ..Opened::default() }))
     }
 
@@ -162,6 +164,9 @@ impl MountFs {
         let dir = self.shared.dirs.get(handle).ok_or(Errno::BADF)?;
         let mut page = DirPage::new(room, plus);
         let number = self.number(dir.inode);
+        if offset == 0 && !dir.no_atime {
+            self.note_read_of(dir.inode, FileKind::Dir).await;
+        }
         if offset < DOT && !page.push(number, DOT, FileKind::Dir, b".") {
             return Ok(Answer::Directory(page));
         }

@@ -2,8 +2,8 @@
 //!
 //! The transport calls [`MountFs::call`]. Reading order: `caller`, `convert`, `open_files`, then one file for
 //! each family of operations: `names`, `attrs` (with `known`), `opening`, `data`, `dirs` (with `places`),
-//! `locks` (with `owners` and `late_unlocks`). `mapped` keeps mappings fresh; `writeback` runs in the
-//! background.
+//! `locks` (with `owners` and `late_unlocks`). `mapped` keeps mappings fresh; `writeback` and
+//! `access_times` run in the background.
 //!
 //! Holds: a question about names and attributes gets the answer that the cluster would give, mostly from
 //! records that the client keeps under leases. The kernel keeps such an answer for some milliseconds, during
@@ -12,6 +12,7 @@
 //! moves bytes of files gets a new deadline as long as bytes move.
 //! Not here: permissions. The kernel checks them before it sends a request (decision 0023).
 
+mod access_times;
 mod attrs;
 mod caller;
 mod convert;
@@ -41,6 +42,8 @@ use crate::types::{InodeId, KeyUsers, Name};
 
 use super::fuse::{Answer, Errno, Filesystem, Interrupt, LockKind, Notification, Notifier, Op, Request};
 
+use self::access_times::AccessTimes;
+pub use self::access_times::Atime;
 use self::dirs::OpenDir;
 use self::known::Known;
 use self::locks::owners::Owners;
@@ -71,6 +74,8 @@ pub struct FsOptions {
     /// Places in a directory are numbers of 63 bits that mean the same in every open directory. If false,
     /// only the kernel's NFS server gets such numbers; all other readers get numbers of 31 bits.
     pub long_cookies: bool,
+    /// Which reads set access times.
+    pub atime: Atime,
 }
 
 /// The filesystem of one mount. Clones share its state.
@@ -95,6 +100,7 @@ struct Shared {
     dirs: Handles<OpenDir>,
     notifier: Notifier,
     known: Known,
+    accesses: AccessTimes,
 }
 
 impl MountFs {
@@ -109,6 +115,7 @@ impl MountFs {
             options,
             notifier,
             known: Known::default(),
+            accesses: AccessTimes::default(),
             inodes: OpenInodes::default(),
             files: Handles::default(),
             owners: Owners::default(),
@@ -175,14 +182,14 @@ impl MountFs {
                 Box::pin(self.create(caller, inode, name, mode, umask, flags))
             }
             Op::Tmpfile { mode, umask, flags } => Box::pin(self.tmpfile(caller, inode, mode, umask, flags)),
-            Op::Read { handle, offset, len, lock_owner, .. } => {
+            Op::Read { handle, offset, len, flags, lock_owner } => {
                 // A read(2) comes with a lock owner. A read without one fills the kernel's page cache.
                 if lock_owner.is_none()
                     && let Some(open) = self.shared.files.get(handle)
                 {
                     open.pages.read();
                 }
-                Box::pin(self.read(handle, offset, len))
+                Box::pin(self.read(handle, offset, len, flags))
             }
             Op::Write { handle, offset, data, flags, from_cache, kill_suid_sgid, .. } => {
                 let caller = caller::without_privileges(caller, kill_suid_sgid);

@@ -105,6 +105,7 @@ impl MountFs {
 
     pub(super) async fn readlink(&self, inode: InodeId) -> Result<Answer, Errno> {
         let target = self.shared.client.readlink_at(inode).await.map_err(|e| errno(&e))?;
+        self.note_read_of(inode, FileKind::Symlink).await;
         Ok(Answer::data(target))
     }
 

@@ -33,14 +33,15 @@ pub(super) mod flag {
     pub(in super::super) const APPEND: u32 = 0o2000;
     /// `O_DSYNC`; `O_SYNC` has this bit too.
     pub(in super::super) const DATA_SYNC: u32 = 0o10_000;
+    pub(in super::super) const NO_ATIME: u32 = 0o1_000_000;
     pub(in super::super) const DIRECTORY: u32 = rustix::fs::OFlags::DIRECTORY.bits();
     pub(in super::super) const DIRECT: u32 = rustix::fs::OFlags::DIRECT.bits();
     /// With any of these flags, a write is published before it returns.
     pub(in super::super) const UNBUFFERED: u32 = APPEND | DATA_SYNC | DIRECT;
 }
 
-/// All reads and writes come to the mount, not to the kernel's cache: the cache would ask for the attributes
-/// before each read, and could not see what other mounts publish. Mappings still work.
+/// All reads and writes come to the mount, not to the kernel's cache: a cached read may end at an old size
+/// of the file (decision 0008). Mappings still work.
 const FLAGS: OpenFlags = OpenFlags {
     direct_io: true,
     keep_cache: false,

@@ -35,6 +35,7 @@ fn usual() -> FsOptions {
         signal_grace: Duration::from_secs(5),
         flush_age: Duration::from_secs(5),
         long_cookies: false,
+        atime: super::Atime::All,
     }
 }
 
@@ -103,7 +104,7 @@ async fn a_copy_takes_what_is_written_and_ends_with_the_source() {
         fs.write(root(), handle, 0, text.into(), READ_WRITE, false).await.unwrap();
     };
     let copy = async |from, to, len| fs.copy_range(root(), from, to, len).await;
-    let read = async |handle| match fs.read(handle, 0, 100).await {
+    let read = async |handle| match fs.read(handle, 0, 100, READ_ONLY).await {
         Ok(Answer::Data(parts)) => String::from_utf8(parts.concat()).unwrap(),
         other => panic!("not read: {other:?}"),
     };

@@ -1,6 +1,7 @@
 //! One operation per file. Each decides first and writes afterwards: after its first write it must not answer
 //! an error.
 
+pub(super) mod accessed;
 pub(super) mod acl;
 pub(super) mod claim;
 pub(super) mod clone;

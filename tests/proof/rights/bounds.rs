@@ -111,6 +111,7 @@ fn naming(inode: InodeId, dir: InodeId, own: InodeId, session: SessionId) -> Vec
         |from_parent, to_parent| Rename { from_parent, from_name: a(), to_parent, to_name: a(), mode };
     let clone = |from, to| Update::Clone(CloneRange { from, from_offset: 0, to, to_offset: 0, len: 0 });
     let set = |set| Update::SetAttrs(SetAttrs { inode, set, by_handle: true });
+    let read = |inode| Accessed { inode, before: Timestamp(0), at: Timestamp(1) };
     let updates = [
         Update::Make(make.clone()),
         Update::MakeClaimed { make, number: 1 },
@@ -121,6 +122,7 @@ fn naming(inode: InodeId, dir: InodeId, own: InodeId, session: SessionId) -> Vec
         Update::Link(Link { inode: own, parent: inode, name: name("b") }),
         Update::Unlink(Unlink { parent: inode, name: a(), dir: false }),
         Update::UnlinkMany([dir, inode].map(|parent| Unlink { parent, name: a(), dir: false }).into()),
+        Update::Accessed([own, inode].map(read).into()),
         Update::Rename(rename(inode, dir)),
         Update::RenameWithWhiteout(rename(dir, inode)),
         Update::SetXattr(SetXattr { inode, name: xattr(), value: xattr(), mode: XattrMode::Any }),

@@ -1,0 +1,237 @@
+//! Access times, kept as Linux keeps them with `relatime`: a read sets the time if the inode has changed
+//! since its last access, or if that was a day ago.
+//!
+//! ```text
+//!   read ──> table ──> the attributes that this mount shows, at once
+//!              └─────> the cluster, once a second, in batches
+//! ```
+//!
+//! Holds: no read waits for the cluster, and the table is bounded. A time that a program sets on this mount
+//! is not overwritten by an earlier read.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use super::MountFs;
+use crate::client::ClientError;
+use crate::runtime::{self, StopSignal};
+use crate::types::{Accessed, Attr, FileKind, InodeId, Level, Timestamp, Update};
+
+/// Time between two reports to the cluster.
+const PERIOD: Duration = Duration::from_secs(1);
+/// An access time of this age is renewed by any read, in nanoseconds.
+const AGE_MAX: i64 = 86_400 * Timestamp::NANOS;
+/// Reads beyond this many inodes in the table set no time.
+const INODES_MAX: usize = 1 << 16;
+/// Pause after a cluster below [`Level::ACCESS_TIMES`] has refused a report.
+const REFUSED_PAUSE: Duration = Duration::from_secs(60);
+/// How long the last report may delay the end of a mount.
+const LAST_PATIENCE: Duration = Duration::from_secs(1);
+
+/// Which reads set access times.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Atime {
+    /// Those of files, symlinks and directories.
+    #[default]
+    All,
+    /// Those of files and symlinks.
+    NoDirs,
+    /// None.
+    Off,
+}
+
+impl Atime {
+    /// The option of mount(8).
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::All => "relatime",
+            Self::NoDirs => "nodiratime",
+            Self::Off => "noatime",
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Noted {
+    read: Accessed,
+    /// True once a report has taken it. It stays for one more period, for answers that are still under way.
+    is_sent: bool,
+}
+
+/// The access times that the cluster may not have yet.
+#[derive(Debug, Default)]
+pub(super) struct AccessTimes {
+    table: Mutex<HashMap<InodeId, Noted>>,
+    /// Held while a batch is on its way.
+    sending: tokio::sync::Mutex<()>,
+    /// True during [`REFUSED_PAUSE`].
+    is_refused: AtomicBool,
+}
+
+/// The access time after a read at `now`, if the read sets one. It is later than the last change, even if
+/// this machine's clock is behind.
+fn after_read(attr: &Attr, atime: Timestamp, now: Timestamp) -> Option<Timestamp> {
+    // A modification time in the future would make every read set the time.
+    let changed = if attr.mtime <= now { attr.ctime.max(attr.mtime) } else { attr.ctime };
+    let is_due = atime <= changed || now.0.saturating_sub(atime.0) >= AGE_MAX;
+    is_due.then(|| now.max(Timestamp(changed.0.saturating_add(1))))
+}
+
+impl AccessTimes {
+    /// The access time of an inode, with the reads on this mount.
+    pub(super) fn of(&self, attr: &Attr) -> Timestamp {
+        let table = self.table.lock();
+        let noted = table.get(&attr.inode).filter(|noted| noted.read.before == attr.atime);
+        noted.map_or(attr.atime, |noted| noted.read.at)
+    }
+
+    fn note(&self, attr: &Attr, at: Timestamp) {
+        let mut table = self.table.lock();
+        if table.len() < INODES_MAX || table.contains_key(&attr.inode) {
+            let read = Accessed { inode: attr.inode, before: attr.atime, at };
+            table.insert(attr.inode, Noted { read, is_sent: false });
+        }
+    }
+
+    /// Forgets the reads of an inode whose access time is about to be set. Programs that read a file and put
+    /// its old time back rely on this.
+    pub(super) async fn forget(&self, inode: InodeId) {
+        let noted = self.table.lock().remove(&inode);
+        if noted.is_some() {
+            drop(self.sending.lock().await);
+        }
+    }
+
+    /// Begins a period. Returns the inodes whose reads are not reported yet.
+    fn unsent(&self) -> Vec<InodeId> {
+        let mut table = self.table.lock();
+        table.retain(|_, noted| !noted.is_sent);
+        table.keys().copied().collect()
+    }
+
+    fn take(&self, inodes: &[InodeId]) -> Vec<Accessed> {
+        let mut table = self.table.lock();
+        let take = |inode| {
+            let noted = table.get_mut(inode)?;
+            noted.is_sent = true;
+            Some(noted.read)
+        };
+        inodes.iter().filter_map(take).collect()
+    }
+}
+
+impl MountFs {
+    fn keeps_access_time(&self, kind: FileKind) -> bool {
+        let is_wanted = match self.shared.options.atime {
+            Atime::All => true,
+            Atime::NoDirs => kind != FileKind::Dir,
+            Atime::Off => false,
+        };
+        is_wanted && !self.shared.accesses.is_refused.load(Ordering::Relaxed)
+    }
+
+    /// Notes a read of the inode that has these attributes.
+    pub(super) fn note_read(&self, attr: &Attr) {
+        let accesses = &self.shared.accesses;
+        if self.keeps_access_time(attr.kind)
+            && let Some(at) = after_read(attr, accesses.of(attr), runtime::wall_clock())
+        {
+            accesses.note(attr, at);
+        }
+    }
+
+    /// Notes a read of a directory or a symlink. If its attributes cannot be had, the read reports why.
+    pub(super) async fn note_read_of(&self, inode: InodeId, kind: FileKind) {
+        if self.keeps_access_time(kind)
+            && let Ok(attr) = self.shared.client.getattr(inode).await
+        {
+            self.note_read(&attr);
+        }
+    }
+
+    /// Reports access times until the stop signal, and then once more.
+    pub async fn report_reads(self, stop: StopSignal) {
+        let reporting = async {
+            loop {
+                runtime::sleep(PERIOD).await;
+                match self.report(false).await {
+                    Err(error) if error.is_unknown_to_servers() => self.pause_access_times().await,
+                    Err(error) => tracing::debug!(%error, "some access times are not stored"),
+                    Ok(()) => {}
+                }
+            }
+        };
+        tokio::select! {
+            () = stop.stopped() => {}
+            _ = reporting => {}
+        }
+        if !matches!(runtime::timeout(LAST_PATIENCE, self.report(true)).await, Ok(Ok(()))) {
+            tracing::debug!("the last access times are not stored");
+        }
+    }
+
+    async fn pause_access_times(&self) {
+        tracing::debug!(level = %Level::ACCESS_TIMES, "reads set no access times below this format level");
+        let accesses = &self.shared.accesses;
+        accesses.is_refused.store(true, Ordering::Relaxed);
+        accesses.table.lock().clear();
+        runtime::sleep(REFUSED_PAUSE).await;
+        accesses.is_refused.store(false, Ordering::Relaxed);
+    }
+
+    /// Sends the reads that are not reported yet. Those of owned inodes wait until the mount ends or has given
+    /// them back, because their report would give them back.
+    async fn report(&self, is_last: bool) -> Result<(), ClientError> {
+        let (accesses, client) = (&self.shared.accesses, &self.shared.client);
+        let mut inodes = accesses.unsent();
+        inodes.retain(|inode| is_last || !client.owns(*inode));
+        // Neighbours share pages of the servers' databases.
+        inodes.sort_unstable();
+        for inodes in inodes.chunks(Update::ACCESSED_MAX) {
+            let _sending = accesses.sending.lock().await;
+            client.report_reads(accesses.take(inodes)).await?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::Version;
+
+    #[test]
+    fn a_read_sets_the_time_after_a_change_and_after_a_day() {
+        let after = |atime, mtime, ctime, now| {
+            let attr = Attr {
+                inode: InodeId(2),
+                kind: FileKind::File,
+                mode: 0,
+                nlink: 1,
+                uid: 0,
+                gid: 0,
+                rdev: 0,
+                size: 0,
+                used: 0,
+                atime: Timestamp(atime),
+                mtime: Timestamp(mtime),
+                ctime: Timestamp(ctime),
+                btime: Timestamp(0),
+                version: Version(1),
+            };
+            after_read(&attr, attr.atime, Timestamp(now)).map(|at| at.0)
+        };
+        assert_eq!(after(5, 5, 5, 9), Some(9), "a new file");
+        assert_eq!(after(6, 5, 5, 9), None);
+        assert_eq!(after(6, 1, 7, 9), Some(9), "after chmod");
+        assert_eq!(after(6, 8, 5, 9), Some(9));
+        assert_eq!(after(6, 5, 5, 5 + AGE_MAX), None);
+        assert_eq!(after(6, 5, 5, 6 + AGE_MAX), Some(6 + AGE_MAX));
+        assert_eq!(after(5, 5, 5, 2), Some(6), "this clock is behind");
+        assert_eq!(after(6, 99, 5, 9), None, "modified in the future");
+    }
+}

@@ -1,0 +1,54 @@
+//! Access times, which mounts report in batches after the reads.
+//!
+//! Holds: an access time only moves forward here, and never into the future. Nothing else of the inode
+//! changes, not even its version.
+//! Not here: which reads are reported (`mount/fs/access_times`).
+
+use super::super::Txn;
+use super::super::command::Caller;
+use super::super::txn::Step;
+use crate::types::{Accessed, FsError, Timestamp, Update, UpdateReply};
+
+/// Skips inodes that are gone, or whose access time was set since the read.
+pub(crate) fn note(txn: &mut Txn<'_>, caller: &Caller<'_>, reads: &[Accessed]) -> Step<UpdateReply> {
+    if reads.len() > Update::ACCESSED_MAX {
+        return Err(FsError::Invalid.into());
+    }
+    // The last change may have the time of this command, and the read came after that change.
+    let latest = Timestamp(caller.at.0.saturating_add(1));
+    for Accessed { inode, before, at } in reads {
+        let at = latest.min(*at);
+        if at > *before && txn.any_inode(*inode)?.is_some_and(|inode| inode.atime == *before) {
+            txn.with_inode(*inode, |inode| inode.atime = at)?;
+        }
+    }
+    Ok(UpdateReply::Done)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::fixture::Bench;
+    use super::*;
+    use crate::types::{Attr, InodeId};
+
+    #[test]
+    fn a_read_moves_the_access_time_forward_and_changes_nothing_else() {
+        let mut bench = Bench::new();
+        let inode = bench.make_file("a");
+        let made = bench.attr(inode);
+        let after = |millis| made.atime.plus_millis(millis);
+        bench.now = after(100);
+        let mut read = |before, at| {
+            let reads = [InodeId(999), inode].map(|inode| Accessed { inode, before, at });
+            assert_eq!(bench.update(Update::Accessed(reads.into())), Ok(UpdateReply::Done));
+            bench.attr(inode)
+        };
+        assert_eq!(read(made.atime, after(5)), Attr { atime: after(5), ..made.clone() });
+        assert_eq!(read(made.atime, after(9)).atime, after(5), "the time was set since this read");
+        assert_eq!(read(after(5), after(2)).atime, after(5), "never back");
+        assert!(read(after(5), after(3_600_000)).atime < after(60_000), "the reader's clock is ahead");
+        let read = Accessed { inode, before: made.atime, at: after(5) };
+        let too_many = Update::Accessed(vec![read; Update::ACCESSED_MAX + 1]);
+        assert_eq!(bench.update(too_many), Err(FsError::Invalid));
+    }
+}

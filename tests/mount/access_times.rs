@@ -1,0 +1,92 @@
+//! Reads set access times as `relatime` does: at once on their own mount, and soon on all others.
+
+use std::fs::{self, File, FileTimes, OpenOptions};
+use std::io::Read;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::Path;
+use std::time::SystemTime;
+
+use rustix::fs::OFlags;
+
+use crate::common::{Cluster, until};
+use crate::mounts::{Mount, possible};
+
+fn accessed(path: impl AsRef<Path>) -> SystemTime {
+    fs::symlink_metadata(path).unwrap().accessed().unwrap()
+}
+
+/// True if the last access is later than the last change.
+fn was_read(path: impl AsRef<Path>) -> bool {
+    let about = fs::symlink_metadata(path).unwrap();
+    (about.atime(), about.atime_nsec()) > (about.ctime(), about.ctime_nsec())
+}
+
+async fn until_read(path: &Path) {
+    until("the access time", async || was_read(path).then_some(()).ok_or(format!("{}", path.display())))
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_first_read_after_a_change_sets_the_access_time() {
+    if !possible() {
+        return;
+    }
+    let cluster = Cluster::start(1, 0).await;
+    let (a, b) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);
+    fs::create_dir(a.path("dir")).unwrap();
+    std::os::unix::fs::symlink("file", a.path("link")).unwrap();
+    for name in ["file", "restored", "unnoticed"] {
+        fs::write(a.path(name), "text").unwrap();
+    }
+    let (changed, before) =
+        (fs::metadata(a.path("file")).unwrap().ctime_nsec(), accessed(a.path("restored")));
+    fs::read(a.path("restored")).unwrap();
+    File::open(a.path("restored")).unwrap().set_times(FileTimes::new().set_accessed(before)).unwrap();
+    let quietly = OFlags::NOATIME.bits().cast_signed();
+    let mut unnoticed =
+        OpenOptions::new().read(true).custom_flags(quietly).open(a.path("unnoticed")).unwrap();
+    unnoticed.read_exact(&mut [0]).unwrap();
+    fs::read(a.path("link")).unwrap();
+    assert_eq!(fs::read_dir(a.path("dir")).unwrap().count(), 0);
+    for name in ["file", "link", "dir"] {
+        assert!(was_read(a.path(name)), "{name}");
+    }
+    for name in ["file", "link", "dir"] {
+        until_read(&b.path(name)).await;
+        assert_eq!(accessed(a.path(name)), accessed(b.path(name)), "{name}");
+    }
+    assert_eq!(accessed(b.path("restored")), before);
+    assert!(!was_read(b.path("unnoticed")));
+    assert_eq!(fs::metadata(b.path("file")).unwrap().ctime_nsec(), changed);
+
+    let first = accessed(b.path("file"));
+    fs::read(b.path("file")).unwrap();
+    assert_eq!(accessed(b.path("file")), first);
+    fs::write(b.path("file"), "new").unwrap();
+    assert!(!was_read(a.path("file")));
+    fs::read(a.path("file")).unwrap();
+    until_read(&b.path("file")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn options_turn_access_times_off_and_an_owner_reports_them_too() {
+    if !possible() {
+        return;
+    }
+    let cluster = Cluster::start(1, 0).await;
+    let mut owner = Mount::start(&cluster, "owner", &["-o", "writeback,nodiratime"]).await;
+    fs::create_dir(owner.path("dir")).unwrap();
+    fs::write(owner.path("dir/file"), "text").unwrap();
+    fs::write(owner.path("unread"), "text").unwrap();
+    fs::read(owner.path("dir/file")).unwrap();
+    assert_eq!(fs::read_dir(owner.path("dir")).unwrap().count(), 1);
+    owner.terminate().await;
+    for option in ["noatime", "ro"] {
+        let mount = Mount::start(&cluster, option, &["-o", option]).await;
+        fs::read(mount.path("unread")).unwrap();
+        assert_eq!(
+            ["dir/file", "dir", "unread"].map(|name| was_read(mount.path(name))),
+            [true, false, false]
+        );
+    }
+}
