@@ -25,6 +25,7 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::mount::{UnmountFlags, unmount};
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 
+use super::fs::Atime;
 use super::fuse::mountinfo::{Changes, MountEntry, mounts};
 use super::fuse::{self, Errno, FS_TYPE, MountError};
 use super::options::MountOptions;
@@ -192,6 +193,7 @@ impl Others {
                 match other.join(dir, options).await {
                     Ok(done) => {
                         joined = Some(done);
+                        warnings.extend(other.ignored_atime(options));
                         continue;
                     }
                     Err(reason) => reason,
@@ -225,6 +227,18 @@ impl Other {
             let below = entry.root.strip_prefix("/").unwrap_or(&entry.root);
             let shown = Path::new("/").join(&self.status.root).join(below);
             shown.starts_with(&wanted) || wanted.starts_with(&shown)
+        })
+    }
+
+    /// A warning, if a mount that joins this filesystem asks for fewer access times than it gets.
+    fn ignored_atime(&self, options: &MountOptions) -> Option<String> {
+        let (ours, theirs) = (options.atime.name(), self.status.settings.get("atime")?);
+        let is_asked = options.atime != Atime::All && !options.fuse.read_only;
+        (is_asked && theirs != ours).then(|| {
+            format!(
+                "-o {ours} has no effect: this mount shares its filesystem with {}, which has {theirs}",
+                self.status.dir
+            )
         })
     }
 

@@ -61,7 +61,8 @@ pub(super) fn reserving(view: &dyn View, inode: InodeId) -> Result<Option<(Sessi
 #[must_use]
 pub fn needed_by(update: &Update) -> Touched {
     let only_read = match update {
-        Update::Owner(_) => return Touched::default(),
+        // An access time is not worth a recall: `Accessed` skips owned inodes.
+        Update::Owner(_) | Update::Accessed(_) => return Touched::default(),
         Update::Clone(clone) => Some(clone.from),
         Update::MakeUnnamed(make) => Some(make.parent),
         Update::SetAttrs(set) if update.subject().is_none() => Some(set.inode),

@@ -35,7 +35,7 @@ async fn the_first_read_after_a_change_sets_the_access_time() {
     let (a, b) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);
     fs::create_dir(a.path("dir")).unwrap();
     std::os::unix::fs::symlink("file", a.path("link")).unwrap();
-    for name in ["file", "restored", "unnoticed"] {
+    for name in ["file", "copied", "restored", "unnoticed"] {
         fs::write(a.path(name), "text").unwrap();
     }
     let (changed, before) =
@@ -47,11 +47,12 @@ async fn the_first_read_after_a_change_sets_the_access_time() {
         OpenOptions::new().read(true).custom_flags(quietly).open(a.path("unnoticed")).unwrap();
     unnoticed.read_exact(&mut [0]).unwrap();
     fs::read(a.path("link")).unwrap();
+    fs::copy(a.path("copied"), a.path("copy")).unwrap();
     assert_eq!(fs::read_dir(a.path("dir")).unwrap().count(), 0);
-    for name in ["file", "link", "dir"] {
+    for name in ["file", "copied", "link", "dir"] {
         assert!(was_read(a.path(name)), "{name}");
     }
-    for name in ["file", "link", "dir"] {
+    for name in ["file", "copied", "link", "dir"] {
         until_read(&b.path(name)).await;
         assert_eq!(accessed(a.path(name)), accessed(b.path(name)), "{name}");
     }

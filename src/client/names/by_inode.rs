@@ -140,10 +140,12 @@ impl Client {
     }
 
     /// Sets the access times of at most [`Update::ACCESSED_MAX`] inodes. Reads of the library set none.
+    /// This client gives back those of the inodes that it owns; those of other owners are skipped.
     ///
     /// # Errors
     /// When no server answers, or the cluster works below format level 3.
     pub async fn report_reads(&self, reads: Vec<crate::types::Accessed>) -> Result<(), ClientError> {
+        self.core.owner.release(reads.iter().map(|read| read.inode));
         self.core.update(&self.cred, Update::Accessed(reads)).await.map(drop)
     }
 

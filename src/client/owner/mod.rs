@@ -138,6 +138,13 @@ impl Ownership {
         self.usable().is_some_and(|grant| grant.records.has(inode))
     }
 
+    /// Gives up those of the inodes that are owned.
+    pub(super) fn release(&self, inodes: impl Iterator<Item = InodeId>) {
+        for inode in inodes.filter(|inode| self.has(*inode)) {
+            self.state.write().release(inode);
+        }
+    }
+
     /// True if a kernel may be keeping attributes of an owned inode.
     pub(super) fn is_shown(&self, inode: InodeId) -> bool {
         self.is_on() && self.state.read().grant.as_ref().is_some_and(|grant| grant.is_shown(inode))

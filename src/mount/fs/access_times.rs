@@ -101,7 +101,7 @@ impl AccessTimes {
     /// its old time back rely on this.
     pub(super) async fn forget(&self, inode: InodeId) {
         let noted = self.table.lock().remove(&inode);
-        if noted.is_some() {
+        if noted.is_some_and(|noted| noted.is_sent) {
             drop(self.sending.lock().await);
         }
     }
@@ -183,8 +183,8 @@ impl MountFs {
         accesses.is_refused.store(false, Ordering::Relaxed);
     }
 
-    /// Sends the reads that are not reported yet. Those of owned inodes wait until the mount ends or has given
-    /// them back, because their report would give them back.
+    /// Sends the reads that are not reported yet. Those of owned inodes wait until the mount ends or has
+    /// given them back, because their report would give them back.
     async fn report(&self, is_last: bool) -> Result<(), ClientError> {
         let (accesses, client) = (&self.shared.accesses, &self.shared.client);
         let mut inodes = accesses.unsent();

@@ -154,8 +154,9 @@ impl MountFs {
         let (target, cred) = (to.to_change()?, writer(&to, &caller));
         loop {
             // Includes this mount's unpublished writes; they are published before the clone.
-            let size = from.file.attr().await.map_err(|e| errno(&e))?.size;
-            let part = len.min(size.saturating_sub(from_offset));
+            let source = from.file.attr().await.map_err(|e| errno(&e))?;
+            self.note_read(&source);
+            let part = len.min(source.size.saturating_sub(from_offset));
             if part == 0 {
                 // A length of 0 would make the library copy up to the end.
                 return Ok(Answer::Copied(0));

@@ -9,7 +9,7 @@ use super::super::command::Caller;
 use super::super::txn::Step;
 use crate::types::{Accessed, FsError, Timestamp, Update, UpdateReply};
 
-/// Skips inodes that are gone, or whose access time was set since the read.
+/// Skips inodes that are gone or owned, or whose access time was set since the read.
 pub(crate) fn note(txn: &mut Txn<'_>, caller: &Caller<'_>, reads: &[Accessed]) -> Step<UpdateReply> {
     if reads.len() > Update::ACCESSED_MAX {
         return Err(FsError::Invalid.into());
@@ -18,7 +18,8 @@ pub(crate) fn note(txn: &mut Txn<'_>, caller: &Caller<'_>, reads: &[Accessed]) -
     let latest = Timestamp(caller.at.0.saturating_add(1));
     for Accessed { inode, before, at } in reads {
         let at = latest.min(*at);
-        if at > *before && txn.any_inode(*inode)?.is_some_and(|inode| inode.atime == *before) {
+        let is_due = at > *before && txn.any_inode(*inode)?.is_some_and(|inode| inode.atime == *before);
+        if is_due && super::grant::standing(txn, *inode)?.is_none() {
             txn.with_inode(*inode, |inode| inode.atime = at)?;
         }
     }
@@ -29,7 +30,7 @@ pub(crate) fn note(txn: &mut Txn<'_>, caller: &Caller<'_>, reads: &[Accessed]) -
 mod tests {
     use super::super::fixture::Bench;
     use super::*;
-    use crate::types::{Attr, InodeId};
+    use crate::types::{Attr, InodeId, OwnerUpdate};
 
     #[test]
     fn a_read_moves_the_access_time_forward_and_changes_nothing_else() {
@@ -50,5 +51,20 @@ mod tests {
         let read = Accessed { inode, before: made.atime, at: after(5) };
         let too_many = Update::Accessed(vec![read; Update::ACCESSED_MAX + 1]);
         assert_eq!(bench.update(too_many), Err(FsError::Invalid));
+    }
+
+    /// If the report waited for the owner, a silent owner would hold up the reader's other updates.
+    #[test]
+    fn an_owned_inode_is_skipped_and_the_others_get_their_time() {
+        let mut bench = Bench::new();
+        let inodes = ["owned", "free"].map(|name| bench.make_file(name));
+        let take = OwnerUpdate::Take { grant: 1, inodes: vec![inodes[0]], id_count: 0 };
+        bench.update(Update::Owner(take)).unwrap();
+        let reads = inodes.map(|inode| {
+            let before = bench.attr(inode).atime;
+            Accessed { inode, before, at: Timestamp(before.0 + 1) }
+        });
+        assert_eq!(bench.update(Update::Accessed(reads.into())), Ok(UpdateReply::Done));
+        assert_eq!(inodes.map(|inode| bench.attr(inode).atime), [reads[0].before, reads[1].at]);
     }
 }
