@@ -53,8 +53,8 @@ const UNSETTLED_PAUSE: Duration = Duration::from_millis(500);
 /// after the other, within minutes.
 const UNKNOWN_PAUSE: Duration = Duration::from_secs(10);
 
-/// Most rounds of recalls for one query. Each round may find other files under the same names; without a
-/// bound, the listing of a directory that another client fills would never end.
+/// Maximum number of rounds of recalls for one query. Each round may find other files under the same names;
+/// without a bound, the listing of a directory that another client fills would never end.
 const RECALL_ROUNDS_MAX: usize = 3;
 
 /// Shared state of a client.

@@ -38,18 +38,20 @@ pub struct ClientOptions {
     /// Connections to each metadata server, used in turn. More than one helps only processes with many
     /// callers.
     pub channel_count: usize,
-    /// Most bytes of blocks in flight, in all uploads and downloads of this client. One block is always
-    /// allowed.
+    /// Maximum number of bytes of blocks in flight, in all uploads and downloads of this client. One block is
+    /// always allowed.
     pub memory_max: usize,
-    /// Most dirty bytes of all files together; above this limit they are uploaded at once. (Each file may
-    /// hold up to 64 KiB in addition, because fewer bytes are not worth a block.)
+    /// Maximum number of dirty bytes of all files together; above this limit they are uploaded at once. (Each
+    /// file may hold up to 64 KiB in addition, because fewer bytes are not worth a block.)
     pub dirty_max: usize,
-    /// Most bytes that are read ahead for all sequential readers together. One block is always allowed.
+    /// Maximum number of bytes that are read ahead for all sequential readers together. One block is always
+    /// allowed.
     pub read_ahead_max: usize,
     /// Size in bytes of the cache for blocks that are read more than once; 0 turns it off.
     pub cache_max: usize,
-    /// Most blocks of one stream or file in flight at the same time. With eight, each fsync of a data server
-    /// covers several blocks, and the queue of a disk that writes 100 MB/s stays below half a second.
+    /// Maximum number of blocks of one stream or file in flight at the same time. With eight, each fsync of a
+    /// data server covers several blocks, and the queue of a disk that writes 100 MB/s stays below half a
+    /// second.
     pub blocks_in_flight: usize,
 }
 

@@ -14,8 +14,8 @@ use crate::wire::message::{DataRequest, MetaRequest};
 use crate::wire::needs::{Need, uses_of};
 use crate::wire::rights::{Denial, RightsRequest, attach};
 
-/// Most tokens of files and blocks that are kept: about 30 MB. Beyond that the older half is dropped, except
-/// for the tokens of open files. The next lookup or read fetches a dropped token again.
+/// Maximum number of tokens of files and blocks that are kept: about 30 MB. Beyond that the older half is
+/// dropped, except for the tokens of open files. The next lookup or read fetches a dropped token again.
 const KEPT_MAX: usize = 131_072;
 /// Sessions whose tokens are kept. An open file may still read unpublished blocks of an earlier session.
 const SESSIONS_MAX: usize = 4;

@@ -13,9 +13,10 @@ use std::time::Duration;
 
 use crate::runtime::Instant;
 
-/// Most operations in one entry.
+/// Maximum number of operations in one entry.
 pub(super) const ENTRY_OPS_MAX: usize = 512;
-/// Most entries in flight. Two keep the disk busy while the network works; the others absorb a burst.
+/// Maximum number of entries in flight. Two keep the disk busy while the network works; the others absorb a
+/// burst.
 const IN_FLIGHT_MAX: usize = 4;
 /// An entry waits until the queue holds this fraction of the operations that were recently in flight.
 const COMPANY: (usize, usize) = (7, 8);

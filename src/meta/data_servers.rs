@@ -25,11 +25,11 @@ use crate::wire::message::{BLOCKS_MAX, BlockFate, Grace, Kept, MetaReply, TROUBL
 use crate::wire::upkeep::Home;
 use crate::wire::{Program, RpcError};
 
-/// Most entries of the reclaim queue that one request looks at: some tenths of a second, less than the caller
-/// waits.
+/// Maximum number of entries of the reclaim queue that one request looks at: some tenths of a second, less
+/// than the caller waits.
 const SCANNED_MAX: usize = 64 << 10;
 
-/// Most data servers whose programs are remembered. No cluster is expected to have more.
+/// Maximum number of data servers whose programs are remembered. No cluster is expected to have more.
 const CALLERS_MAX: usize = 4096;
 
 /// Answers the requests of data servers.

@@ -36,9 +36,10 @@ use crate::types::{
 use crate::wire::RpcError;
 use crate::wire::message::{LeaseRequest, MetaReply};
 
-/// Most facts noted at a time, of a few hundred bytes each. Beyond them, answers come without a lease.
+/// Maximum number of facts noted at a time, of a few hundred bytes each. Beyond them, answers come without a
+/// lease.
 const FACTS_MAX: usize = 200_000;
-/// Most attempts to read an answer that keeps changing between two reads.
+/// Maximum number of attempts to read an answer that keeps changing between two reads.
 const READS_MAX: usize = 4;
 
 /// One thing that an answer says.

@@ -16,7 +16,7 @@ use crate::runtime::{self, Instant, Rounds};
 use crate::types::LogIndex;
 use crate::wire::RpcError;
 
-/// Most rounds at the same time.
+/// Maximum number of rounds at the same time.
 const ROUNDS_MAX: usize = 3;
 
 /// Makes reads of this server linearizable.

@@ -23,8 +23,8 @@ use crate::runtime::{self, Instant, Tasks};
 use crate::types::{NodeAddress, RestoreStep, RewriteStep, Timestamp, Update, codec};
 use crate::wire::RpcError;
 
-/// Most operations that wait for a place in an entry: more than all clients of a busy cluster have in flight.
-/// Beyond that the answer is Busy, and clients slow down.
+/// Maximum number of operations that wait for a place in an entry: more than all clients of a busy cluster
+/// have in flight. Beyond that the answer is Busy, and clients slow down.
 const QUEUE_MAX: usize = 8192;
 /// Bytes in one entry at most, roughly: followers must fsync it within a heartbeat or two.
 const ENTRY_BYTES_MAX: usize = 512 << 10;

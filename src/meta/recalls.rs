@@ -37,7 +37,7 @@ use crate::types::{Cred, Epoch, InodeId, Query, Update};
 use crate::wire::RpcError;
 use crate::wire::message::{Holder, MetaReply, RecordsReply, Terms};
 
-/// Most attempts to read records that keep changing between two reads.
+/// Maximum number of attempts to read records that keep changing between two reads.
 const READS_MAX: usize = 4;
 /// Time between two searches for clients that have fallen silent.
 const FORGET_PERIOD: Duration = Duration::from_secs(5);

@@ -334,7 +334,7 @@ async fn refuse_misfits(
     Ok(())
 }
 
-/// Most bytes by which a request grows when a server passes it on.
+/// Maximum number of bytes by which a request grows when a server passes it on.
 const FORWARD_LEN: u32 = 64;
 
 /// Largest meta and payload of a request, by kind, in bytes.

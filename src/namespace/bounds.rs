@@ -20,7 +20,7 @@ use crate::types::{
     ROOT_INODE, Scope, UpdateReply, Use,
 };
 
-/// Most directories that are read for one request: twice as many as fit into a path of Linux.
+/// Maximum number of directories that are read for one request: twice as many as fit into a path of Linux.
 const DEPTH_MAX: usize = 4096;
 
 /// Whether a key may use inodes.

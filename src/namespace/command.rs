@@ -110,7 +110,8 @@ impl Op {
         }
     }
 
-    /// Most extents that one command frees. The bound keeps the time of `apply` to a few milliseconds.
+    /// Maximum number of extents that one command frees. The bound keeps the time of `apply` to a few
+    /// milliseconds.
     pub const FREE_EXTENTS_MAX: usize = 1024;
 }
 

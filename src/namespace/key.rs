@@ -15,7 +15,7 @@ use std::sync::Arc;
 /// A short key: its bytes, then zeros, and its length in the last byte. As numbers, such keys have the order
 /// of their bytes.
 type Short = [[u8; 8]; 3];
-/// Most bytes of a short key.
+/// Maximum length of a short key, in bytes.
 const SHORT_LEN_MAX: usize = 23;
 
 /// The key of a record: any bytes. Cheap to clone.

@@ -30,7 +30,8 @@ use crate::types::{FsError, HeldLock, InodeId, Lock, LockKind, LockOwner, LockRa
 /// reads the whole table. A granted request may split a lock of the same owner in two, so the table can grow
 /// to twice this number.
 pub(super) const LOCKS_MAX: usize = 1024;
-/// Most files on which one session has locks: when the session ends, one command looks at all of them.
+/// Maximum number of files on which one session has locks: when the session ends, one command looks at all of
+/// them.
 pub(super) const FILES_MAX: u64 = 4096;
 /// Owners that the search for a deadlock visits before it gives up.
 const DEADLOCK_STEPS: usize = 64;

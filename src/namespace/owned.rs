@@ -23,7 +23,7 @@ use crate::types::{
     UpdateResult,
 };
 
-/// Most bytes of records that are read for one request of an owner.
+/// Maximum number of bytes of records that are read for one request of an owner.
 const FETCH_LEN_MAX: usize = 4 << 20;
 /// Memory overhead of a record, in addition to its bytes.
 const RECORD_OVERHEAD: usize = 96;

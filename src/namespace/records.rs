@@ -414,7 +414,8 @@ pub(super) struct Slot {
 }
 
 impl Slot {
-    /// Most slots between a name and its home. Among 2^63 slots, chance never fills so many in a row.
+    /// Maximum number of slots between a name and its home. Among 2^63 slots, chance never fills so many in a
+    /// row.
     pub(super) const CHAIN_MAX: u32 = 1 << 16;
 }
 
@@ -532,8 +533,8 @@ pub(super) struct Reclaim {
 pub(super) struct Healthy;
 
 impl Healthy {
-    /// Most groups in the record: 4 KiB of ids. If there are more, evenly spaced ones are kept, which still
-    /// spreads the load.
+    /// Maximum number of groups in the record: 4 KiB of ids. If there are more, evenly spaced ones are kept,
+    /// which still spreads the load.
     pub(super) const MAX: usize = 1024;
 
     /// The record of these groups, in order.

@@ -32,7 +32,8 @@ use crate::types::{
     Timestamp,
 };
 
-/// Most restores that a cluster remembers. A data server that was away during more of them is not taken back.
+/// Maximum number of restores that a cluster remembers. A data server that was away during more of them is
+/// not taken back.
 pub(super) const LIVES_MAX: usize = 16;
 
 /// A restore that has ended.

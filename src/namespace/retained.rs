@@ -18,7 +18,7 @@ use crate::types::{BlockId, BlockRef, RewriteStep, SessionId, Timestamp};
 
 /// Eight days: enough for weekly dumps.
 const RETAINED_MS: u64 = 8 * 24 * 3_600_000;
-/// Most open sessions that a dump notes. Each costs up to 65 scans in `apply`.
+/// Maximum number of open sessions that a dump notes. Each costs up to 65 scans in `apply`.
 const SESSIONS_MAX: usize = 1024;
 
 /// When the last two dumps began, and which blocks existed at the last one. Two dumps are kept because the

@@ -92,8 +92,8 @@ pub struct Cluster {
     _turn: Turn,
 }
 
-/// Most clusters, of different test processes, that run at the same time. Each leaves more than half of two
-/// processors unused.
+/// Maximum number of clusters, of different test processes, that run at the same time. Each leaves more than
+/// half of two processors unused.
 const TURNS: u16 = 2;
 /// The turn that this process has, or had last. Each turn has its own ports, so that no other cluster takes
 /// the ports of a killed server.

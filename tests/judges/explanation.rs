@@ -10,9 +10,9 @@ use std::fmt;
 use super::history::{Call, Op, Path, Shown};
 use super::model::Model;
 
-/// Most placed calls to print, from the last one back.
+/// Maximum number of placed calls to print, from the last one back.
 const PLACED_SHOWN_MAX: usize = 12;
-/// Most names of the state to print.
+/// Maximum number of names of the state to print.
 const NAMES_SHOWN_MAX: usize = 40;
 
 /// The end of the longest order.

@@ -94,7 +94,7 @@ struct Search<'a> {
     failed: HashMap<(u64, u64), Reason>,
     work: u64,
     work_max: u64,
-    /// Most calls that may be placed before the next one.
+    /// Maximum number of calls that may be placed before the next one.
     early_max: usize,
     newest_first: bool,
     /// True if longer sequences were skipped.

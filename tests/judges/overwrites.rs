@@ -17,7 +17,7 @@ use super::records::record;
 /// Shorter pieces may be equal by chance.
 const TELLING_LEN: usize = 8;
 
-/// Most lines of a verdict: more would say nothing new.
+/// Maximum number of lines of a verdict: more would say nothing new.
 const LINES_MAX: usize = 20;
 
 /// Pairs of writes of which the first must come before the second. The value is the read and the range that

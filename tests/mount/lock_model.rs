@@ -18,7 +18,7 @@ use crate::record_lock::{Family, Want, is_free, set};
 
 /// Bytes of a file on which locks are taken: few, so that the locks meet.
 const BYTES: usize = 10;
-/// Most files open at the same time.
+/// Maximum number of files open at the same time.
 const OPEN_MAX: usize = 8;
 
 /// The owner of a lock.

@@ -169,8 +169,8 @@ impl Memory {
         Self { name: name.to_owned(), lived, second: median(1), last: median(3) }
     }
 
-    /// Most memory that the last quarter may use: a quarter more than the second one, and the buffers of one
-    /// more batch of blocks.
+    /// Maximum amount of memory that the last quarter may use: a quarter more than the second one, and the
+    /// buffers of one more batch of blocks.
     pub fn allowed(&self) -> Option<u64> {
         self.second.map(|second| second + second / 4 + (16 << 20))
     }

@@ -51,11 +51,11 @@ const BROKE_ONCE: [u64; 8] = [
 ];
 /// New seeds in a normal test run; `scripts/results` runs thousands before a release.
 const FRESH: u64 = 6;
-/// Most failing seeds of a long run that are reduced.
+/// Maximum number of failing seeds of a long run that are reduced.
 const SHRUNK_MAX: usize = 3;
 /// Time limit of a run, in seconds: a hundred times as long as one takes.
 const RUN_SECS_MAX: &str = "600";
-/// Most runs for the reduction of a failing one.
+/// Maximum number of runs for the reduction of a failing one.
 const SHRINK_RUNS_MAX: usize = 60;
 
 /// Messages of all panics in a run.

@@ -20,7 +20,7 @@ use super::super::connection::Core;
 use super::super::{Client, ClientError};
 use super::budget;
 
-/// Most extents per query: those of 4 GB in full blocks.
+/// Maximum number of extents per query: those of 4 GB in full blocks.
 const PAGE: u32 = 1000;
 /// Pause before another attempt to read a block whose servers did not answer.
 const AGAIN_PAUSE: Duration = Duration::from_millis(200);

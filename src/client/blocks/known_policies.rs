@@ -13,7 +13,7 @@ use crate::types::{Epoch, InodeId, Policy, PolicyOf};
 
 /// A file may be moved while it is written, so its policy is kept only this long.
 const TTL: Duration = Duration::from_secs(5);
-/// Most policies of single inodes.
+/// Maximum number of policies of single inodes.
 const KEPT_MAX: usize = 4096;
 
 #[derive(Default)]

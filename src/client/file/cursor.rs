@@ -25,7 +25,8 @@ use super::{File, SIZE_MAX, Told};
 
 /// The first read after a seek fetches a sector: a data server reads that much anyway.
 const READ_MIN: usize = SECTOR_LEN as usize;
-/// Most bytes of one read or write. The cursor holds them in addition to the client's bounded memory.
+/// Maximum number of bytes of one read or write. The cursor holds them in addition to the client's bounded
+/// memory.
 const PART_MAX: usize = 1 << 20;
 
 /// An open file with a position: `AsyncRead`, `AsyncBufRead`, `AsyncWrite` and `AsyncSeek` of tokio.

@@ -45,7 +45,7 @@ const DISORDER: u64 = 4 << 20;
 const SMALL_MAX: u64 = 128 << 10;
 /// Random reads of up to this many bytes may fetch pages instead of sectors.
 const BY_PAGES_MAX: u64 = 16 << 10;
-/// Most extents per query of a plan.
+/// Maximum number of extents per query of a plan.
 const AHEAD_EXTENTS: u32 = 64;
 /// Largest size of a file.
 const SIZE_MAX: u64 = i64::MAX as u64;

@@ -17,9 +17,9 @@ use super::super::blocks::extents::{Piece, Source};
 use super::super::blocks::upload::BlockIds;
 use super::write_buffer::Dirty;
 
-/// Most extents in one publish: some tens of KiB in the log.
+/// Maximum number of extents in one publish: some tens of KiB in the log.
 pub(super) const PUBLISH_EXTENTS_MAX: usize = 1000;
-/// Most inline bytes in one publish: half of the longest request.
+/// Maximum number of inline bytes in one publish: half of the longest request.
 const PUBLISH_LEN_MAX: usize = 512 << 10;
 
 /// Bytes that are being uploaded, or are durable but not published yet.

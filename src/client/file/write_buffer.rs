@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
 
-/// Most parts in one block, and most runs in the buffer: each part becomes an extent, and one publish carries
-/// at most 1,000.
+/// Maximum number of parts in one block, and of runs in the buffer: each part becomes an extent, and one
+/// publish carries at most 1,000.
 pub(super) const PARTS_MAX: usize = 1000;
 
 /// The runs, by their first byte.

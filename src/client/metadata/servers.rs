@@ -21,7 +21,7 @@ use crate::wire::{Class, Hello, Role, RpcError};
 use super::super::options::{ClientOptions, Spread};
 use super::super::tokens::Tokens;
 
-/// Most requests for the end of its log that are in flight to one server.
+/// Maximum number of requests for the end of its log that are in flight to one server.
 const ACCEPTED_ROUNDS_MAX: usize = 2;
 /// Longest wait for the end of a log, which the server has in memory. A live server answers within this time
 /// even when it is busy, and a reader hardly notices this wait for a silent server.

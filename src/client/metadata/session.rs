@@ -22,10 +22,10 @@ use crate::types::{BlockId, InodeId, RequestId, SessionId};
 
 use super::lockers::Lockers;
 
-/// Most updates in flight, including dropped ones that are being settled.
+/// Maximum number of updates in flight, including dropped ones that are being settled.
 pub(super) const IN_FLIGHT_MAX: usize = 1024;
-/// Most ids from the lowest unanswered one to the newest. The namespace remembers 4096 replies of a session;
-/// the rest is room for requests on their way.
+/// Maximum number of ids from the lowest unanswered one to the newest. The namespace remembers 4096 replies
+/// of a session; the rest is room for requests on their way.
 const WINDOW_MAX: u64 = 4096 - IN_FLIGHT_MAX as u64;
 
 /// Which requests were answered.

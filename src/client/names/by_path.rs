@@ -18,10 +18,10 @@ use crate::types::{
 use super::super::error::At;
 use super::super::{Client, ClientError};
 
-/// Most symlinks that are followed in one path, as in Linux.
+/// Maximum number of symlinks that are followed in one path, as in Linux.
 pub const SYMLINKS_MAX: u32 = 40;
-/// Most steps left to go while a path is resolved, including those from symlinks. Limits loops of symlinks
-/// with long targets.
+/// Maximum number of steps left to go while a path is resolved, including those from symlinks. Limits loops
+/// of symlinks with long targets.
 const STEPS_MAX: usize = 64 << 10;
 
 /// Where a path leads.

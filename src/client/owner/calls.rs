@@ -28,8 +28,8 @@ use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::needs::Need;
 use crate::wire::owners::{OwnerReply, OwnerRequest};
 
-/// Most rounds of recalls for the entries of a listing. Without a bound, a listing would never end while
-/// other clients create and take new directories in it.
+/// Maximum number of rounds of recalls for the entries of a listing. Without a bound, a listing would never
+/// end while other clients create and take new directories in it.
 const LISTING_ROUNDS_MAX: usize = 3;
 
 impl Client {
@@ -120,7 +120,8 @@ impl Core {
         Some(result)
     }
 
-    /// Most bytes of a file that may wait in the log. They must fit into a block, and into a request.
+    /// Maximum number of bytes of a file that may wait in the log. They must fit into a block, and into a
+    /// request.
     fn packed_max(&self, state: &State) -> usize {
         let may_pack = state.log.has_room_to_pack() && state.habits.may_pack(runtime::now());
         if may_pack { BATCH_LEN_MAX.min(self.map().layout.block_len as usize) } else { 0 }

@@ -23,7 +23,7 @@ const AVOIDED: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_secs(1);
 /// Nothing is packed for this long after a block could not be stored, so that each close reports its error.
 const UNPACKED: Duration = Duration::from_secs(30);
-/// Most inodes in each table.
+/// Maximum number of inodes in each table.
 const INODES_MAX: usize = 16_384;
 
 #[derive(Clone, Copy, Debug, Default)]

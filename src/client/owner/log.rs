@@ -13,12 +13,12 @@ use crate::types::{InodeId, Logged, OwnerUpdate};
 pub(super) const GATHER: Duration = Duration::from_millis(100);
 /// Further changes wait while a step is older than this. So a crash loses at most this much work.
 const AGE_MAX: Duration = Duration::from_secs(1);
-/// Most bytes of steps in a batch: half of the longest request.
+/// Maximum number of bytes of steps in a batch: half of the longest request.
 pub(super) const BATCH_LEN_MAX: usize = 512 << 10;
 /// Further changes wait while the log has more bytes than this. Servers commit that much well within a
 /// second.
 const LEN_MAX: usize = 8 * BATCH_LEN_MAX;
-/// Most bytes by which an extent grows when the stored block replaces its stand-in.
+/// Maximum number of bytes by which an extent grows when the stored block replaces its stand-in.
 const STAND_IN_GROWTH: usize = 32;
 /// With more bytes of files in the log, each file uploads its own block.
 const PACKED_LEN_MAX: usize = 16 << 20;
@@ -36,7 +36,7 @@ pub(super) struct Entry {
 }
 
 impl Entry {
-    /// Most bytes that the step takes in a batch with a block.
+    /// Maximum number of bytes that the step takes in a batch with a block.
     fn weight(&self) -> usize {
         self.step.weight() + self.packed.len() * STAND_IN_GROWTH
     }

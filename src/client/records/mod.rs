@@ -33,11 +33,11 @@ pub(super) use self::ask::watch;
 use self::own_updates::{OwnUpdates, Touching};
 use self::shown::Shown;
 
-/// Most bytes of memory for records. Beyond that, all records are forgotten, and those in use are fetched
+/// Maximum memory for records, in bytes. Beyond that, all records are forgotten, and those in use are fetched
 /// again.
 const LEN_MAX: usize = 64 << 20;
-/// Most inodes whose last change is remembered, to judge replies that are still in flight. Beyond that, all
-/// inodes count as changed.
+/// Maximum number of inodes whose last change is remembered, to judge replies that are still in flight.
+/// Beyond that, all inodes count as changed.
 const CHANGES_MAX: usize = 16_384;
 /// After it has unlinked, renamed or taken this many inodes, the client forgets its records and draws a new
 /// client id. This bounds the leader's table: no update recalls the lease on a removed inode, so the leader

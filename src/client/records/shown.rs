@@ -20,7 +20,8 @@ pub(in crate::client) const KEPT: Duration = Duration::from_millis(25);
 /// After other clients have changed something in a directory, the kernel must not cache anything of it for
 /// this long.
 const QUIET: Duration = Duration::from_secs(5);
-/// Most inodes remembered. Beyond that, the kernel must not cache new answers until some inodes have expired.
+/// Maximum number of inodes remembered. Beyond that, the kernel must not cache new answers until some inodes
+/// have expired.
 const INODES_MAX: usize = 1 << 16;
 
 /// What a kernel may be keeping.

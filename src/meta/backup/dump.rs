@@ -20,7 +20,7 @@ use crate::types::{DUMP_BLOCK_LEN_MAX, DumpStamp};
 use crate::wire::RpcError;
 use crate::wire::dump::{DUMP_IDLE_SECS, DumpReply, DumpRequest};
 
-/// Most copies at the same time: each takes the disk space of a snapshot.
+/// Maximum number of copies at the same time: each takes the disk space of a snapshot.
 const DUMPS_MAX: usize = 2;
 /// Time between two searches for copies that nobody reads.
 const LOOK: Duration = Duration::from_secs(5);

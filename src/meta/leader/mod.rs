@@ -29,8 +29,8 @@ use orphans::OrphanTable;
 use reclaim::ReclaimTable;
 use sessions::SessionTable;
 
-/// Most orphans, and most blocks of the reclaim queue, that one tick looks at. This keeps a tick within a few
-/// milliseconds; the next tick continues where this one ended.
+/// Maximum number of orphans, and of blocks of the reclaim queue, that one tick looks at. This keeps a tick
+/// within a few milliseconds; the next tick continues where this one ended.
 const PAGE: usize = 1024;
 
 /// The keys of `table` above `after` and up to `end` that are missing from `page`, because their records no

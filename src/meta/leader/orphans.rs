@@ -13,9 +13,10 @@ use super::gone_since;
 use crate::namespace::OrphanInfo;
 use crate::types::{InodeId, SessionId};
 
-/// Most orphans that the answer to one keep-alive asks about. The session sends its next keep-alive at once.
+/// Maximum number of orphans that the answer to one keep-alive asks about. The session sends its next
+/// keep-alive at once.
 const QUESTIONS_MAX: usize = 1024;
-/// Most orphans that one command frees. A small file is freed whole, a large one in steps.
+/// Maximum number of orphans that one command frees. A small file is freed whole, a large one in steps.
 const FREED_MAX: usize = 256;
 
 /// What the leader waits for before it frees an orphan.

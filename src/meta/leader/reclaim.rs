@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::gone_since;
 use crate::types::{BlockId, ClusterMap, NodeId, NodeState, Unreferenced};
 
-/// Most blocks remembered. A block that does not fit is reported again after a later page.
+/// Maximum number of blocks remembered. A block that does not fit is reported again after a later page.
 const BLOCKS_MAX: usize = 64 << 10;
 
 #[derive(Default)]

@@ -8,7 +8,7 @@ use crate::namespace::SessionInfo;
 use crate::runtime::Instant;
 use crate::types::SessionId;
 
-/// Most sessions that one command ends: thousands of remembered replies may go with each.
+/// Maximum number of sessions that one command ends: thousands of remembered replies may go with each.
 const EXPIRED_MAX: usize = 16;
 
 pub(super) struct SessionTable {

@@ -16,7 +16,8 @@ use crate::wire::Hello;
 use super::super::StoreError;
 use super::log::LogOptions;
 
-/// Most bytes of an encoded entry, and so of what one `propose` carries. A frame has room for more.
+/// Maximum length in bytes of an encoded entry, and so of what one `propose` carries. A frame has room for
+/// more.
 pub const ENTRY_LEN_MAX: usize = 4 << 20;
 
 /// Timing of consensus. Eight heartbeats fit into a leader's lease, so one lost packet or one slow

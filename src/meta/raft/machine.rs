@@ -24,12 +24,12 @@ use super::types::{
 use crate::runtime;
 use crate::types::LogIndex;
 
-/// Most entries applied in one call: the proposer of the first one waits for the last one.
+/// Maximum number of entries applied in one call: the proposer of the first one waits for the last one.
 const BATCH_MAX: usize = 512;
 /// Pause before a snapshot that found no room is begun again. Another server on the same
 /// disk may be building its own.
 const FULL_PAUSE: Duration = Duration::from_secs(2);
-/// Most bytes of commands applied in one call.
+/// Maximum number of bytes of commands applied in one call.
 const BATCH_LEN_MAX: usize = 4 << 20;
 
 pub(super) type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotFileRef>;

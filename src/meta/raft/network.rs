@@ -37,8 +37,8 @@ use crate::runtime::disk::Disk;
 use crate::types::{ClusterId, NodeAddress, NodeId};
 use crate::wire::{Class, Hello, RpcError};
 
-/// Most appends on their way to one peer. They hold 16 MiB, which is more than a
-/// cluster's network has in flight.
+/// Maximum number of appends on their way to one peer. They hold 16 MiB, which is more than a cluster's
+/// network has in flight.
 const PIPELINE_MAX: usize = 16;
 
 /// Longest pause between two attempts to connect to a peer, except for snapshots. It is short because the

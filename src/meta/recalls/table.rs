@@ -19,10 +19,11 @@ use crate::runtime::Instant;
 use crate::types::{InodeId, Name};
 use crate::wire::message::{self, Recall};
 
-/// Most leases of all clients together, of about 100 bytes each. Beyond them, answers come without a lease.
+/// Maximum number of leases of all clients together, of about 100 bytes each. Beyond them, answers come
+/// without a lease.
 const LEASES_MAX: usize = 1_000_000;
-/// Most recalls that a client may leave unconfirmed. A client with more is forgotten once its leases have
-/// ended.
+/// Maximum number of recalls that a client may leave unconfirmed. A client with more is forgotten once its
+/// leases have ended.
 const RECALLS_MAX: usize = 4096;
 /// For this long after a recall, nobody gets a lease on the inode. Otherwise clients that change a file or
 /// directory in turns would wait for a recall with every update.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::runtime::Instant;
 use crate::types::InodeId;
 
-/// Most changed files that are remembered: about 10 MiB.
+/// Maximum number of changed files that are remembered: about 10 MiB.
 const CHANGED_MAX: usize = 200_000;
 /// A file that keeps changing is due after this many delays, counted from its first change.
 const RESTLESS: u32 = 10;

@@ -19,13 +19,13 @@ use crate::wire::RpcError;
 /// After reading for this long, the finder pauses [`PAUSE_FACTOR`] times as long.
 const SLICE: Duration = Duration::from_millis(2);
 const PAUSE_FACTOR: u32 = 4;
-/// Most files, and most ranges of shared blocks, that wait for a rewrite: about 10 MiB each.
+/// Maximum number of files, and of ranges of shared blocks, that wait for a rewrite: about 10 MiB each.
 const QUEUED_MAX: usize = 100_000;
-/// Most references to shared blocks that a crawl keeps: about 100 MiB.
+/// Maximum number of references to shared blocks that a crawl keeps: about 100 MiB.
 const SHARED_MAX: usize = 250_000;
-/// Most blocks of a batch, so that a large file does not hold up the others.
+/// Maximum number of blocks of a batch, so that a large file does not hold up the others.
 const BATCH_BLOCKS: usize = 256;
-/// Most ranges of a batch: they may hold 64 MiB of inline bytes.
+/// Maximum number of ranges of a batch: they may hold 64 MiB of inline bytes.
 const BATCH_PARTS: usize = 16_384;
 /// Pages of a crawl between two batches.
 const CRAWL_PAGES: usize = 64;

@@ -17,8 +17,8 @@ use xxhash_rust::xxh3::xxh3_128;
 
 /// Keys that the first layer is made for, unless more are expected. The layer takes 2 MiB.
 const FIRST_KEYS: u64 = 1 << 20;
-/// Most layers. Each one after the first makes the filter three times as large, so the last is made for more
-/// keys than there can be.
+/// Maximum number of layers. Each one after the first makes the filter three times as large, so the last is
+/// made for more keys than there can be.
 const LAYERS_MAX: usize = 24;
 /// Words of a block, which is one line of the processor's cache.
 const BLOCK_WORDS: usize = 8;

@@ -23,17 +23,18 @@ use super::record::{Merged, Stamp};
 use crate::namespace::{ChangeSet, Key};
 use crate::runtime::{self, Instant};
 
-/// Most records in one batch, unless a single set has more. Such a batch takes sled's lock, and a processor,
-/// for about 5 ms. Smaller batches write more in total: many records, such as remembered replies, come and go
-/// within a few thousand creates, so batches of a few hundred records write twice as much as batches of a
-/// thousand.
+/// Maximum number of records in one batch, unless a single set has more. Such a batch takes sled's lock, and
+/// a processor, for about 5 ms. Smaller batches write more in total: many records, such as remembered
+/// replies, come and go within a few thousand creates, so batches of a few hundred records write twice as
+/// much as batches of a thousand.
 const BATCH_RECORDS: usize = 1024;
-/// Most records in one batch when the writer must hurry, because throughput then matters more than latency.
+/// Maximum number of records in one batch when the writer must hurry, because throughput then matters more
+/// than latency.
 const BATCH_RECORDS_HURRY: usize = 2048;
-/// Most keys that a batch touches, including those that come and go within it. Limits memory, and the
-/// time of merging.
+/// Maximum number of keys that a batch touches, including those that come and go within it. Limits memory,
+/// and the time of merging.
 const BATCH_KEYS: usize = 8192;
-/// Most change sets merged into one batch. Limits the time of merging when all of them change
+/// Maximum number of change sets merged into one batch. Limits the time of merging when all of them change
 /// the same records.
 const BATCH_SETS: usize = 1024;
 /// A set waits this long before it goes to sled. Records that change again meanwhile (attributes of a busy

@@ -6,7 +6,7 @@ use crate::types::{
     Cred, FileKind, Found, FsError, FsResult, InodeId, Name, NameError, Query, QueryReply, ROOT_INODE,
 };
 
-/// Most symlinks on a path (`SYMLOOP_MAX` of Linux).
+/// Maximum number of symlinks on a path (`SYMLOOP_MAX` of Linux).
 const SYMLINKS_MAX: usize = 40;
 
 /// The inode at the end of `path`. A symlink is followed unless it is the last name.

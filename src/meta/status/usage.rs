@@ -14,7 +14,7 @@ use crate::wire::status::{LackingFile, Share, Usage, percent_encode};
 
 /// Entries or extents that are read under one lock.
 const PAGE_LEN: u32 = 128;
-/// Most bytes, roughly, that a walk keeps of paths, names and ids.
+/// Approximate maximum number of bytes that a walk keeps of paths, names and ids.
 const MEMORY_MAX: usize = 64 << 20;
 /// Bytes that one item in a table takes, without its text.
 const ITEM_LEN: usize = 96;

@@ -40,7 +40,7 @@ const PAGE: usize = 1024;
 /// A census stays valid for this multiple of the time that it took, and at least for [`CENSUS_TTL_MIN`].
 const CENSUS_REST: u32 = 50;
 const CENSUS_TTL_MIN: Duration = Duration::from_secs(1);
-/// Most groups in one command: some ten KiB.
+/// Maximum number of groups in one command: some ten KiB.
 const GROUPS_MAX: usize = 1024;
 
 /// The sizes of all groups.

@@ -17,7 +17,7 @@ use crate::client::{Client, ClientError};
 use crate::runtime::{self, Task};
 use crate::types::{Access, Cookie, FileKind, InodeId, Name};
 
-/// Most entries fetched at a time: about 150 KiB with their attributes.
+/// Maximum number of entries fetched at a time: about 150 KiB with their attributes.
 const PAGE: u32 = 1000;
 /// The next page is fetched when only this many entries are left.
 const LEFT: usize = 500;

@@ -131,7 +131,7 @@ pub(super) struct OpenInodes {
     untold: Mutex<BTreeMap<InodeId, Untold>>,
 }
 
-/// Most closed files whose losses are remembered: more than any program will check.
+/// Maximum number of closed files whose losses are remembered: more than any program will check.
 const UNTOLD_MAX: usize = 4096;
 
 impl OpenInodes {

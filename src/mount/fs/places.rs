@@ -28,8 +28,8 @@ const GROUP_FIRST: u64 = 3;
 const NOTED_FIRST: u64 = 5 << 28;
 /// How many numbers there are for noted cookies, up to the largest that a 32-bit program can keep.
 const NOTED_COUNT: u64 = i32::MAX as u64 + 1 - NOTED_FIRST;
-/// Most noted cookies in memory, 2 MiB: enough for a directory of 20 million names. In a larger one, a reader
-/// cannot go back to the places that were noted first.
+/// Maximum number of noted cookies in memory, 2 MiB: enough for a directory of 20 million names. In a larger
+/// one, a reader cannot go back to the places that were noted first.
 const KEPT_MAX: usize = 1 << 18;
 
 const _: () = assert!(NOTED_FIRST > GROUP_FIRST + (1 << (63 - REST_BITS)));

@@ -13,8 +13,8 @@ use crate::runtime::{self, StopSignal};
 
 /// Longest pause between two checks.
 const LOOK_PERIOD: Duration = Duration::from_secs(1);
-/// Most files flushed at a time. While data servers are away, a flush takes as long as a call may; the other
-/// files do not wait for it.
+/// Maximum number of files flushed at a time. While data servers are away, a flush takes as long as a call
+/// may; the other files do not wait for it.
 const AT_A_TIME: usize = 64;
 
 impl MountFs {

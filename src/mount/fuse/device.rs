@@ -24,7 +24,7 @@ use super::serve::{Server, Sink};
 /// is too short for its headers; two names and an access list fit as well.
 const HEADERS_LEN: usize = 16 << 10;
 
-/// Most pieces in one `writev(2)` on Linux (`UIO_MAXIOV`).
+/// Maximum number of pieces in one `writev(2)` on Linux (`UIO_MAXIOV`).
 const PIECES_MAX: usize = 1024;
 
 /// An open `/dev/fuse`. Clones share the descriptor.

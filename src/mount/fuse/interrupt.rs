@@ -11,9 +11,9 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// Most interrupted requests that are remembered: more than are ever in flight. Each takes 8 bytes and is
-/// removed when the request is answered. If the interrupt arrives after the answer, the number stays until
-/// newer ones replace it.
+/// Maximum number of interrupted requests that are remembered: more than are ever in flight. Each takes 8
+/// bytes and is removed when the request is answered. If the interrupt arrives after the answer, the number
+/// stays until newer ones replace it.
 const EARLY_MAX: usize = 16 << 10;
 
 /// Tells a handler whether the caller of its request has received a signal.

@@ -14,8 +14,9 @@ use tokio::sync::oneshot;
 
 use super::error::Errno;
 
-/// Most notifications in the queue. The queue fills up if cached data becomes outdated faster than the kernel
-/// drops it. [`Notifier::send`] reports that; the caller then waits, or relies on times to live.
+/// Maximum number of notifications in the queue. The queue fills up if cached data becomes outdated faster
+/// than the kernel drops it. [`Notifier::send`] reports that; the caller then waits, or relies on times to
+/// live.
 pub const QUEUE_MAX: usize = 64 << 10;
 
 /// What the kernel should drop.

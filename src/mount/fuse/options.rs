@@ -68,8 +68,8 @@ pub struct Options {
     pub sync: bool,
     /// Longest read and write in bytes. Default: 1 MiB, the kernel's limit unless it is configured otherwise.
     pub io_len_max: u32,
-    /// Most background requests (read-ahead, write-back) in flight. Default: 64, enough for 64 MiB of
-    /// read-ahead.
+    /// Maximum number of background requests (read-ahead, write-back) in flight. Default: 64, enough for 64
+    /// MiB of read-ahead.
     pub background_max: u16,
     /// How far the kernel reads ahead in a file that is read sequentially, in KiB. Default: 4096; with the
     /// kernel's own default of 128, only one data server would work at a time. Only root can set it.
@@ -82,7 +82,8 @@ pub struct Options {
     /// Entries in the ring of each processor; each request in flight needs one. Default: 1024. Requests that
     /// wait for locks can take all but [`Options::RING_RESERVE`].
     pub ring_depth: u16,
-    /// Most memory in bytes that the payloads of all rings keep while they are not in use. Default: 64 MiB.
+    /// Maximum memory, in bytes, that the payloads of all rings keep while they are not in use. Default: 64
+    /// MiB.
     pub ring_memory_max: usize,
 }
 
@@ -129,7 +130,7 @@ pub struct Negotiated {
     pub minor: u32,
     /// Longest read and write in bytes.
     pub io_len_max: u32,
-    /// Most background requests in flight.
+    /// Maximum number of background requests in flight.
     pub background_max: u16,
     /// The capabilities in use, as bits of `fuse.h`.
     pub capabilities: u64,

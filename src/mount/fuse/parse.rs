@@ -266,7 +266,8 @@ fn op(header: &abi::InHeader, body: &mut Body, limits: Limits) -> Result<(Op, Ex
 /// The longest target of a symlink: the kernel's buffer is one memory page.
 const LINK_LEN_MAX: u32 = 4096;
 
-/// The most bytes that the answer to the short form can report, rounded to a multiple of every block size.
+/// Maximum number of bytes that the answer to the short form can report, rounded to a multiple of every block
+/// size.
 const COPY_SHORT_MAX: u64 = 1 << 31;
 
 fn within(len: u32, max: u32) -> Result<u32, Errno> {

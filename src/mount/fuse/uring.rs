@@ -105,7 +105,7 @@ struct Prepared {
 /// The rings for a new mount.
 pub struct Rings {
     queues: Vec<Prepared>,
-    /// Most bytes that the payloads of one queue keep while they are not in use.
+    /// Maximum number of bytes that the payloads of one queue keep while they are not in use.
     idle_len_max: usize,
 }
 

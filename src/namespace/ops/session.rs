@@ -22,14 +22,14 @@ use super::super::view::{corrupt, scan};
 use super::super::{Reply, Txn, View, ViewError, keys};
 use crate::types::{FsError, OpenSession, RequestId, SessionId, Timestamp, UpdateReply};
 
-/// Most replies remembered for a session: a client with more unanswered requests must wait.
+/// Maximum number of replies remembered for a session: a client with more unanswered requests must wait.
 const REPLIES_MAX: u64 = 4096;
 /// Replies are pruned in batches of this size, so that the session's record is written only once in 16
 /// commands. The sooner replies are pruned, the fewer of them reach the database.
 const PRUNE_BATCH: u64 = 16;
 /// Up to this many ids are deleted one by one, which is cheaper than a scan for the ids that have a reply.
 const PRUNE_SINGLY_MAX: u64 = 4 * PRUNE_BATCH;
-/// Most replies that a session can have: the unanswered ones, and those that are not pruned yet.
+/// Maximum number of replies that a session can have: the unanswered ones, and those that are not pruned yet.
 pub(crate) const KEPT_MAX: u64 = REPLIES_MAX + PRUNE_BATCH;
 /// Shortest ttl, in milliseconds. Keep-alives at a quarter of this interval are no burden, even from
 /// thousands of sessions.

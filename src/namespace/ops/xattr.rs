@@ -20,8 +20,8 @@ use crate::types::{
     XATTR_VALUE_LEN_MAX, XattrMode,
 };
 
-/// Most attributes of one inode, not counting its access list. Even with names of 255 bytes, the list of
-/// names fits into the 64 KiB that `listxattr(2)` can return.
+/// Maximum number of attributes of one inode, not counting its access list. Even with names of 255 bytes, the
+/// list of names fits into the 64 KiB that `listxattr(2)` can return.
 pub(crate) const XATTR_COUNT_MAX: u16 = 255;
 
 /// The attribute with the capabilities that a program has whichever user runs it (`setcap(8)`).

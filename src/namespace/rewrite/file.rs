@@ -19,8 +19,8 @@ use crate::types::{BlockId, ExtentSource, InodeId, Timestamp};
 
 /// Extents that are counted in one call.
 const PAGE: usize = 256;
-/// Most extents of a window: twice as many as writes of 4 KiB can make. A window with more is judged in
-/// parts.
+/// Maximum number of extents of a window: twice as many as writes of 4 KiB can make. A window with more is
+/// judged in parts.
 const WINDOW_EXTENTS_MAX: usize = 2048;
 
 /// The file's use of a block that has several references.

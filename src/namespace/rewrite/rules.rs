@@ -9,7 +9,8 @@ use crate::types::{BlockRef, Erasure, Extent, ExtentSource, Layout, Policy, Stor
 
 /// Folding must save at least this many extents.
 const SAVED_MIN: u64 = 8;
-/// Most bytes that folding copies for each saved extent. Longer extents are read nearly as fast as blocks.
+/// Maximum number of bytes that folding copies for each saved extent. Longer extents are read nearly as fast
+/// as blocks.
 const COPIED_PER_SAVED_MAX: u64 = 128 << 10;
 /// A window with at least this many inline bytes moves them into a block, even if holes lie between them.
 const INLINE_MIN: u64 = 64 << 10;

@@ -12,7 +12,7 @@ use crate::types::{Cookie, FileKind, INLINE_LEN_MAX, InodeId, RewriteStep};
 
 /// Records that are read in one call.
 const PAGE: usize = RewriteStep::ITEMS_MAX;
-/// Most ids in [`Changed`]: a few MiB.
+/// Maximum number of ids in [`Changed`]: a few MiB.
 const CHANGED_MAX: usize = 100_000;
 
 /// A directory, and a position in it.

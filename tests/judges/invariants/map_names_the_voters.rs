@@ -6,7 +6,7 @@ use std::time::Duration;
 use pohmelfs::client::Client;
 use pohmelfs::types::{NodeAddress, NodeId};
 
-/// Most looks, until the leader must have updated the map.
+/// Maximum number of looks; by the last one, the leader must have updated the map.
 const LOOKS_MAX: usize = 50;
 const BETWEEN_LOOKS: Duration = Duration::from_millis(200);
 

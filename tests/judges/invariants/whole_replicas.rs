@@ -9,12 +9,13 @@ use pohmelfs::types::{BlockRef, NodeId};
 use pohmelfs::wire::message::{DataReply, DataRequest, MetaReply, MetaRequest, ReplicaState};
 
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Most blocks in one request.
+/// Maximum number of blocks in one request.
 const PAGE: u32 = 256;
 /// Least number of replicas that were durable before the extent was committed (`durable_min`).
 const DURABLE_MIN: usize = 2;
 
-/// Most looks: the first one finds damage, and then the data servers repair it from the other replicas.
+/// Maximum number of looks: the first one finds damage, and then the data servers repair it from the other
+/// replicas.
 const LOOKS_MAX: usize = 5;
 const BETWEEN_LOOKS: Duration = Duration::from_secs(6);
 

@@ -36,8 +36,8 @@ use writer::{Before, Place};
 pub(super) use read::ReadError;
 pub(super) use record::{EntryId, EntryKind, HardState, INDEX_MAX, Standing, StoredEntry, StoredVote};
 
-/// Most bytes of entries that one read returns; a longer first entry is returned alone. Also the length of an
-/// append message: at 1 Gbit/s it takes 8 ms, well below a heartbeat interval.
+/// Maximum number of bytes of entries that one read returns; a longer first entry is returned alone. Also the
+/// length of an append message: at 1 Gbit/s it takes 8 ms, well below a heartbeat interval.
 pub(super) const READ_LEN_MAX: usize = 1 << 20;
 /// Bytes that may wait for the disk before callers that append must wait.
 const QUEUED_LEN_MAX: usize = 64 << 20;
