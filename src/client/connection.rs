@@ -76,7 +76,7 @@ pub(super) struct Core {
     pub(super) records: Arc<KeptRecords>,
     pub(super) claims: Arc<Claims>,
     pub(super) owner: Ownership,
-    /// Bytes that programs wrote and that are not on their way to data servers, of all files.
+    /// Total over all files of the bytes that programs wrote and that are not on their way to data servers.
     dirty: AtomicUsize,
     /// Bytes of blocks that could not be stored, of all files.
     pub(super) failed: FailedLen,
@@ -114,7 +114,7 @@ impl Watch for Plain<'_> {
 }
 
 impl Core {
-    /// A core without session and map.
+    /// Makes a core that has no session and no map yet.
     pub(super) fn new(
         servers: MetaServers,
         options: ClientOptions,
@@ -173,7 +173,7 @@ impl Core {
         }
     }
 
-    /// Counts a file's change from `before` to `now` dirty bytes.
+    /// Updates the total when the dirty bytes of one file change from `before` to `now`.
     pub(super) fn count_dirty(&self, before: usize, now: usize) {
         if now >= before {
             self.dirty.fetch_add(now - before, Ordering::Relaxed);
@@ -192,7 +192,7 @@ impl Core {
         self.dirty_len() > self.options.dirty_max
     }
 
-    /// From now on, new calls fail.
+    /// Marks the client as closed, so that new calls fail.
     pub(super) fn set_closed(&self) {
         self.closed.store(true, Ordering::Relaxed);
     }
@@ -268,7 +268,8 @@ impl Core {
         deadline: Instant,
     ) -> Result<(QueryReply, Option<LogIndex>), ClientError> {
         let mut answer = self.query_past_owners(cred, &query, since, false, deadline).await?;
-        // One recall is enough for a file: writes under a later claim began after this query.
+        // Recall each file only once. If the file is claimed again, the writes under the new claim began
+        // after this query, so the answer need not show them.
         let mut recalled = BTreeSet::new();
         for _ in 0..RECALL_ROUNDS_MAX {
             let is_own = |session| self.live_session().is_some_and(|own| own.id() == session);
@@ -526,7 +527,8 @@ impl Core {
         self.session.read().as_ref().filter(|s| !s.is_gone()).cloned()
     }
 
-    /// True if files are open but there is no session in which the cluster could ask about them.
+    /// True if files are open but the client has no session. The cluster needs a session to ask the client
+    /// about its open files.
     pub(in crate::client) fn lacks_session(&self) -> bool {
         self.session.read().as_ref().is_some_and(|last| last.is_gone() && last.is_holding())
     }
@@ -600,7 +602,7 @@ impl Core {
     }
 }
 
-/// The first 128 bytes at most, cut between characters.
+/// Shortens `text` to at most 128 bytes, without cutting a character.
 fn label(text: &str) -> String {
     let mut end = text.len().min(128);
     while !text.is_char_boundary(end) {

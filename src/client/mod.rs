@@ -97,7 +97,8 @@ impl fmt::Debug for Client {
 
 impl Client {
     /// Connects to any of the metadata servers at `addresses`, opens a session and fetches the cluster map.
-    /// Shows the key whose file the variable `POHMELFS_KEY` names, if any. Must be called inside a runtime.
+    /// If the environment variable `POHMELFS_KEY` names a key file, the client authenticates with that key.
+    /// Must be called inside a runtime.
     ///
     /// # Errors
     /// When no server answers within `options.connect_timeout`; when the key is unusable, missing or refused.
@@ -140,8 +141,8 @@ impl Client {
         Self { cred: Arc::new(cred), ..self.clone() }
     }
 
-    /// The same client with a umask. New files and directories lack these permission bits, unless a default
-    /// access control list of their directory decides.
+    /// The same client with a umask. New files and directories lack these permission bits, unless their
+    /// directory has a default access control list.
     #[must_use]
     pub fn with_umask(&self, umask: u32) -> Self {
         Self { umask, ..self.clone() }
@@ -226,7 +227,8 @@ impl Client {
     pub async fn request(&self, request: &MetaRequest, timeout: Duration) -> Result<MetaReply, ClientError> {
         let deadline = runtime::now() + timeout;
         match (self.core.request(request, Patience::Whole, deadline).await?, request) {
-            // Another client must publish first. The caller expects `Answered` to every query.
+            // Another client must publish its changes first. The caller expects `Answered` to every query, so
+            // repeat the query here with the recalls.
             (
                 MetaReply::Claimed { .. } | MetaReply::Owner(_),
                 MetaRequest::Query { cred, query, epoch, .. },
@@ -264,7 +266,7 @@ impl Client {
         Ok(reply)
     }
 
-    /// Ends the session and all clones. Data that files have not flushed is lost.
+    /// Ends the session and closes all clones of this client. Data that files have not flushed is lost.
     pub async fn close(self) {
         self.core.end_write_back().await;
         self.core.set_closed();

@@ -23,8 +23,8 @@ use super::metadata::session::Session;
 use super::metadata::ticket::Ticket;
 use super::{claims, records, rights};
 
-/// Keep-alives per ttl of a session: an election may take a second or two, and several keep-alives may be
-/// lost.
+/// Number of keep-alives per ttl of a session. One is not enough: an election may take a second or two, and
+/// several keep-alives may be lost.
 const KEEP_ALIVES: u32 = 4;
 /// Pause between two probes of servers that failed.
 const PROBE_PERIOD: Duration = Duration::from_millis(250);
@@ -63,7 +63,8 @@ async fn keep_alive(core: Arc<Core>, stop: StopSignal) {
         if core.lacks_session() {
             tokio::select! {
                 () = stop.stopped() => break,
-                // A session that was opened but not noted here expires by itself.
+                // If this branch is dropped after the cluster has opened the session, that session expires by
+                // itself.
                 opened = core.session(core.deadline()) => if let Err(error) = opened
                     && let Some(failures) = opening.failed(&error)
                 {
@@ -97,7 +98,8 @@ async fn keep_alive(core: Arc<Core>, stop: StopSignal) {
         if let Err(error) = core.run(&mut ticket, deadline).await {
             tracing::debug!(session = session.id().0, %error, "session not closed: it will expire");
         }
-        // The session ends here in any case; its last request is not settled.
+        // The client gives the session up even if the cluster did not answer. Nobody settles the last
+        // request.
         session.set_gone();
     }
 }
@@ -181,7 +183,8 @@ async fn follow_map(core: Arc<Core>, stop: StopSignal) {
     }
 }
 
-/// Settles dropped calls whose outcome is unknown: resends each request until a server answers it.
+/// Settles dropped calls whose outcome is unknown: sends a request under the request id of each call until a
+/// server answers. That request is usually an update without effect, not the original one (`ticket`).
 async fn settle(core: Arc<Core>, mut dropped: mpsc::UnboundedReceiver<Ticket>, stop: StopSignal) {
     let mut running = FuturesUnordered::new();
     loop {

@@ -31,7 +31,7 @@ pub(super) trait Claimant: Send + Sync {
     fn drop_idle_claim(&self);
 }
 
-/// How a client uses claims.
+/// Statistics of a client's claims.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ClaimUse {
@@ -54,7 +54,7 @@ pub(super) struct Claims {
 #[derive(Debug, Default)]
 struct Table {
     last_number: u64,
-    /// By number. A file that is being made has no claimant yet.
+    /// The claims by number, each with its file. A file that is still being made has no claimant yet.
     held: BTreeMap<u64, Option<Weak<dyn Claimant>>>,
     /// Dropped claims that are not reported to the cluster yet.
     dropped: Vec<Claim>,

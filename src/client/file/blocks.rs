@@ -23,8 +23,9 @@ impl File {
         self.0.block_len.load(Relaxed)
     }
 
-    /// Fetches the policy's block length when a write of `more` bytes takes the `held` dirty bytes beyond the
-    /// shortest block length of any policy. Fewer bytes fill no block, so the length does not matter before.
+    /// Fetches the block length from the file's policy when the dirty bytes first exceed the shortest length
+    /// that any policy allows. The file has `held` dirty bytes, and a write adds `more`. Below that limit no
+    /// block can be full, so the length does not matter yet.
     pub(super) async fn follow_policy(&self, held: usize, more: usize) {
         if (held..held + more).contains(&(Policy::BLOCK_LEN_MIN as usize)) {
             self.0.block_len.store(Box::pin(self.core().block_len_of(self.inode())).await, Relaxed);
@@ -70,8 +71,8 @@ impl File {
     /// Waits for the oldest blocks while too many are not durable. Failed blocks count too: a program that
     /// ignores errors would otherwise fill the memory.
     pub(in crate::client) async fn make_room(&self, state: &mut State) -> Result<(), ClientError> {
-        // If many files cannot store anything, each keeps only one block, or together they would fill the
-        // memory.
+        // When the failed blocks of all files exceed `dirty_max`, each file may keep only one block.
+        // Otherwise these files together would fill the memory.
         let is_crowded = self.core().failed.len() > self.core().options.dirty_max;
         let max = if is_crowded { 1 } else { self.core().options.blocks_in_flight.max(1) };
         while state.pending.iter().filter(|p| p.is_to_be_stored()).count() >= max {

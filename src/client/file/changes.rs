@@ -49,8 +49,8 @@ impl File {
         self.change_as(cred, change(set)).await
     }
 
-    /// Flushes, then sends an update of this file whose reply is its attributes, with the rights of `cred`.
-    /// It takes effect after all earlier writes and before all later ones.
+    /// Flushes, then sends an update of this file with the rights of `cred`, and returns the file's
+    /// attributes from the reply. The update takes effect after all earlier writes and before all later ones.
     ///
     /// # Errors
     /// Those of [`File::flush`] and of the update.
@@ -78,7 +78,8 @@ impl File {
             self.give_back(cut).await;
         }
         changed.map(|mut attr| {
-            // If bytes could not be stored and are kept, they count here as in every other answer.
+            // The file may still hold bytes that could not be stored. Include them in these attributes, as
+            // every other call does.
             self.overlay().apply(&mut attr);
             attr
         })

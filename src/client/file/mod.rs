@@ -65,8 +65,8 @@ use self::unpublished::{Outstanding, Pending, PendingState, State};
 
 /// Largest size of a file.
 const SIZE_MAX: u64 = i64::MAX as u64;
-/// How often a read starts again because the file was updated meanwhile. After that it returns what it has,
-/// so that a file which is updated all the time can be read.
+/// Maximum number of times that a read starts again because the file was updated meanwhile. After that the
+/// read returns what it has, so that a file which is updated all the time can be read.
 pub(super) const LAYER_ROUNDS_MAX: u32 = 16;
 
 /// A file with fewer dirty bytes than this is not uploaded early, however many bytes other files hold: such a
@@ -199,7 +199,7 @@ impl Client {
 }
 
 impl File {
-    /// Its inode.
+    /// The inode of the file.
     #[must_use]
     pub fn inode(&self) -> InodeId {
         self.0.inode
@@ -238,8 +238,8 @@ impl File {
         Ok(attr)
     }
 
-    /// Records attributes that the cluster returned. If the answer to an update is lost with its session,
-    /// their version tells whether the update took effect.
+    /// Records the version in attributes that the cluster returned. If the answer to a later update is lost
+    /// with its session, this version tells whether the update took effect.
     pub fn saw(&self, attr: &Attr) {
         OwnChanges::saw(&mut self.0.own_changes.lock(), attr.version);
         // If the state is locked, a write or flush is running, and it learns the version by itself.
@@ -303,8 +303,8 @@ impl File {
             let at = usize::try_from(piece.offset - offset).unwrap_or(usize::MAX);
             let bytes = match piece.source {
                 Source::Here(bytes) => bytes,
-                // Durable but not published: no file refers to the block yet, so it cannot have been
-                // reclaimed.
+                // The block is durable but not published. No file refers to it yet, so no overwrite or
+                // truncate can have freed it.
                 Source::Block(block, block_offset) => {
                     let want = u32::try_from(piece.len).unwrap_or(u32::MAX);
                     let read = self.core().read_block(&block, block_offset, want, deadline).await;
@@ -401,7 +401,7 @@ impl File {
         }
         self.writable(state).await?;
         self.follow_policy(state.dirty.len(), data.len()).await;
-        // In parts, so that at most one block is dirty, however long `data` is.
+        // Write in parts, so that at most one block is dirty, however long `data` is.
         let (mut at, mut rest) = (offset, data);
         while !rest.is_empty() {
             self.make_room(state).await?;
@@ -476,7 +476,8 @@ impl File {
             state.pending.push_back(Pending { parts: small.parts, state: inline, ids: BlockIds::default() });
             self.count(state);
         }
-        // Oldest first: what is published is removed from the front, and the rest stays in order.
+        // Publish the oldest parts first: published parts leave the front of the queue, and the rest stays in
+        // order.
         while !state.pending.is_empty() {
             let (extents, pending_count) = state.next_publish();
             self.publish(state, extents, false, pending_count).await?;
@@ -593,8 +594,9 @@ impl File {
             Err(_) if pending_count > 0 => {
                 return Err(ClientError::Unsettled { after: began.elapsed() });
             }
-            // An append or a truncate that the caller no longer waits for must not take effect later. Its
-            // ticket makes sure of that before the next update is sent.
+            // The caller stops waiting, so its append or truncate must not take effect after later updates.
+            // Cancelling the task drops the `Ticket` of the update, and the session settles that ticket
+            // before it sends the next update.
             Err(_) => match outstanding.task.cancel().await {
                 None => {
                     state.outstanding = None;

@@ -213,8 +213,8 @@ impl Reader {
             let at = index(piece.offset - offset);
             let bytes = match piece.source {
                 Source::Here(bytes) => bytes,
-                // Durable but not published: no file refers to the block yet, so it cannot have been
-                // reclaimed.
+                // The block is durable but not published. No file refers to it yet, so no overwrite or
+                // truncate can have freed it.
                 Source::Block(block, block_offset) => {
                     let core = self.file.core();
                     let read = core.read_block(&block, block_offset, part(piece.len), core.deadline()).await;

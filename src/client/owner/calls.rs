@@ -71,8 +71,8 @@ impl Client {
     /// directory that the caller syncs.
     ///
     /// # Errors
-    /// When no server answers. EIO, once, if changes were lost since `mark` was made, or if an earlier loss
-    /// on `inode` was not reported yet.
+    /// When no server answers. EIO, once, in each of these cases: changes were lost since `mark` was made; an
+    /// earlier loss on `inode` was not reported yet; this is the first sync of the client after a loss.
     pub async fn sync_changes(&self, inode: InodeId, mark: &SyncMark) -> Result<(), ClientError> {
         if !self.core.owner.is_on() {
             return Ok(());
@@ -87,7 +87,7 @@ impl Client {
         self.core.owner.has(inode)
     }
 
-    /// How this client writes back.
+    /// Statistics of this client's write-back mode.
     #[must_use]
     pub fn write_back_use(&self) -> WriteBackUse {
         self.core.owner.usage()
@@ -139,8 +139,8 @@ impl Core {
         policy.is_ok_and(|policy| policy.replica_count.is_none() && policy.durable_min.is_none())
     }
 
-    /// Does an update as an owner. `None`: all earlier steps are durable, and the caller must send the
-    /// update.
+    /// Does an update as an owner, if possible. Otherwise returns `None` once all earlier steps are durable;
+    /// the caller must then send the update to the cluster.
     pub(in crate::client) async fn update_as_owner(
         &self,
         session: &Session,
@@ -300,7 +300,8 @@ impl Core {
     }
 
     /// Like [`Core::query_published`], but the answer includes all changes that owners made before the call.
-    /// With `only_names`, this holds only for the subject of the query.
+    /// With `only_names`, only the inode that the query is about ([`Query::subject`]) is recalled, so the
+    /// answer may lack changes of other inodes.
     pub(in crate::client) async fn query_past_owners(
         &self,
         cred: &Cred,
@@ -312,7 +313,8 @@ impl Core {
         let mut is_flushed =
             !self.owner.is_on() || (since.is_none() && self.owner.state.read().log.is_empty());
         let is_listing = matches!(query, Query::List { .. } | Query::ReadDir { .. });
-        // One recall is enough for an inode: changes under a later grant began after this query.
+        // Recall each inode only once. If the inode is taken again, the changes under the new grant began
+        // after this query, so the answer need not show them.
         let (mut recalled, mut rounds) = (BTreeSet::new(), 0);
         loop {
             let mut answer = self.query_published(cred, query, since.take(), deadline).await?;

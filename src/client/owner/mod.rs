@@ -38,7 +38,7 @@ use crate::types::{Claim, InodeId, Logged, Update};
 /// inodes.
 const RECALLS_MAX: u32 = 16;
 
-/// How a client writes back.
+/// Statistics of a client's write-back mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WriteBackUse {
@@ -58,7 +58,7 @@ pub struct WriteBackUse {
     pub lost: u64,
 }
 
-/// The write-back of one client.
+/// The state of a client's write-back mode.
 #[derive(Debug, Default)]
 pub(super) struct Ownership {
     is_on: AtomicBool,
@@ -79,7 +79,7 @@ struct State {
     log: Log,
     habits: Habits,
     losses: Losses,
-    /// Inodes that calls want the sender to take. Each call wakes up when its channel is dropped.
+    /// Inodes that waiting calls want the sender to take. A call wakes up when its channel is dropped.
     wishes: VecDeque<(Vec<InodeId>, oneshot::Sender<()>)>,
     counts: WriteBackUse,
 }
@@ -138,7 +138,7 @@ impl Ownership {
         self.usable().is_some_and(|grant| grant.records.has(inode))
     }
 
-    /// Gives up those of the inodes that are owned.
+    /// Releases each of `inodes` that this client owns.
     pub(super) fn release(&self, inodes: impl Iterator<Item = InodeId>) {
         for inode in inodes.filter(|inode| self.has(*inode)) {
             self.state.write().release(inode);
@@ -150,7 +150,7 @@ impl Ownership {
         self.is_on() && self.state.read().grant.as_ref().is_some_and(|grant| grant.is_shown(inode))
     }
 
-    /// Carries out a recall. False if this client may have lost that grant.
+    /// Carries out a recall. Returns false if this client may have lost the recalled grant.
     fn recall(&self, recalled: Claim) -> bool {
         let state = &mut *self.state.write();
         let Some(grant) = state.grant.as_mut().filter(|grant| grant.is_recalled_by(recalled)) else {
@@ -204,7 +204,8 @@ mod tests {
     use super::*;
     use crate::types::SessionId;
 
-    /// If the cluster refuses the take of the second grant, it still has the first one.
+    /// The client loses two grants in a row. If the cluster refused the take of the second grant, the cluster
+    /// still has the first grant and may recall it.
     #[test]
     fn the_recall_of_an_earlier_lost_grant_is_not_ignored() {
         let session = Arc::new(Session::new(SessionId(7), Duration::from_secs(10), None));
