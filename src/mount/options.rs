@@ -12,7 +12,7 @@ use crate::types::NodeAddress;
 pub struct MountOptions {
     /// Addresses of metadata servers.
     pub cluster: Vec<NodeAddress>,
-    /// The key that the mount shows.
+    /// The key with which the mount authenticates.
     pub key: Option<Key>,
     /// The directory of the cluster that becomes the root of the mount.
     pub subdir: PathBuf,
@@ -20,22 +20,23 @@ pub struct MountOptions {
     pub timeout: Duration,
     /// How long to wait for a cluster that does not answer yet.
     pub connect_timeout: Duration,
-    /// Memory for the buffers of the client in bytes. Rings of io_uring keep more in addition.
+    /// Memory for the client's buffers, in bytes. The buffers of the io_uring transport do not count against
+    /// this limit.
     pub memory_max: usize,
     /// Use all 63 bits for positions in a directory. File servers need that, because they continue a listing
     /// in another open directory.
     pub long_cookies: bool,
     /// Which reads set access times.
     pub atime: super::fs::Atime,
-    /// Whether changes may return before they are durable. None: as the cluster says.
+    /// Whether a call may return before its change is durable. `None`: the cluster's configuration decides.
     pub write_back: Option<bool>,
     /// The host name, for labels.
     pub host: String,
     /// Always make a new filesystem, even if another mount of the cluster exists.
     pub separate: bool,
-    /// Those shared options that were given explicitly, by their names in
-    /// [`settings`](super::status::MountStatus::settings). All mounts of a filesystem share these options;
-    /// for the others the values of the first mount apply.
+    /// The names, as in [`settings`](super::status::MountStatus::settings), of the shared options that the
+    /// user gave explicitly. All mounts of a filesystem have the same shared options; where the user gave
+    /// none, the value of the first mount applies.
     pub asked: Vec<&'static str>,
     /// Options of the transport.
     pub fuse: fuse::Options,

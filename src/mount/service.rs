@@ -358,7 +358,7 @@ impl Status {
         };
         let dirs = table::all_of(&self.device).into_iter().map(|entry| entry.dir.display().to_string());
         let dirs: Vec<String> = dirs.collect();
-        // The first directory may be unmounted while others are not.
+        // Report the directory with which this process started. If that one is unmounted, report another.
         let first = dirs.iter().find(|dir| **dir == self.dir).or(dirs.first()).unwrap_or(&self.dir).clone();
         MountStatus {
             version: env!("CARGO_PKG_VERSION").to_owned(),

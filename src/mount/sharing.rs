@@ -42,7 +42,7 @@ const DEVICE_TIMEOUT: Duration = Duration::from_secs(5);
 /// hangs.
 const TURN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Pause between two attempts to take the lock.
+/// Pause between two attempts to lock the file that lets only one mount start at a time ([`Turn`]).
 const TURN_PERIOD: Duration = Duration::from_millis(20);
 
 /// While this exists, no other mount by root can start on this machine.
@@ -160,7 +160,7 @@ struct Other {
     has_same_rights: bool,
 }
 
-/// All such filesystems that this process can see.
+/// All filesystems of the same cluster that this process can see.
 pub(super) struct Others(Vec<Other>);
 
 impl Others {
@@ -182,8 +182,8 @@ impl Others {
         Self(found.filter(|other| other.is_of(cluster, options)).collect())
     }
 
-    /// Mounts one of these filesystems on `dir`, if possible. Also returns a warning for each other one that
-    /// shows the same files.
+    /// Mounts one of these filesystems on `dir`, if possible. Also returns a warning for each other
+    /// filesystem that shows the same files.
     pub(super) async fn join(&self, dir: &Path, options: &MountOptions) -> (Option<Joined>, Vec<String>) {
         let (mut joined, mut warnings) = (None, Vec::new());
         for other in &self.0 {
@@ -212,7 +212,8 @@ impl Others {
 }
 
 impl Other {
-    /// True if it shows this cluster. Older programs report only the addresses of their metadata servers.
+    /// True if this filesystem shows `cluster`. Older programs report only the addresses of their metadata
+    /// servers.
     fn is_of(&self, cluster: ClusterId, options: &MountOptions) -> bool {
         if self.status.cluster_id.is_empty() {
             return options.cluster.iter().any(|address| self.status.cluster.contains(&address.0));
@@ -220,7 +221,7 @@ impl Other {
         self.status.cluster_id == cluster.to_string()
     }
 
-    /// One of its mounts that shows files of the cluster's directory `subdir`.
+    /// A mount of this filesystem that shows files of the cluster's directory `subdir`.
     fn overlaps(&self, subdir: &Path) -> Option<&MountEntry> {
         let wanted = Path::new("/").join(subdir);
         self.entries.iter().find(|entry| {

@@ -131,7 +131,7 @@ pub struct MountStatus {
     /// Bytes of the changes that are not durable yet.
     #[serde(default)]
     pub unsent_bytes: u64,
-    /// Changes that could not be written back.
+    /// Changes that may be lost, because the cluster never confirmed their write-back.
     #[serde(default)]
     pub lost_changes: u64,
     /// The option `memory` in bytes: the limit for the buffers of the client. Calls in progress need more.

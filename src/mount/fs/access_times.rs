@@ -22,9 +22,9 @@ use crate::types::{Accessed, Attr, FileKind, InodeId, Level, Timestamp, Update};
 
 /// Time between two reports to the cluster.
 const PERIOD: Duration = Duration::from_secs(1);
-/// An access time of this age is renewed by any read, in nanoseconds.
+/// Any read renews an access time that is at least this old, in nanoseconds.
 const AGE_MAX: i64 = 86_400 * Timestamp::NANOS;
-/// Reads beyond this many inodes in the table set no time.
+/// Maximum number of inodes in the table. While the table is full, reads of other inodes set no access time.
 const INODES_MAX: usize = 1 << 16;
 /// Pause after a cluster below [`Level::ACCESS_TIMES`] has refused a report.
 const REFUSED_PAUSE: Duration = Duration::from_secs(60);
@@ -58,7 +58,8 @@ impl Atime {
 #[derive(Clone, Copy, Debug)]
 struct Noted {
     read: Accessed,
-    /// True once a report has taken it. It stays for one more period, for answers that are still under way.
+    /// True once a report has taken this read. The entry stays for one more period, because answers with the
+    /// old access time may still be on their way.
     is_sent: bool,
 }
 
@@ -72,17 +73,17 @@ pub(super) struct AccessTimes {
     is_refused: AtomicBool,
 }
 
-/// The access time after a read at `now`, if the read sets one. It is later than the last change, even if
-/// this machine's clock is behind.
+/// The access time after a read at `now`, if the read sets one. The new time is later than the last change,
+/// even if this machine's clock is behind.
 fn after_read(attr: &Attr, atime: Timestamp, now: Timestamp) -> Option<Timestamp> {
-    // A modification time in the future would make every read set the time.
+    // Ignore a modification time in the future: it would make every read set the access time.
     let changed = if attr.mtime <= now { attr.ctime.max(attr.mtime) } else { attr.ctime };
     let is_due = atime <= changed || now.0.saturating_sub(atime.0) >= AGE_MAX;
     is_due.then(|| now.max(Timestamp(changed.0.saturating_add(1))))
 }
 
 impl AccessTimes {
-    /// The access time of an inode, with the reads on this mount.
+    /// The access time of an inode, including reads on this mount that the cluster may not know yet.
     pub(super) fn of(&self, attr: &Attr) -> Timestamp {
         let table = self.table.lock();
         let noted = table.get(&attr.inode).filter(|noted| noted.read.before == attr.atime);
@@ -144,7 +145,8 @@ impl MountFs {
         }
     }
 
-    /// Notes a read of a directory or a symlink. If its attributes cannot be had, the read reports why.
+    /// Notes a read of a directory or a symlink. An error in fetching the attributes is ignored: the read
+    /// itself reports it.
     pub(super) async fn note_read_of(&self, inode: InodeId, kind: FileKind) {
         if self.keeps_access_time(kind)
             && let Ok(attr) = self.shared.client.getattr(inode).await
@@ -183,8 +185,8 @@ impl MountFs {
         accesses.is_refused.store(false, Ordering::Relaxed);
     }
 
-    /// Sends the reads that are not reported yet. Those of owned inodes wait until the mount ends or has
-    /// given them back, because their report would give them back.
+    /// Sends the reads that are not reported yet. Reads of owned inodes wait until the mount ends or has
+    /// released these inodes, because reporting them would release the inodes.
     async fn report(&self, is_last: bool) -> Result<(), ClientError> {
         let (accesses, client) = (&self.shared.accesses, &self.shared.client);
         let mut inodes = accesses.unsent();

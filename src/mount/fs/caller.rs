@@ -30,7 +30,8 @@ pub(super) fn cred(caller: &Caller) -> Cred {
     Cred { uid: caller.uid, gid: caller.gid, groups }
 }
 
-/// Without supplementary groups, for requests that need no permission.
+/// The caller's user and group, without supplementary groups. For requests whose outcome does not depend on
+/// those groups.
 pub(super) fn bare_cred(caller: &Caller) -> Cred {
     Cred { uid: caller.uid, gid: caller.gid, groups: Vec::new() }
 }
@@ -78,8 +79,8 @@ fn may_administer(status: &str) -> bool {
 fn groups(caller: &Caller) -> Vec<u32> {
     let status = status(caller.pid).unwrap_or_default();
     let mut groups = parse_groups(&status).unwrap_or_default();
-    // The group that the kernel sent comes first, so that a long list cannot push it out: a new file may get
-    // it.
+    // Put the group that the kernel sent first, so that a long list cannot push it out: a new file may get
+    // that group.
     groups.splice(0..0, caller.groups.iter().copied());
     // The caller's own group is already in `gid`.
     groups.retain(|g| *g != caller.gid);
@@ -87,7 +88,8 @@ fn groups(caller: &Caller) -> Vec<u32> {
     groups
 }
 
-/// None if the process is gone or cannot be seen from here (another PID namespace).
+/// The text of `/proc/PID/status`. `None` if the process is gone or cannot be seen from here (another PID
+/// namespace).
 fn status(pid: u32) -> Option<String> {
     if pid == 0 { None } else { std::fs::read_to_string(format!("/proc/{pid}/status")).ok() }
 }

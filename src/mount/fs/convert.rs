@@ -10,7 +10,7 @@ use crate::types::{Attr, FileKind};
 /// What `st_blksize` advises: the longest request of the kernel.
 pub(super) const IO_LEN: u32 = 1 << 20;
 
-/// Length of a memory page, the least that a write through a mapping fills.
+/// Length of a memory page. A write through a mapping fills at least one page.
 const PAGE_LEN: u64 = 4096;
 
 /// The errno for an error. Errors of connections and servers also go to the log, because the errno says too

@@ -62,8 +62,9 @@ struct Page {
 }
 
 impl Page {
-    /// A page of entries in order. Unless the directory ends here (`end`), the last entry is left for the
-    /// next page: in this page it only supplies the cookie for `next`.
+    /// Makes a page from entries in order. Unless the directory ends here (`end`), the last entry only
+    /// supplies the cookie for `next`, and is fetched again with the next page. A single entry stays in the
+    /// page, and `next` is then unknown.
     fn new(mut lines: VecDeque<Line>, end: bool) -> Self {
         let next = match () {
             () if end || lines.is_empty() => Next::End,
@@ -82,7 +83,7 @@ impl Page {
 /// Entries that were fetched and not read yet.
 #[derive(Debug, Default)]
 struct Ahead {
-    /// They follow this cookie.
+    /// The entries follow this cookie.
     after: u64,
     page: Option<Page>,
     /// The next page, on its way, and the cookie that it follows.
@@ -242,11 +243,12 @@ impl MountFs {
         }
     }
 
-    /// Adds an entry, followed by `place`. False if there is no room.
+    /// Adds an entry to `page`. `place` is where a reader continues after this entry. Returns false if the
+    /// page has no room.
     fn push(&self, page: &mut DirPage, dir: InodeId, line: &Line, place: u64) -> bool {
         let name = line.name.as_bytes();
-        // An entry without attributes makes the kernel ask for them later. That is needed if other clients
-        // are changing them, or if the file is open on this mount, where writes change them.
+        // If an entry has no attributes, the kernel asks for them later. That is needed if other clients are
+        // changing the attributes, or if the file is open on this mount, where writes change them.
         let is_told = page.is_plus() && self.shared.inodes.get(line.inode).is_none();
         let told = || self.shared.client.shown_child_from_here(dir, &line.name);
         match is_told.then(told).flatten() {

@@ -50,7 +50,7 @@ impl Owner {
     }
 }
 
-/// The owners.
+/// The table of owners. Several inodes may share a slot.
 #[derive(Debug)]
 pub(super) struct Known(Box<[Mutex<Owner>]>);
 
@@ -71,7 +71,7 @@ impl Known {
         self.slot(owner.inode).lock().tell(owner);
     }
 
-    /// The owner of an inode, if it is still here.
+    /// The owner of an inode, unless another inode has taken its slot.
     pub(super) fn owner(&self, inode: InodeId) -> Option<Owner> {
         let owner = *self.slot(inode).lock();
         (owner.inode == inode).then_some(owner)

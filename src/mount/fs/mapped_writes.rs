@@ -21,8 +21,9 @@ use super::MountFs;
 use super::mapped::Pages;
 use crate::runtime;
 
-/// Longest time that a write waits for a drop. The wait is limited because the drop may need a request that
-/// the kernel cannot queue while many asynchronous writes are waiting.
+/// Longest time that a write waits for the kernel to drop the cached pages of its range. The wait is limited
+/// because dropping them may need a request that the kernel cannot queue while many asynchronous writes are
+/// waiting.
 const DROP_PATIENCE: Duration = Duration::from_secs(5);
 
 /// A write(2) in progress.
@@ -54,7 +55,8 @@ fn uncovered(range: Range<u64>, writes: &[Range<u64>]) -> Vec<Range<u64>> {
 }
 
 impl MountFs {
-    /// Answers a write request: of write(2), or with `from_cache` of pages that the kernel writes back.
+    /// Answers a write request. The request comes from write(2) or, with `from_cache`, from pages that the
+    /// kernel writes back.
     pub(super) async fn write_beside_pages(
         &self,
         caller: Caller,
