@@ -30,6 +30,18 @@ fn contents(n: u32) -> Vec<u8> {
     format!("{n:09}\n").repeat([90, 0, 700, 3000][n as usize % 4]).into_bytes()
 }
 
+/// Renames, with the remedy of `docs/consistency.md` for a directory that another mount has moved.
+fn rename(from: &Path, to: &Path) -> io::Result<()> {
+    match fs::rename(from, to) {
+        Err(error) if error.kind() == io::ErrorKind::StaleNetworkFileHandle => {
+            // Only the lookups matter: a name may be missing.
+            drop([from, to].map(fs::symlink_metadata));
+            fs::rename(from, to)
+        }
+        other => other,
+    }
+}
+
 /// One call below `root`, the same for the same seed. Written files stay open in `open`.
 fn call(root: &Path, seed: u64, open: &mut Vec<File>) -> io::Result<()> {
     let mut dice = StdRng::seed_from_u64(seed);
@@ -47,7 +59,7 @@ fn call(root: &Path, seed: u64, open: &mut Vec<File>) -> io::Result<()> {
         8 => fs::create_dir(root.join(if dice.random() { "d" } else { "e" })),
         9 => fs::remove_dir(path),
         10 => fs::remove_file(path),
-        11 | 12 => fs::rename(path, other),
+        11 | 12 => rename(&path, &other),
         13 => fs::hard_link(path, other),
         14 => std::os::unix::fs::symlink("no/where", path),
         15 => {
@@ -140,6 +152,19 @@ async fn two_mounts_that_write_back_equal_a_local_directory_while_servers_die() 
         assert!(s.logged_changes > 0 && s.owned_recalls > 0 && s.lost_changes == 0, "{s:?}");
     }
     assert_eq!(cluster.check().await, Vec::<String>::new());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_directory_that_another_mount_has_moved_can_be_moved_on_after_a_stat() {
+    if !possible() {
+        return;
+    }
+    let cluster = Cluster::start(1, 0).await;
+    let (a, b) = (Mount::start(&cluster, "a", WRITE_BACK).await, Mount::start(&cluster, "b", &[]).await);
+    ["x/d", "y", "z"].iter().for_each(|dir| fs::create_dir_all(a.path(dir)).unwrap());
+    fs::rename(b.path("x/d"), b.path("y/d")).unwrap();
+    rename(&a.path("y/d"), &a.path("z/d")).unwrap();
+    assert_eq!(["x/d", "y/d", "z/d"].map(|dir| b.path(dir).is_dir()), [false, false, true]);
 }
 
 fn numbered(root: &Path, n: u32) -> PathBuf {
