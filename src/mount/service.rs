@@ -49,6 +49,8 @@ pub enum StartError {
 #[derive(Debug)]
 pub struct Service {
     behind: Behind,
+    /// The client of a mount that has joined another one, until [`Service::settle`].
+    spare: Option<Client>,
     warnings: Vec<String>,
 }
 
@@ -85,11 +87,18 @@ impl Service {
             .await
             .map_err(StartError::Cluster)?;
         let started = Self::mount(&client, dir, &within_key(&client, options)).await;
-        if !matches!(&started, Ok(Self { behind: Behind::Own(_), .. })) {
-            // The client is not needed.
+        if started.is_err() {
             client.close().await;
         }
         started
+    }
+
+    /// Call this after the start: a mount that has joined another one closes its own client. This is no part
+    /// of the start, because a start that is given up at that point would leave the directory mounted.
+    pub async fn settle(&mut self) {
+        if let Some(client) = self.spare.take() {
+            client.close().await;
+        }
     }
 
     async fn mount(client: &Client, dir: &Path, options: &MountOptions) -> Result<Self, StartError> {
@@ -123,7 +132,8 @@ impl Service {
             Behind::Own(Box::new(Server::start(client, dir, options, root.inode).await?))
         };
         warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-        Ok(Self { behind, warnings })
+        let spare = matches!(behind, Behind::Other(_)).then(|| client.clone());
+        Ok(Self { behind, spare, warnings })
     }
 
     /// The directory on which it is mounted.

@@ -170,13 +170,14 @@ async fn serve(dir: &Path, tell: bool, options: MountOptions) -> Result<ExitCode
     let mut hang_up = on(SignalKind::hangup())?;
     let mut starting = Box::pin(Service::start(dir, options));
     // Dropping an unfinished start leaves nothing mounted.
-    let service = tokio::select! {
+    let mut service = tokio::select! {
         // A mount that has just started is unmounted below, and that is no failure.
         biased;
         started = &mut starting => started.map_err(Failure::new)?,
         _ = term.recv() => return Err(Failure::new("a signal stopped the mount: nothing is mounted")),
         _ = int.recv() => return Err(Failure::new("a signal stopped the mount: nothing is mounted")),
     };
+    service.settle().await;
     if tell {
         // Detach only now: until the directory is mounted, an automounter admits only its own child processes
         // to the directory.
