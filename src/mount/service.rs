@@ -93,8 +93,8 @@ impl Service {
         started
     }
 
-    /// Call this after the start: a mount that has joined another one closes its own client. This is no part
-    /// of the start, because a start that is given up at that point would leave the directory mounted.
+    /// Closes the client of a mount that has joined another mount. Call this after [`Service::start`]. If
+    /// `start` did this itself, a signal could cancel `start` while the directory is already mounted.
     pub async fn settle(&mut self) {
         if let Some(client) = self.spare.take() {
             client.close().await;

@@ -2,7 +2,7 @@
 //!
 //! Holds: a file called `<index>-<hash>.snap` was complete and durable when it got that name. Temporary
 //! files are left over from a crash, and are removed at open. Two snapshots are kept, so that damage to the
-//! newest does no harm.
+//! newest does no harm; a nearly full disk keeps only the newest.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
