@@ -325,6 +325,8 @@ impl Reader {
         }
         let core = self.file.core().clone();
         let Some(room) = budget::try_take(&core.ahead, len as usize) else { return };
+        // In the client's runtime: moving blocks would slow down a thread that answers other calls.
+        let _home = self.file.core().home.enter();
         let bytes = runtime::spawn("client-read-ahead", async move {
             core.read_block(&block, from, len, core.deadline()).await.ok()
         });
@@ -359,7 +361,7 @@ impl Reader {
         let core = self.file.core();
         // A new deadline: over a slow link, the failed attempt may have taken longer than a call may.
         let deadline = core.deadline();
-        Ok(match core.read_planned(&Cred::root(), self.file.inode(), piece, deadline).await? {
+        Ok(match Box::pin(core.read_planned(&Cred::root(), self.file.inode(), piece, deadline)).await? {
             Planned::Bytes(bytes) => Ok(vec![bytes]),
             Planned::Changed(_, block) => Err(block),
         })

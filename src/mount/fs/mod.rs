@@ -1,9 +1,9 @@
 //! The filesystem that the kernel sees: each operation becomes calls of the client library.
 //!
 //! The transport calls [`MountFs::call`]. Reading order: `caller`, `convert`, `open_files`, then one file for
-//! each family of operations: `names`, `attrs` (with `known`), `opening`, `data`, `dirs` (with `places`),
-//! `locks` (with `owners` and `late_unlocks`). `mapped` keeps mappings fresh; `writeback` and
-//! `access_times` run in the background.
+//! each family of operations: `names` (with `askers`), `attrs` (with `known`), `opening`, `data`, `dirs`
+//! (with `places`), `locks` (with `owners` and `late_unlocks`). `mapped` keeps mappings fresh; `writeback`
+//! and `access_times` run in the background.
 //!
 //! Holds: a question about names and attributes gets the answer that the cluster would give, mostly from
 //! records that the client keeps under leases. The kernel keeps such an answer for some milliseconds, during
@@ -13,6 +13,7 @@
 //! Not here: permissions. The kernel checks them before it sends a request (decision 0023).
 
 mod access_times;
+mod askers;
 mod attrs;
 mod caller;
 mod convert;
@@ -44,6 +45,7 @@ use super::fuse::{Answer, Errno, Filesystem, Interrupt, LockKind, Notification, 
 
 use self::access_times::AccessTimes;
 pub use self::access_times::Atime;
+use self::askers::Askers;
 use self::dirs::OpenDir;
 use self::known::Known;
 use self::locks::owners::Owners;
@@ -57,6 +59,10 @@ const DEADLINE_SLACK: Duration = Duration::from_secs(1);
 
 /// Pause between two checks whether bytes of files move. On a slow link they move all the time.
 const MOVING_PERIOD: Duration = Duration::from_secs(1);
+
+/// A read of up to this many bytes stays in the thread that received it: waking another one would cost more
+/// than the read.
+const BRIEF_READ_MAX: u32 = 16 << 10;
 
 /// How the filesystem behaves.
 #[derive(Clone, Debug)]
@@ -100,6 +106,7 @@ struct Shared {
     dirs: Handles<OpenDir>,
     notifier: Notifier,
     known: Known,
+    askers: Askers,
     accesses: AccessTimes,
 }
 
@@ -115,6 +122,7 @@ impl MountFs {
             options,
             notifier,
             known: Known::default(),
+            askers: Askers::default(),
             accesses: AccessTimes::default(),
             inodes: OpenInodes::default(),
             files: Handles::default(),
@@ -274,7 +282,7 @@ impl MountFs {
 
     /// Makes the kernel forget the attributes of directories in which a request has changed a name, if it may
     /// have cached any. The kernel also forgets them by itself, but would then accept an older answer that
-    /// was still in flight.
+    /// was still in flight to another thread.
     fn forget_dirs(&self, dirs: Vec<u64>) {
         let kept = dirs.into_iter().filter(|number| self.shared.client.is_shown(self.inode(*number)));
         self.shared.notifier.send_all(kept.map(|inode| Notification::Inode { inode, pages: None }));
@@ -294,6 +302,11 @@ fn changed_dirs(request: &Request) -> Vec<u64> {
         Op::Rename { new_parent, .. } => vec![request.inode, *new_parent],
         _ => Vec::new(),
     }
+}
+
+/// True for a request whose answer may have attributes that the kernel caches.
+const fn may_be_cached(op: &Op) -> bool {
+    matches!(op, Op::Lookup { .. } | Op::Getattr { .. } | Op::Readdir { plus: true, .. })
 }
 
 /// True for a request that may change something.
@@ -369,9 +382,10 @@ impl MountFs {
 
 impl Filesystem for MountFs {
     async fn call(&self, request: Request, interrupt: Interrupt) -> Result<Answer, Errno> {
-        let dirs = changed_dirs(&request);
+        let (dirs, thread) = (changed_dirs(&request), request.caller.pid);
+        let _asking = may_be_cached(&request.op).then(|| self.shared.askers.begin(thread));
         let answer = self.answer(request, interrupt).await;
-        if !dirs.is_empty() {
+        if !dirs.is_empty() && self.shared.askers.has_other_than(thread) {
             self.forget_dirs(dirs);
         }
         answer
@@ -405,6 +419,7 @@ impl Filesystem for MountFs {
             Op::Flush { handle, .. } => {
                 self.shared.files.get(*handle).is_none_or(|open| open.file.overlay().is_empty())
             }
+            Op::Read { len, .. } => *len <= BRIEF_READ_MAX,
             // Operations on blocks, pages of directories, and locks.
             _ => false,
         }
