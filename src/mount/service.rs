@@ -76,11 +76,11 @@ impl Service {
             call_timeout: options.timeout,
             connect_timeout: options.connect_timeout,
             channel_count: 2,
-            // A half for blocks in flight, an eighth for dirty bytes, the rest for readers.
-            memory_max: memory / 2,
+            // A half for blocks in flight and dirty bytes, a half for readers.
+            memory_max: memory / 8 * 3,
             dirty_max: memory / 8,
             read_ahead_max: memory / 4,
-            cache_max: memory / 8,
+            cache_max: memory / 4,
             ..ClientOptions::default()
         };
         let client = Client::connect_with_key(&options.cluster, client_options, options.key.clone())

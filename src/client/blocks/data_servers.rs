@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 
 use crate::net::{Channel, ChannelOptions, Key, Reply};
 use crate::runtime::{self, Failures, Handle, Instant};
-use crate::types::{Checksum, ClusterMap, DataNode, NodeAddress, NodeId, codec};
+use crate::types::{BlockId, Checksum, ClusterMap, DataNode, NodeAddress, NodeId, codec};
 use crate::wire::message::{DataReply, DataRequest, kind};
 use crate::wire::{Class, Hello, Role, RpcError};
 
@@ -260,12 +260,21 @@ pub(in crate::client) struct DataServers {
     tokens: Arc<Tokens>,
     home: Handle,
     open: Mutex<HashMap<NodeId, Arc<DataServer>>>,
+    /// Makes the results of [`DataServers::draw`] differ between clients.
+    seed: u64,
 }
 
 impl DataServers {
     /// Starts without connections. New ones live in the runtime `home`.
     pub(in crate::client) fn new(label: String, key: Option<Key>, tokens: Arc<Tokens>, home: Handle) -> Self {
-        Self { label, key, tokens, home, open: Mutex::new(HashMap::new()) }
+        Self { label, key, tokens, home, open: Mutex::new(HashMap::new()), seed: runtime::random_u64() }
+    }
+
+    /// A random number below 1024 that stays the same for a block and a server. So this client reads all
+    /// parts of a block from the same replica, whose server has the block's checksums in memory by then.
+    pub(super) fn draw(&self, block: BlockId, node: NodeId) -> u64 {
+        let words = [block.session.0, block.index, node.0].map(u64::to_le_bytes);
+        xxhash_rust::xxh3::xxh3_64_with_seed(words.as_flattened(), self.seed) % 1024
     }
 
     /// The connection to a data server; it is established at the first call.

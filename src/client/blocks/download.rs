@@ -80,7 +80,7 @@ impl Core {
             .filter(|n| n.state != NodeState::Removed)
             .map(|n| {
                 let server = self.data.get(map, n);
-                let draw = runtime::random_below(1024);
+                let draw = self.data.draw(block.id, n.node);
                 (rank(n.state, server.is_avoided(), server.usual(Work::Get), draw), server)
             })
             .collect();
@@ -103,9 +103,9 @@ impl Core {
         if block.code().is_some() && block.cut(offset, len).count() > 1 {
             return Box::pin(self.read_pieces(block, offset, len, deadline)).await;
         }
-        let unread = match self.read_replica(block, offset, len, deadline).await {
+        let unread = match Box::pin(self.read_replica(block, offset, len, deadline)).await {
             Err(unread) if unread.is_damaged => unread,
-            Err(_) if self.has_new_token(block.id, deadline).await => {
+            Err(_) if Box::pin(self.has_new_token(block.id, deadline)).await => {
                 return Box::pin(self.read_replica(block, offset, len, deadline)).await;
             }
             done => return done,

@@ -60,6 +60,15 @@ impl SectorCache {
         self.kept.insert(key, bytes);
     }
 
+    /// Adds all sectors of a block, unless the block would displace much of the cache.
+    pub(in crate::client) fn put_block(&self, block: BlockId, bytes: &[u8]) {
+        if bytes.len() as u64 <= self.kept.capacity() / 4 {
+            for (sector, index) in bytes.chunks(SECTOR_LEN as usize).zip(0..) {
+                self.put((block, SECTOR_LEN, index), Bytes::copy_from_slice(sector));
+            }
+        }
+    }
+
     /// Bytes in the cache, reads that it served, and reads that it could not serve.
     pub(in crate::client) fn usage(&self) -> (u64, u64, u64) {
         (self.kept.weight(), self.hits.load(Ordering::Relaxed), self.misses.load(Ordering::Relaxed))

@@ -8,6 +8,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::super::ClientError;
 use super::super::blocks::upload::BlockIds;
 use super::super::connection::{Core, unexpected};
@@ -143,9 +145,12 @@ impl Core {
             return (entries, None);
         }
         if self.owner.state.read().habits.may_pack(runtime::now()) {
-            let bytes = self.with_grant(|grant| grant.packs.bytes(&packed)).concat().into();
-            match self.upload(session, bytes, &BlockIds::default(), runtime::now() + UPLOAD_PATIENCE).await {
+            let bytes = Bytes::from(self.with_grant(|grant| grant.packs.bytes(&packed)).concat());
+            let deadline = runtime::now() + UPLOAD_PATIENCE;
+            match self.upload(session, bytes.clone(), &BlockIds::default(), deadline).await {
                 Ok(block) => {
+                    // Programs often read the small files that they have just written.
+                    self.sectors.put_block(block.id, &bytes);
                     self.with_grant(|grant| grant.packs.stored(&packed, block));
                     return (entries, Some(block));
                 }
@@ -313,8 +318,6 @@ fn resolved(entry: &Entry, packs: &Packs) -> Result<Logged, codec::CodecError> {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-
     use super::super::log::Log;
     use super::*;
     use crate::types::{BlockId, Checksum, Extent, ExtentSource, GroupId, Publish, SessionId, Timestamp};
