@@ -2,7 +2,8 @@
 //!
 //! Every call of the library ends in [`Core::update`], [`Core::query`] or [`Core::request`].
 //! Holds: an update keeps its request id, however often it is sent. After a session is gone, the next call
-//! opens a new one for all callers.
+//! opens a new one for all callers. The parts of a call that need a server are boxed, so that a call that is
+//! answered here does not allocate and copy their large futures.
 //! Not here: the background workers (`workers`), what the calls mean (`names`).
 
 use std::collections::BTreeSet;
@@ -231,7 +232,7 @@ impl Core {
         patience: Patience,
         watch: &mut impl Watch,
     ) -> Result<MetaReply, super::metadata::retry::Failure> {
-        exchange(&self.servers, deadline, patience, || self.probe_wanted.notify_one(), watch).await
+        Box::pin(exchange(&self.servers, deadline, patience, || self.probe_wanted.notify_one(), watch)).await
     }
 
     /// Sends a query to the namespace.
@@ -252,7 +253,12 @@ impl Core {
         query: Query,
         deadline: Instant,
     ) -> Result<QueryReply, ClientError> {
-        Ok(self.query_since(cred, query, None, deadline).await?.0)
+        self.check_open()?;
+        self.require(Need::of_query(&query))?;
+        if let Some(result) = self.answer_from_here(cred, &query) {
+            return Ok(result?);
+        }
+        Ok(Box::pin(self.query_since(cred, query, None, deadline)).await?.0)
     }
 
     /// As [`Core::query_until`], but an answer that shows every update up to `since` is new enough. Also
@@ -358,6 +364,22 @@ impl Core {
         if session.is_gone() {
             return Err(ClientError::SessionExpired { session: session.id(), applied: Applied::No });
         }
+        if self.owner.has_no_loss()
+            && let Some(result) = self.log_now(session, cred, &update)
+        {
+            return Ok(result?);
+        }
+        Box::pin(self.send_in(session, cred, update, deadline)).await
+    }
+
+    /// The part of [`Core::update_in`] that may have to wait.
+    async fn send_in(
+        &self,
+        session: &Arc<Session>,
+        cred: &Cred,
+        update: Update,
+        deadline: Instant,
+    ) -> Result<UpdateReply, ClientError> {
         if self.owner.is_on()
             && let Some(reply) =
                 Box::pin(self.update_as_owner(session, cred, &update, Some(deadline))).await?
@@ -482,9 +504,13 @@ impl Core {
     /// # Errors
     /// When none can be opened before `deadline`.
     pub(super) async fn session(&self, deadline: Instant) -> Result<Arc<Session>, ClientError> {
-        if let Some(session) = self.live_session() {
-            return Ok(session);
+        match self.live_session() {
+            Some(session) => Ok(session),
+            None => Box::pin(self.open_session(deadline)).await,
         }
+    }
+
+    async fn open_session(&self, deadline: Instant) -> Result<Arc<Session>, ClientError> {
         let _one_at_a_time = self.renewing.lock().await;
         if let Some(session) = self.live_session() {
             return Ok(session);

@@ -522,12 +522,8 @@ impl Client {
         limit: u32,
     ) -> Result<(Vec<Listed>, bool), ClientError> {
         let query = Query::List { inode, after, limit };
-        match self
-            .core
-            .query_past_owners(&self.cred, &query, None, true, self.core.deadline())
-            .await?
-            .result?
-        {
+        let asked = self.core.query_past_owners(&self.cred, &query, None, true, self.core.deadline());
+        match Box::pin(asked).await?.result? {
             QueryReply::Listed { entries, end } => Ok((entries, end)),
             other => wrong(&other),
         }

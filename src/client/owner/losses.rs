@@ -60,6 +60,11 @@ impl Losses {
         mark.0.load(Ordering::Relaxed) < self.count
     }
 
+    /// True if a change of a name may have to report a loss.
+    pub(super) fn may_fail_change(&self) -> bool {
+        self.fails_change || self.has_incomplete()
+    }
+
     pub(super) fn has_incomplete(&self) -> bool {
         !self.incomplete.is_empty()
     }

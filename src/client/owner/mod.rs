@@ -127,6 +127,11 @@ impl Ownership {
         self.is_on.load(Ordering::Relaxed)
     }
 
+    /// True if the mode is on, and no loss has to be reported before an update.
+    pub(super) fn has_no_loss(&self) -> bool {
+        self.is_on() && !self.state.read().losses.may_fail_change()
+    }
+
     /// The grant, if its records are certain to be current. The records do not change while the guard exists.
     pub(super) fn usable(&self) -> Option<MappedRwLockReadGuard<'_, Grant>> {
         let state = self.is_on().then(|| self.state.read())?;

@@ -6,6 +6,7 @@
 //! end, so that no update waits for it.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -45,7 +46,19 @@ impl Core {
         match self.answer_here(cred, query, false) {
             Local::Answer(reply, _) => Some(reply),
             Local::Other => None,
-            Local::Ask(asked) => self.fetch_records(asked, cred, query).await,
+            Local::Ask(asked) => Box::pin(self.fetch_records(asked, cred, query)).await,
+        }
+    }
+
+    /// Like [`Core::answer_by_records`], but asks no server.
+    pub(in crate::client) fn answer_from_here(
+        &self,
+        cred: &Cred,
+        query: &Query,
+    ) -> Option<FsResult<QueryReply>> {
+        match self.answer_here(cred, query, false) {
+            Local::Answer(reply, _) => Some(reply),
+            _ => None,
         }
     }
 
@@ -58,7 +71,7 @@ impl Core {
         let fetched = match self.answer_here(cred, query, true) {
             Local::Answer(reply, ttl) => return Some((reply, ttl)),
             Local::Other => return None,
-            Local::Ask(asked) => self.fetch_records(asked, cred, query).await?,
+            Local::Ask(asked) => Box::pin(self.fetch_records(asked, cred, query)).await?,
         };
         // Try the cache again: it now has the fetched records with a lease, unless other clients are changing
         // them.
@@ -98,6 +111,7 @@ impl Core {
     }
 
     async fn fetch_records(&self, asked: Asked, cred: &Cred, query: &Query) -> Option<FsResult<QueryReply>> {
+        self.records.misses.fetch_add(1, Ordering::Relaxed);
         if self.tokens.is_confined() {
             return None;
         }

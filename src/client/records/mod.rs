@@ -276,8 +276,6 @@ impl KeptRecords {
         if state.pause.is_some_and(|until| asked.at < until) {
             return Local::Other;
         }
-        drop(state);
-        self.misses.fetch_add(1, Ordering::Relaxed);
         Local::Ask(asked)
     }
 
