@@ -14,6 +14,7 @@ use rand::{RngExt, SeedableRng};
 use crate::common::{Cluster, Shape, seed};
 use crate::mounts::{Mount, blocking, possible};
 use crate::two_mounts::{past, steps};
+use crate::write_back::stats;
 
 /// Writes begin below this offset, and are shorter than this.
 const SPAN: usize = 20_000;
@@ -115,6 +116,26 @@ fn count_at_the_same_time(files: &[File; 2]) {
             });
         }
     });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn writers_that_take_turns_at_every_write_do_without_claims() {
+    if !possible() {
+        return;
+    }
+    let cluster = Cluster::start(1, 0).await;
+    cluster.at_level(3).await;
+    let mounts = [Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await];
+    let files = mounts.each_ref().map(|mount| open(mount.path("f")));
+    let mut expected = Vec::new();
+    for (count, side) in (0..100_u8).zip([0, 1].into_iter().cycle()) {
+        files[side].write_all_at(&[count], count.into()).unwrap();
+        expected.push(count);
+        assert_eq!(contents(&files[1 - side]), expected);
+    }
+    // With a claim for each write, there are 50. Even the slowest write without a claim saves every second one.
+    let recalls = mounts.each_ref().map(|mount| stats(&cluster, mount).claim_recalls);
+    assert!(recalls.iter().all(|count| (1..=30).contains(count)), "{recalls:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

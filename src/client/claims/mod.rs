@@ -73,7 +73,14 @@ impl Claims {
         let number = table.last_number;
         table.held.insert(number, None);
         let now = runtime::now();
-        Some(HeldClaim { claims: self.clone(), number, granted: None, began: now, written: now })
+        Some(HeldClaim {
+            claims: self.clone(),
+            number,
+            granted: None,
+            began: now,
+            written: now,
+            write_count: 0,
+        })
     }
 
     /// Makes the client listen for recalls.
@@ -102,6 +109,8 @@ pub(super) struct HeldClaim {
     pub(super) began: Instant,
     /// When the file was last written.
     pub(super) written: Instant,
+    /// The number of writes under this claim.
+    pub(super) write_count: u64,
 }
 
 impl HeldClaim {

@@ -14,9 +14,9 @@ use futures::future::BoxFuture;
 use super::super::claims::{Claimant, HeldClaim};
 use super::super::{Client, ClientError};
 use super::unpublished::State;
-use super::{File, Inner};
+use super::{File, Inner, SIZE_MAX};
 use crate::runtime;
-use crate::types::{Attr, Cred, FileKind, FsError, MakeNode, Update};
+use crate::types::{Attr, Cred, Extent, ExtentSource, FileKind, FsError, INLINE_LEN_MAX, MakeNode, Update};
 use crate::wire::Applied;
 
 /// A busy writer keeps a recalled claim until the claim is this old. Otherwise two competing writers would
@@ -24,6 +24,10 @@ use crate::wire::Applied;
 const TURN: Duration = Duration::from_millis(50);
 /// A writer is busy while its writes follow each other within this time.
 const BUSY_GAP: Duration = Duration::from_millis(2);
+/// A claim that is recalled after at most this many writes did not pay: it costs two commands of its own.
+const WASTED_WRITES_MAX: u64 = 2;
+/// After a claim that did not pay, this many small writes are published one by one, without a claim.
+const UNCLAIMED_WRITES: u32 = 32;
 /// A claim without unpublished writes ends this long after the last write. Until then, a program that writes
 /// and syncs in turns needs no new claim.
 const IDLE_MIN: Duration = Duration::from_secs(2);
@@ -70,10 +74,15 @@ impl File {
     pub async fn write_coherently(&self, cred: &Cred, offset: u64, data: Bytes) -> Result<(), ClientError> {
         self.wait_while_session_is_in_doubt().await;
         let mut state = self.0.state.lock().await;
+        let is_small =
+            (1..=INLINE_LEN_MAX).contains(&data.len()) && offset <= SIZE_MAX - INLINE_LEN_MAX as u64;
+        if is_small && state.unclaimed_writes > 0 && state.claim.is_none() {
+            return Box::pin(self.write_unclaimed(&mut state, cred, offset, data)).await;
+        }
         self.claim(&mut state).await?;
         self.write_locked(&mut state, cred, offset, data).await?;
         let Some(claim) = &mut state.claim else { return Ok(()) };
-        claim.written = runtime::now();
+        (claim.written, claim.write_count) = (runtime::now(), claim.write_count + 1);
         if claim.live_session().is_some_and(|session| session.surely_lives()) {
             return Ok(());
         }
@@ -85,6 +94,33 @@ impl File {
             return Err(ClientError::SessionExpired { session, applied: Applied::Maybe });
         }
         Ok(())
+    }
+
+    /// Publishes a small write as an update of its own. The bytes are never dirty, so this client does not
+    /// see them earlier than others do.
+    async fn write_unclaimed(
+        &self,
+        state: &mut State,
+        cred: &Cred,
+        offset: u64,
+        data: Bytes,
+    ) -> Result<(), ClientError> {
+        self.flush_locked(state).await?;
+        self.writable(state).await?;
+        let extents = vec![Extent { offset, len: data.len() as u64, source: ExtentSource::Inline(data) }];
+        let began = runtime::now();
+        state.wrote_as(cred);
+        let published = match self.publish(state, extents.clone(), false, 0).await {
+            Err(e) if self.may_begin_anew(&e) => {
+                self.alive(state).await?;
+                self.publish(state, extents, false, 0).await
+            }
+            other => other,
+        };
+        state.writer = None;
+        // A slow write has probably waited for a busy writer. Only a claim gets a turn of the same length.
+        state.unclaimed_writes = if began.elapsed() < TURN / 2 { state.unclaimed_writes - 1 } else { 0 };
+        published.map(drop)
     }
 
     /// Waits until the client knows whether its session lives. A process that was stopped may have lost its
@@ -150,7 +186,9 @@ impl File {
                 tracing::warn!(inode = self.inode().0, %error, "other clients do not see bytes that cannot be stored");
             }
         }
-        state.claim = None;
+        if state.claim.take().is_some_and(|claim| (1..=WASTED_WRITES_MAX).contains(&claim.write_count)) {
+            state.unclaimed_writes = UNCLAIMED_WRITES;
+        }
     }
 }
 

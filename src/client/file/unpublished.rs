@@ -68,6 +68,8 @@ pub(in crate::client) struct State {
     pub(super) is_freed: bool,
     /// While the file has a claim, other clients make this client publish before they use the file.
     pub(super) claim: Option<super::super::claims::HeldClaim>,
+    /// How many more small writes are published at once, without a claim.
+    pub(super) unclaimed_writes: u32,
 }
 
 impl State {
