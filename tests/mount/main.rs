@@ -21,6 +21,7 @@ mod crash;
 mod exact_data;
 mod helper;
 mod hung;
+mod like_a_disk;
 mod listing;
 mod lock_crowd;
 mod lock_model;
