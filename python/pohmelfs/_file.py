@@ -14,7 +14,7 @@ from ._native import Connection, OpenFile
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer, WriteableBuffer
 
-# Most bytes of one call of the library, which copies them.
+# The maximum number of bytes in one call of the library, which copies them.
 PART_MAX = 8 << 20
 # Large enough that the cost of a call does not count, small enough for reads at random places.
 BUFFER_LEN = 256 << 10

@@ -10,7 +10,8 @@
 //! level 2  raising the level; the label of a cluster; restoring from a dump; packed snapshots; log segments
 //!          with room ahead
 //! level 3  whiteouts; a write clears file capabilities; the client's kernel may vouch for a caller's rights;
-//!          groups move and are split; orders and policies of operators
+//!          groups move and are split; orders and policies of operators; leases on records, claims, grants
+//!          and access times; signed tokens
 //! ```
 //!
 //! Not here: versions of the protocol, which `wire/hello` agrees on for each connection.
