@@ -1,9 +1,9 @@
 //! Copies of the state for dumps: made once, read block by block, deleted when nobody reads them any more.
 //!
 //! `service` calls it for `MetaRequest::Dump`. Holds: a copy is the state at one log index. It shows every
-//! update that was acknowledged before the request, unless the caller wants the state as it is. At most
-//! [`DUMPS_MAX`] copies are kept; each is a file without a name, which is gone when the copy is dropped or
-//! the process ends.
+//! update that was acknowledged before the request, unless the caller asks for a stale read (`BeginAsIs`). At
+//! most [`DUMPS_MAX`] copies are kept; each is a file without a name, which is gone when the copy is dropped
+//! or the process ends.
 //! Not here: the format of a dump's file (`cli/dump`).
 
 use std::collections::BTreeMap;
@@ -97,8 +97,8 @@ impl Dumps {
                     tally: frozen.tally(),
                 };
                 let block_count = u32::try_from(frozen.block_count()).map_err(|e| failed(&e))?;
-                // With 53 random bits, a dump number from before a restart of this server does not come up
-                // again.
+                // The number has 53 random bits, so a restarted server does not reuse the number of an
+                // earlier dump.
                 let dump = runtime::random_u64() >> 11;
                 let open = Open { frozen: Arc::new(frozen), asked: runtime::now() };
                 self.open.lock().insert(dump, open);

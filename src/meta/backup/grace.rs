@@ -1,9 +1,9 @@
 //! The grace after a restore: for a while, blocks written before the restore are kept although nothing refers
 //! to them.
 //!
-//! If the restored dump was too old, a newer dump can still be restored, as long as the blocks that only it
-//! refers to exist. `data_servers` asks here before every answer that makes data servers delete blocks,
-//! `worker` before it frees orphans, and `status` to show the grace.
+//! If the restored dump was too old, a newer dump can still be restored, as long as its blocks have not been
+//! deleted. `data_servers` asks here before every answer that makes data servers delete blocks, `worker`
+//! before it frees orphans, and `status` to show the grace.
 //! Holds: the time of the restore is in the state, so neither a restart nor a new leader shortens the grace;
 //! blocks written or freed after the restore are reclaimed as usual.
 //! Not here: the deletion itself (the data servers).

@@ -16,7 +16,7 @@ use crate::types::{FsError, RestoreStep};
 use crate::wire::RpcError;
 use crate::wire::dump::{RestoreProgress, RestoreRefusal};
 
-/// What the steps of a restore work with.
+/// The parts of the server that a restore uses.
 pub(in crate::meta) struct Restorer {
     state: State,
     reader: Arc<StateReader>,
@@ -67,7 +67,7 @@ impl Restorer {
     }
 }
 
-/// The caller's answer to a step, derived from the state after the step.
+/// The answer that the caller gets for a step, derived from the state after the step.
 fn outcome(
     view: &dyn View,
     step: &RestoreStep,
