@@ -108,8 +108,8 @@ impl Leader {
         false
     }
 
-    /// Notes that a session is alive, and its answers about orphans. Returns the
-    /// orphans to ask it about next; `None` if the end of the session is decided already.
+    /// Notes that a session is alive, and notes its answers about orphans. Returns the orphans to ask the
+    /// session about next; `None` if the leader has already decided to end the session.
     pub fn keep_alive(
         &self,
         session: SessionId,
@@ -168,7 +168,8 @@ impl Leader {
     }
 
     /// The commands to propose now: expired sessions, states and figures of data servers, new groups, orphans
-    /// to free, and reclaimed blocks. Orphans that are older than session `kept_below` are kept.
+    /// to free, and reclaimed blocks. An inode that became an orphan before session `kept_below` began is not
+    /// freed.
     ///
     /// # Errors
     /// The namespace cannot be read.

@@ -30,7 +30,8 @@ impl NodeTable {
 
     /// The commands that commit new states and figures.
     pub(super) fn decide(&mut self, map: &ClusterMap, times: NodeTimes, now: Instant) -> Vec<Op> {
-        // A new server is heard of before its registration is in the map.
+        // Keep recent reports of unknown servers too: the leader hears of a new server before its
+        // registration is in the map.
         self.newest.retain(|node, (seen, _)| map.data.contains_key(node) || now < *seen + times.down_after);
         let mut ops = Vec::new();
         let mut reports = Vec::new();
@@ -70,9 +71,10 @@ impl NodeTable {
     }
 }
 
-/// True if the figures changed enough to commit them: free space by 1 % of the total, or the count of blocks
-/// by a tenth. Placement compares servers with each other and needs no finer scale. Also true when the free
-/// space crosses the size of a full block, in either direction.
+/// True if the figures changed enough to commit them: the total space at all, the free space by 1 % of the
+/// total, or the count of blocks by more than a tenth plus 100. Placement compares servers with each other
+/// and needs no finer scale. Also true when the free space crosses 1 % of the total or the size of a full
+/// block, in either direction.
 fn moved(committed: Capacity, reported: Capacity) -> bool {
     let step = (reported.total / 100).max(1);
     committed.total != reported.total

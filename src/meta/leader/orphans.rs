@@ -13,8 +13,8 @@ use super::gone_since;
 use crate::namespace::OrphanInfo;
 use crate::types::{InodeId, SessionId};
 
-/// Maximum number of orphans that the answer to one keep-alive asks about. The session sends its next
-/// keep-alive at once.
+/// The maximum number of orphans that the answer to one keep-alive asks about. A session that gets questions
+/// sends its next keep-alive at once.
 const QUESTIONS_MAX: usize = 1024;
 /// Maximum number of orphans that one command frees. A small file is freed whole, a large one in steps.
 const FREED_MAX: usize = 256;
@@ -104,7 +104,8 @@ impl OrphanTable {
         }
     }
 
-    /// Takes in the answers of a session. It is asked again about every orphan that it still holds.
+    /// Notes the answers of a session. The leader asks the session again about every orphan that it still
+    /// holds.
     pub(super) fn answered(&mut self, session: SessionId, handles: &[(InodeId, bool)]) {
         for (inode, _) in handles.iter().filter(|(_, held)| !held) {
             self.settle(session, *inode);
@@ -119,7 +120,7 @@ impl OrphanTable {
         asked.filter(|inode| !known.contains(inode)).take(QUESTIONS_MAX).copied().collect()
     }
 
-    /// A session that has ended holds nothing.
+    /// Drops all questions to a session that has ended: such a session holds no orphan.
     pub(super) fn session_ended(&mut self, session: SessionId) {
         for inode in self.asked.remove(&session).unwrap_or_default() {
             if let Some(waiting) = self.waiting.get_mut(&inode) {
