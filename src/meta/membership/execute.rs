@@ -1,4 +1,4 @@
-//! Makes the changes of members that an operator asks for: on the leader, one at a time.
+//! Makes the membership changes that an operator asks for: on the leader, one at a time.
 //!
 //! `service` calls it for `MetaRequest::Members`, `worker` at each tick. Holds: `rules` decides on a view
 //! that was gathered while no other change could run; a change that was interrupted, or whose leader died, is
@@ -28,7 +28,7 @@ pub(super) const ANSWER_MAX: Duration = Duration::from_millis(500);
 /// Longest wait for a server that is to be added: its name may have to be resolved, and it may still be
 /// starting.
 const CALL_MAX: Duration = Duration::from_secs(5);
-/// Longest wait for a change to be committed. A majority has just answered.
+/// Longest wait for a change to be committed. The wait begins right after a majority has answered.
 const COMMIT_MAX: Duration = Duration::from_secs(10);
 
 /// Changes the set of metadata servers, and remembers their names and addresses.
@@ -46,13 +46,13 @@ pub(in crate::meta) struct Membership {
     turn: tokio::sync::Mutex<()>,
     /// The request that holds `turn`.
     now: Mutex<Option<MembersRequest>>,
-    /// Names and addresses of members, as they told this server.
+    /// The name and the addresses that each member has reported to this server.
     introduced: Mutex<BTreeMap<NodeId, MetaNode>>,
-    /// Ticks during which the leader that founded the cluster still tries to raise the format level.
+    /// The number of remaining ticks in which the leader of a new cluster tries to raise the format level.
     pub(super) raises: AtomicU32,
 }
 
-/// What [`Membership`] works with.
+/// The parts of the server that [`Membership`] uses.
 pub(in crate::meta) struct Tools {
     pub(in crate::meta) consensus: Consensus,
     pub(in crate::meta) peers: Arc<Peers>,
@@ -112,7 +112,7 @@ impl Membership {
             Err(e) => return Err(e.into()),
         }
         if self.consensus.members().is_changing && !matches!(request, MembersRequest::TransferLeader { .. }) {
-            // Another leader began a change, or this one was interrupted.
+            // Another leader began a change, or a change by this leader was interrupted.
             self.commit(Change::Finish).await?;
         }
         let view = self.view().await;
@@ -225,7 +225,7 @@ impl Membership {
         }
     }
 
-    /// Names and addresses of members, as they told this server.
+    /// The name and the addresses that each member has reported to this server.
     pub(in crate::meta) fn introduced(&self) -> BTreeMap<NodeId, MetaNode> {
         self.introduced.lock().clone()
     }

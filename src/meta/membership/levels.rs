@@ -19,11 +19,11 @@ use crate::types::{Level, MetaNode, NodeAddress, NodeId};
 use crate::wire::members::{MembersOutcome, MembersRequest, Refusal};
 use crate::wire::{Program, RpcError};
 
-/// Ticks of the leader in which the founder of a cluster tries to raise the level: long enough for the other
-/// servers to be started.
+/// The maximum number of ticks in which the founder of a cluster tries to raise the level. They last long
+/// enough for the other servers to be started.
 const RAISES_MAX: u32 = 40;
 
-/// A member, and the program it runs or the reason why it did not say.
+/// A member with the program that it runs, or with the reason why its program is not known.
 struct Told {
     server: MetaNode,
     program: Result<Program, String>,
@@ -61,8 +61,8 @@ fn describe(server: &MetaNode, program: &Program) -> String {
 }
 
 impl Membership {
-    /// Raises the level as far as all members know it. Runs on the leader, while no other change of members
-    /// can run.
+    /// Raises the level to the newest one that all members know. Runs on the leader, while no other change of
+    /// members can run.
     pub(super) async fn raise_level(&self) -> Result<Result<MembersOutcome, Refusal>, RpcError> {
         let active = self.reader.level()?;
         let to = match next(active, &self.told().await) {
@@ -161,7 +161,8 @@ impl Membership {
         self.raises.load(Ordering::Relaxed) > 0
     }
 
-    /// A cluster begins at the newest level that its servers know; later an operator raises it.
+    /// Tries once to raise a new cluster to the newest level that its servers know, while ticks for that
+    /// remain. Afterwards only an operator raises the level.
     pub(in crate::meta) async fn raise_after_founding(&self) -> Result<(), RpcError> {
         let left = self.raises.load(Ordering::Relaxed);
         if left == 0 {

@@ -199,7 +199,7 @@ pub(super) fn may_replace(view: &View, old: NodeId, new: NodeId) -> Decision {
     }
     let coming = view.learner_or_voter(new)?;
     if coming.is_voter {
-        // The cluster would have one voter less.
+        // `new` is a voter already, so the replacement would leave the cluster with one voter less.
         return Err(Refusal::Present { node: new, address: coming.address.clone() });
     }
     View::caught_up(new, coming)?;
