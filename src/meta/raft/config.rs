@@ -53,7 +53,7 @@ impl Default for Timers {
     }
 }
 
-/// Everything that consensus on this node starts with.
+/// All settings with which consensus starts on this node.
 #[derive(Clone, Debug)]
 pub struct RaftConfig {
     /// This node.
@@ -66,8 +66,8 @@ pub struct RaftConfig {
     pub timers: Timers,
     /// A snapshot is built after this many entries.
     pub snapshot_every: u64,
-    /// Entries kept although a snapshot covers them, so that a peer that was away for
-    /// a while needs no snapshot.
+    /// The number of entries that the log keeps although a snapshot covers them, so that a peer that was away
+    /// for a while needs no snapshot.
     pub log_keep: u64,
     /// When the log's files take more bytes than this, the log is cut as far as a snapshot covers it,
     /// whatever `log_keep` says.
@@ -118,8 +118,8 @@ impl RaftConfig {
             // Entries are bounded by bytes when they are read (`log::READ_LEN_MAX`).
             max_payload_entries: 4096,
             replication_lag_threshold: self.snapshot_every + self.log_keep,
-            // Otherwise a leader that has lost its majority, but still reaches some followers, keeps them
-            // from electing another leader.
+            // Without this probe, a leader that has lost its majority, but still reaches some followers,
+            // keeps them from electing another leader.
             quorum_loss_probe_interval: Some(lease.saturating_mul(2)),
             enable_pre_vote: Some(true),
             // A wiped server comes back with an empty log under the same id (`join`).

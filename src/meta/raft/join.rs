@@ -65,8 +65,8 @@ enum Verdict {
     Wait,
 }
 
-/// Concludes from the last answer of each server. `founders`: the configured servers, if this node is to
-/// make a cluster with them.
+/// Derives the verdict from the last answer of each server. `founders`: the configured servers, if this node
+/// is to make a cluster with them.
 fn judge(
     me: u64,
     founders: Option<&BTreeMap<NodeId, NodeAddress>>,
@@ -91,7 +91,7 @@ fn judge(
     }
     let Some(founders) = founders else { return Verdict::Stranger };
     match founders.keys().all(|node| node.0 == me || answers.contains_key(&node.0)) {
-        // A server has seen a leader, but has no members in its log yet: ask again.
+        // Some server has seen a leader, but no server has members in its log yet: ask again.
         true if seen_leader => Verdict::Wait,
         true if floor > 0 => Verdict::Follow { floor },
         true => Verdict::Found,
@@ -101,8 +101,8 @@ fn judge(
 
 impl Consensus {
     /// Makes this node part of the cluster. Every server calls this at every start, with the servers of its
-    /// configuration, once it listens for its peers. A node that is part of the cluster already does nothing.
-    /// `founds`: if there is no cluster, these servers make it; this node must be one of them.
+    /// configuration, once it listens for its peers. If the node is already part of the cluster, the call
+    /// does nothing. `founds`: if there is no cluster, these servers make it; this node must be one of them.
     ///
     /// A node with an empty disk asks these servers who the members are. It founds a cluster only after all
     /// of them have answered that there is none, so the first start needs all configured servers at once. A
@@ -194,7 +194,8 @@ impl Consensus {
     async fn ask_until_clear(&self, servers: &BTreeMap<NodeId, NodeAddress>, founds: bool) -> Verdict {
         let me = self.shared.config.node;
         let mut known = servers.clone();
-        // In a first start, a server that has once said that it knows no cluster need not say so again.
+        // The answers are kept across rounds: at the first start, a server that has once said that it knows
+        // no cluster need not say so again.
         let mut answered: BTreeMap<u64, Roster> = BTreeMap::new();
         let failures = Failures::new();
         loop {
@@ -208,7 +209,8 @@ impl Consensus {
                         answered.insert(node.0, roster);
                     }
                     Err(e) => {
-                        // What this server said about a cluster may be outdated.
+                        // The server does not answer now. If its earlier answer was about a cluster, forget
+                        // that answer: it may be outdated.
                         answered.retain(|id, roster| *id != node.0 || !roster.probed.has_seen_leader);
                         silent.push((node, e));
                     }

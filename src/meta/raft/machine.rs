@@ -24,7 +24,8 @@ use super::types::{
 use crate::runtime;
 use crate::types::LogIndex;
 
-/// Maximum number of entries applied in one call: the proposer of the first one waits for the last one.
+/// The maximum number of entries applied in one call. The limit bounds how long the proposer of the first
+/// entry waits for the last entry.
 const BATCH_MAX: usize = 512;
 /// Pause before a snapshot that found no room is begun again. Another server on the same
 /// disk may be building its own.

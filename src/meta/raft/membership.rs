@@ -4,7 +4,7 @@
 //! On the leader, `meta/membership/execute` asks for one change at a time, after it has checked that the
 //! change is allowed; `join` asks other nodes for their rosters. Holds: voters change only by a joint
 //! configuration; a node that knows that it was removed no longer campaigns. Not here: whether a change is
-//! wise (`meta/membership/rules`), and what a node with an empty disk makes of a roster (`join`).
+//! wise (`meta/membership/rules`), and what a node with an empty disk concludes from a roster (`join`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -59,7 +59,7 @@ pub enum Change {
     Finish,
 }
 
-/// What a node knows of its place in the cluster beyond what its log says.
+/// What a node has learnt about its own membership, in addition to what its log says.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Place {
     /// Nothing more than the log says.
@@ -167,7 +167,7 @@ impl Consensus {
         }
     }
 
-    /// This node has no log, and so no memory of a promise.
+    /// True if this node has no log, and so remembers no promise.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.shared.raft.get().is_none()
@@ -322,7 +322,8 @@ impl Consensus {
             } else {
                 now.addresses.clone()
             };
-            // A node that is being removed is not sent the end of that change, so it asks sooner.
+            // The leader does not send the entry that completes a removal to the removed node, so a leaving
+            // node asks sooner.
             let silence = if now.leaving.contains(&me) { SILENCE / 8 } else { SILENCE };
             if !leads && self.shared.heard.silence() >= silence && !known.is_empty() {
                 tracing::debug!(node = %me, "no leader speaks to this node: it asks the others whether it is still a member");
@@ -375,7 +376,8 @@ impl Consensus {
         None
     }
 
-    /// Notes that this node was removed. It stops campaigning, and its status and the log tell people.
+    /// Notes that this node was removed. The node stops campaigning, and reports the removal in its status
+    /// and in a log message.
     pub(super) async fn retire(&self, at: LogIndex) {
         if let Some(raft) = self.shared.raft.get() {
             raft.runtime_config().elect(false);

@@ -89,7 +89,7 @@ pub(super) struct Probed {
 pub(super) struct Roster {
     /// What it would answer to a probe.
     pub(super) probed: Probed,
-    /// It leads, and a majority has confirmed that since the question came.
+    /// True if the node leads, and a majority has confirmed its leadership since the question arrived.
     pub(super) confirmed: bool,
     /// The entry that `voters` and `addresses` come from, committed or not.
     pub(super) at: Option<LogId>,
@@ -108,7 +108,8 @@ pub(super) struct SnapshotBegin {
     pub(super) len: u64,
 }
 
-/// The offset of the part that the receiver wants next, or a vote that beats the sender's.
+/// The receiver's answer during a snapshot transfer: the offset of the part that it wants next, or a vote
+/// that beats the sender's vote.
 #[derive(Serialize, Deserialize)]
 pub(super) enum SnapshotTurn {
     From(u64),
@@ -199,7 +200,8 @@ pub(super) fn unpack_append(
     if !head.entries.is_empty() && head.first != head.prev.map_or(0, |prev| prev.index + 1) {
         return Err(refused("the first entry does not follow the one before it"));
     }
-    // Entries are kept for long, so they get a buffer of their own: the frame's may be much larger.
+    // Entries are kept for a long time, so they get a buffer of their own: the frame's buffer may be much
+    // larger.
     let mut data = Bytes::copy_from_slice(payload);
     let mut entries = Vec::with_capacity(head.entries.len());
     for (index, entry) in (head.first..).zip(head.entries) {

@@ -157,7 +157,7 @@ struct Shared {
     network: Network,
     receiver: Receiver,
     tasks: Tasks,
-    /// Whether this node may store and vote. It never loses such a right while it runs.
+    /// Whether this node may store and vote. The node never loses either right while the process runs.
     standing: Mutex<Standing>,
     /// Set when `standing` is known.
     raft: OnceLock<RaftOf>,
@@ -167,17 +167,17 @@ struct Shared {
     applied: watch::Sender<LogIndex>,
     /// The members as of the applied state.
     members: MembersCell,
-    /// What this node knows of its place in the cluster beyond what its log says.
+    /// What this node has learnt about its own membership, in addition to what its log says.
     place: watch::Sender<Place>,
     heard: Heard,
     promises: Promises,
-    /// When this node started. It has forgotten which leader it followed before that.
+    /// When this node started. The node does not remember which leader it followed before the start.
     began: Instant,
     leader: watch::Sender<Option<Leader>>,
     failure: watch::Sender<Option<StoreError>>,
     /// Room on the disk, as last measured.
     room: watch::Sender<Option<Room>>,
-    /// Bytes that all metadata servers on that disk need free together, as last reported.
+    /// The bytes that all metadata servers on this node's disk together need free, as last reported.
     disk_reserve: AtomicU64,
 }
 
@@ -460,7 +460,7 @@ impl Consensus {
             return Ok(());
         }
         let (mut applied, mut failure) = (self.shared.applied.subscribe(), self.shared.failure.subscribe());
-        // A dropped branch loses nothing: both watch values that stay.
+        // A dropped branch loses nothing: both branches read watch channels, which keep their values.
         tokio::select! {
             biased;
             reached = runtime::timeout_at(deadline, applied.wait_for(|applied| *applied >= index)) => match reached {
@@ -482,8 +482,8 @@ impl Consensus {
     }
 
     /// The last entry in the log of this node, committed or not. It covers every committed entry that this
-    /// node ever accepted. `None` after the node was removed, and while it cannot know, because it started
-    /// with an empty disk and has not caught up.
+    /// node ever accepted. `None` after the node was removed. Also `None` if the node started with an empty
+    /// disk and has not caught up: it cannot know then what it accepted.
     #[must_use]
     pub fn accepted(&self) -> Option<LogIndex> {
         if *self.shared.standing.lock() != Standing::Member || self.is_removed() {
@@ -516,8 +516,8 @@ impl Consensus {
     ///
     /// openraft's leader does not step down when it loses its majority, although another node may lead by
     /// then. So this node stops saying that it leads when a majority has been silent for longer than a lease
-    /// plus an election. Thus only the leader that could declare a session or a data server dead can confirm
-    /// that it is alive.
+    /// plus an election. Thus a deposed leader does not tell a session or a data server that it counts as
+    /// alive while the new leader could declare it dead.
     #[must_use]
     pub fn leader(&self) -> Option<Leader> {
         let metrics = self.shared.raft.get()?.metrics();
@@ -634,7 +634,7 @@ fn leader_of(metrics: &Metrics) -> Option<Leader> {
     Some(Leader { node: NodeId(node), term: metrics.current_term })
 }
 
-/// Why openraft ended, unless it was asked to.
+/// The failure that ended openraft. `None` if openraft runs, or was asked to stop.
 fn failure_of(metrics: &Metrics) -> Option<StoreError> {
     match &metrics.running_state {
         Ok(()) | Err(Fatal::Stopped) => None,

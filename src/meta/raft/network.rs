@@ -37,8 +37,8 @@ use crate::runtime::disk::Disk;
 use crate::types::{ClusterId, NodeAddress, NodeId};
 use crate::wire::{Class, Hello, RpcError};
 
-/// Maximum number of appends on their way to one peer. They hold 16 MiB, which is more than a cluster's
-/// network has in flight.
+/// Maximum number of appends on their way to one peer. Together they hold up to 16 MiB, which is more than a
+/// cluster's network has in flight.
 const PIPELINE_MAX: usize = 16;
 
 /// Longest pause between two attempts to connect to a peer, except for snapshots. It is short because the
@@ -69,7 +69,7 @@ pub(super) struct Network {
     machine: Arc<dyn Machine>,
     /// Snapshots on their way to peers.
     pub(super) transfers: Transfers,
-    /// The highest index that this node has told a peer to be committed.
+    /// The highest commit index that this node has announced to a peer.
     pub(super) announced: Arc<AtomicU64>,
     /// The cluster, once it is known; until then the one in the hello of `peers`, if any.
     cluster: Arc<Mutex<Option<ClusterId>>>,

@@ -18,8 +18,8 @@ use openraft::raft::AppendEntriesRequest;
 use super::types::TypeConfig;
 use crate::runtime::{self, Instant};
 
-/// How long a notice waits for entries. The runtime's clock may add a millisecond. A caller that creates one
-/// file after another sends its next update within this time.
+/// How long a notice waits for entries. The runtime's timer may fire a millisecond late. A caller that
+/// creates one file after another sends its next update within this time.
 const PATIENCE: Duration = Duration::from_millis(1);
 
 type Append = AppendEntriesRequest<TypeConfig>;

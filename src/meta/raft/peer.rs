@@ -106,8 +106,8 @@ impl Consensus {
         // the heartbeat is processed.
         let (tx, follows) = oneshot::channel();
         let follows = async {
-            // `tx` may be closed, because the append was answered first. openraft's own way to ask
-            // would report that as an error.
+            // The receiver of `tx` may be gone, because the append was answered first. openraft's own method
+            // for reading its state would report that as an error.
             let ask = move |state: &RaftState<TypeConfig>| {
                 let _ = tx.send(*state.vote_ref() == vote && state.log_ids.last().copied() >= prev);
             };

@@ -22,8 +22,9 @@ use crate::runtime::{self, Instant};
 use crate::types::LogIndex;
 
 impl Timers {
-    /// How long the voters elect nobody else after they have acknowledged this node, by this node's clock.
-    /// The clocks of others may run a little faster.
+    /// The time, by this node's clock, during which the voters elect no other node after they have
+    /// acknowledged this node. It is a little shorter than the lease, because the voters' clocks may run a
+    /// little faster.
     fn covered(&self) -> Duration {
         self.election_max - self.election_max / 32
     }
@@ -73,7 +74,8 @@ impl Promises {
             promised.holds += 1;
             promised.until
         };
-        // Made before the wait: if the caller gives up, dropping it allows promises again.
+        // Make the `Hold` before the wait: if the caller gives up, the `Hold` is dropped, and promises are
+        // allowed again.
         let hold = Hold(self);
         if let Some(until) = until {
             runtime::sleep_until(until).await;
@@ -151,7 +153,8 @@ impl Consensus {
         }
     }
 
-    /// Waits until this node may vote for another one. Nothing is promised while the result lives.
+    /// Waits until this node may vote for another node. Nothing is promised until the returned [`Hold`] is
+    /// dropped.
     pub(super) async fn may_vote(&self) -> Hold<'_> {
         runtime::sleep_until(self.shared.began + self.shared.config.timers.election_max).await;
         self.shared.promises.over().await

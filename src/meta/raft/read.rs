@@ -27,7 +27,8 @@ struct Waiting {
 }
 
 impl ReadIndexes {
-    /// Joins the next round. If true, the caller must make sure that [`ReadIndexes::run`] runs.
+    /// Joins the next round. If the returned flag is true, the caller must make sure that
+    /// [`ReadIndexes::run`] runs.
     pub(super) fn join(&self) -> (oneshot::Receiver<Answer>, bool) {
         let (tx, rx) = oneshot::channel();
         let mut waiting = self.waiting.lock();

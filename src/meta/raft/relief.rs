@@ -1,8 +1,8 @@
 //! A leader whose disk does not answer hands over to another server.
 //!
 //! A disk that hangs causes no error: the others commit entries on their disks, and the leader applies them
-//! from memory. This ends when the leader needs a record from its disk, or when unwritten data fills its
-//! memory: then every caller waits for as long as the disk hangs. So the leader checks whether the others
+//! from memory. That works only until the leader needs a record from its disk, or until unwritten data fills
+//! its memory: then every caller waits for as long as the disk hangs. So the leader checks whether the others
 //! keep committing entries that its own disk does not take.
 //!
 //! Started by `take_part`. Holds: if all disks are slow, or if the others cannot commit without this server,
@@ -22,8 +22,8 @@ const LOOK: Duration = Duration::from_millis(250);
 /// How long the leader's disk may lag behind. A busy disk delays a write by tenths of a second,
 /// which callers hardly notice.
 const LATE_MAX: Duration = Duration::from_secs(2);
-/// How many times the other nodes must have committed more entries while this disk wrote none. A disk that is
-/// as fast as theirs may be behind by a write or two.
+/// The minimum number of times that the commit index must advance while this disk writes no entry, before the
+/// disk counts as late. A disk that is as fast as the others may be behind by a write or two.
 const ADVANCES_MIN: u32 = 3;
 
 /// How far the disk of this node lags behind the others.
@@ -33,7 +33,7 @@ struct Lag {
     /// without advancing.
     own: Option<u64>,
     since: Instant,
-    /// The last committed entry, and how often it has advanced since then.
+    /// The last committed entry. `advances` counts how often it has advanced after the moment `since`.
     committed: Option<u64>,
     advances: u32,
 }

@@ -25,10 +25,11 @@ const LOOK_LOW: Duration = Duration::from_millis(100);
 /// Longest pause between snapshots on a nearly full disk, if anything has changed. Removed records take room
 /// until the next snapshot.
 const SNAPSHOT_LOW: Duration = Duration::from_secs(60);
-/// Bytes a second. A smaller snapshot is built sooner: the pause is the time that writing it would take at
-/// this rate.
+/// A rate in bytes a second. On a nearly full disk, the pause between snapshots is the room that a snapshot
+/// needs divided by this rate. So a smaller snapshot is built sooner.
 const SNAPSHOT_PACE: u64 = 1 << 20;
-/// On a small disk, segments have this fraction of its length, but no less than `SEGMENT_LEN_MIN` bytes.
+/// On a small disk, a segment's length is the disk's size divided by this number, but at least
+/// `SEGMENT_LEN_MIN` bytes.
 const SEGMENTS: u64 = 64;
 const SEGMENT_LEN_MIN: u32 = 256 << 10;
 
@@ -47,7 +48,8 @@ enum Cut {
     Snapshot,
 }
 
-/// `snapshot` and `purged`: the last index in the newest snapshot, and the last one purged from the log.
+/// Decides how to shorten a log of `len` bytes. `snapshot` is the last index in the newest snapshot, and
+/// `purged` the last index that was purged from the log.
 const fn cut(len: u64, len_max: u64, snapshot: u64, purged: u64) -> Cut {
     if len <= len_max {
         Cut::Nothing
@@ -112,7 +114,8 @@ impl Consensus {
         let reserve = shared.disk_reserve.load(Ordering::Relaxed);
         let look = move || {
             let room = machine.room()?;
-            // The older snapshot goes before updates are refused: it may be full of removed files.
+            // On a nearly full disk, delete the older snapshot before updates are refused: it may be full of
+            // removed files.
             if !room.is_short() && !room.is_low(room.reserve.max(reserve)) {
                 return Ok(room);
             }
@@ -155,7 +158,8 @@ impl Consensus {
             // These entries were kept for followers that were away for a moment; such a follower
             // gets the snapshot instead.
             Cut::Purge(upto) => raft.trigger().purge_log(upto).await,
-            // A snapshot is not begun while it has no room. openraft ignores the request while it builds one.
+            // Do not ask for a snapshot that has no room. Asking during a build is harmless: openraft ignores
+            // the request.
             Cut::Nothing | Cut::Snapshot if is_short => return,
             Cut::Nothing | Cut::Snapshot => {
                 *asked = runtime::now();

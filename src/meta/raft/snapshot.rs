@@ -28,8 +28,8 @@ fn store_failed(reason: impl ToString) -> RpcError {
 }
 
 /// Sends `snapshot`, a file of `disk`, over `channel`. Returns when the peer has installed it or has seen a
-/// higher vote. If the snapshot is damaged, a new one is built, and the next attempt sends that: the log may
-/// not reach back to the previous snapshot.
+/// higher vote. If the snapshot is damaged, a new one is built, and the next attempt sends the new one. The
+/// previous snapshot is no substitute, because the log may not reach back to it.
 pub(super) async fn send(
     machine: &Arc<dyn Machine>,
     disk: Arc<dyn Disk>,

@@ -94,7 +94,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     ) -> Result<Vec<RaftEntryOf>, io::Error> {
         let (from, to) = bounds(&range);
         match self.0.read(from, to, usize::MAX).await {
-            // The trait asks for this: purged entries are left out.
+            // The trait requires that purged entries are skipped.
             Err(ReadError::Purged { first, .. }) => self.read(first.min(to), to, usize::MAX).await,
             read => read?.into_iter().map(raft_entry).collect(),
         }

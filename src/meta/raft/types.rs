@@ -1,7 +1,7 @@
 //! openraft's types as this crate fills them in, and the translation of log indexes and positions.
 //!
-//! Holds: openraft counts entries from 0, everything outside this folder counts from 1 (0 means none).
-//! Only this file adds the one.
+//! Holds: openraft counts entries from 0, everything outside this folder counts from 1 (0 means none). Only
+//! this file converts between the two counts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -64,7 +64,7 @@ pub(super) const fn log_index(raft: u64) -> LogIndex {
     LogIndex(raft.saturating_add(1))
 }
 
-/// The same for an entry that may not exist.
+/// As [`log_index`], for an entry that may not exist. `None` gives 0.
 pub(super) fn log_index_of(id: Option<&LogId>) -> LogIndex {
     id.map_or(LogIndex(0), |id| log_index(id.index))
 }
@@ -76,7 +76,8 @@ pub struct Members {
     pub voters: BTreeSet<NodeId>,
     /// Address of each member, as written into the log; learners too.
     pub addresses: BTreeMap<NodeId, NodeAddress>,
-    /// True while the voters are being changed. Until that is done, `leaving` count too.
+    /// True while the voters are being changed. Until the change is done, the `leaving` voters count in
+    /// majorities too.
     pub is_changing: bool,
     /// Voters that leave when the change is done.
     pub leaving: BTreeSet<NodeId>,

@@ -39,7 +39,7 @@ pub(super) use record::{EntryId, EntryKind, HardState, INDEX_MAX, Standing, Stor
 /// Maximum number of bytes of entries that one read returns; a longer first entry is returned alone. Also the
 /// length of an append message: at 1 Gbit/s it takes 8 ms, well below a heartbeat interval.
 pub(super) const READ_LEN_MAX: usize = 1 << 20;
-/// Bytes that may wait for the disk before callers that append must wait.
+/// The maximum number of bytes that are queued for the disk. Beyond that, callers that append must wait.
 const QUEUED_LEN_MAX: usize = 64 << 20;
 
 /// Called once, when everything queued with it is on disk or could not be written.
@@ -67,7 +67,7 @@ struct Handle {
 /// What writes the log.
 enum Writer {
     Thread(std::thread::JoinHandle<()>),
-    /// If the disk has no threads. Ends when it is dropped.
+    /// The writer is a task if the disk has no threads. The task ends when it is dropped.
     Task(Task<()>),
 }
 
@@ -80,13 +80,14 @@ struct Shared {
     work: Condvar,
     /// Wakes the writer if it is a task. None if the disk has threads.
     woken: Option<Arc<Notify>>,
-    /// Locked while a batch is written. The segment whose last bytes are written but not synced, if any.
+    /// Holds the segment whose last bytes are written but not synced, if any. Locked while a batch is
+    /// written.
     writing: Mutex<Option<Arc<Segment>>>,
     /// Wakes callers that wait for the queue to shrink.
     room: Notify,
     /// True while the disk is full and the writer waits for room.
     is_full: AtomicBool,
-    /// For tests: milliseconds that each sync takes longer.
+    /// For tests: an extra delay of each sync, in milliseconds.
     #[cfg(test)]
     sync_delay: std::sync::atomic::AtomicU64,
     /// Held until the log is closed, so that no other process opens it.
@@ -201,8 +202,8 @@ impl Log {
             None => state.roll(dir),
             Some(tail) => {
                 let at = (tail.number, state.tail_len);
-                // What another process wrote in this boot may not be on disk yet; the sync below
-                // puts it there.
+                // Records that an earlier process wrote in this boot may not be on disk yet. The sync below
+                // makes them durable.
                 state.written = at;
                 state.put_state();
             }
@@ -260,7 +261,7 @@ impl Log {
         self.shared().state.lock().hard.clone()
     }
 
-    /// Index of the last entry, as counted outside consensus.
+    /// The index of the last entry, counted from 1 as everywhere outside consensus.
     pub(super) fn last(&self) -> LogIndex {
         self.shared().state.lock().hard.last.map_or(LogIndex(0), |last| log_index(last.index))
     }
@@ -422,7 +423,7 @@ impl Handle {
             }
             Some(Writer::Task(task)) => {
                 drop(task);
-                // The log is closing: records that a full disk does not take are given up.
+                // The log is closing: if the disk is full, the records that cannot be written are dropped.
                 writer::step(&self.shared);
             }
             None => {}

@@ -26,7 +26,7 @@ pub(super) const HEADER_LEN: usize = 24;
 pub(super) const KIND_AT: usize = 16;
 const SEGMENT_MAGIC: &[u8; 8] = b"PMRAFTLG";
 const MAGIC: u32 = 0x474f_4c52;
-/// A write puts at least this many bytes into the page cache at a time, on every machine.
+/// The smallest page size of any machine: a write fills the page cache in units of at least this many bytes.
 const PAGE_LEN: usize = 4096;
 /// Bytes of term and index before the data of an entry.
 const ID_LEN: usize = 16;
@@ -112,7 +112,7 @@ const KIND_BLANK: u8 = 2;
 const KIND_NORMAL: u8 = 3;
 const KIND_MEMBERSHIP: u8 = 4;
 
-/// What follows the records of a segment.
+/// Says what follows the last record in a segment file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Behind {
     /// The end of the file (version 1).
@@ -188,7 +188,7 @@ fn header_crc(header: &[u8], number: u64, offset: u32) -> u32 {
     crc32c::crc32c_append(crc, &header[..20])
 }
 
-/// Where a record will stand.
+/// The position at which a record will be written.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Place {
     /// The number of its segment.
@@ -197,7 +197,7 @@ pub(super) struct Place {
     pub(super) offset: u32,
 }
 
-/// Appends the record of `entry`, which will stand at `place`.
+/// Appends the record of `entry`, which will be written at `place`.
 pub(super) fn put_entry(out: &mut Vec<u8>, entry: &StoredEntry, place: Place, synced: u32) {
     let start = out.len();
     out.resize(start + HEADER_LEN, 0);
@@ -212,7 +212,7 @@ pub(super) fn put_entry(out: &mut Vec<u8>, entry: &StoredEntry, place: Place, sy
     put_header(&mut out[start..], place, synced, kind);
 }
 
-/// Appends the record of `state`, which will stand at `place`.
+/// Appends the record of `state`, which will be written at `place`.
 pub(super) fn put_state(out: &mut Vec<u8>, state: &HardState, place: Place, synced: u32) {
     let start = out.len();
     out.resize(start + HEADER_LEN, 0);
@@ -255,7 +255,7 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))
 }
 
-/// The header at the beginning of `bytes`, which stand at `offset` in segment `number`.
+/// Decodes the header at the beginning of `bytes`. The bytes begin at `offset` in segment `number`.
 pub(super) fn header(bytes: &[u8], number: u64, offset: u32) -> Result<Header, Bad> {
     let header = bytes.get(..HEADER_LEN).ok_or(Bad::Short)?;
     if u32_at(header, 0) != MAGIC || u32_at(header, 20) != header_crc(header, number, offset) {

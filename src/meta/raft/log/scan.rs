@@ -92,7 +92,7 @@ pub(super) fn io_error<'a>(what: &'a str, path: &'a Path) -> impl FnOnce(std::io
     move |e| StoreError::of_disk(format!("{what} {}", path.display()), &e)
 }
 
-/// The index after `id`. `record` refuses to read the largest one, which has none after it.
+/// The index after `id`. The addition cannot overflow, because `record` refuses indexes above `INDEX_MAX`.
 pub(super) fn next(id: Option<EntryId>) -> u64 {
     id.map_or(0, |id| id.index.saturating_add(1))
 }

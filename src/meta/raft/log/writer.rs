@@ -94,8 +94,8 @@ pub(super) async fn run_as_task(shared: Weak<Shared>, woken: Arc<Notify>) {
     }
 }
 
-/// Writes what has gathered, and removes the segments purged by it. False if the disk is full: then the rest
-/// must be tried again.
+/// Writes the queued records, and removes the segments that they purge. Returns false if the disk is full:
+/// then the remaining records must be written again later.
 pub(super) fn step(shared: &Shared) -> bool {
     write_gathered(shared, |segment| remove_file(&*shared.disk, &segment))
 }
@@ -115,7 +115,7 @@ fn write_gathered(shared: &Shared, mut unlink: impl FnMut(Arc<Segment>)) -> bool
             let mut state = shared.state.lock();
             let left: Vec<Chunk> = std::iter::once(*chunk).chain(chunks).collect();
             state.queued_len += left.iter().map(|chunk| chunk.bytes.len()).sum::<usize>();
-            // Chunks that came meanwhile follow these.
+            // Put the unwritten chunks before the chunks that were queued meanwhile.
             state.queue.splice(..0, left);
             return false;
         }
@@ -200,7 +200,7 @@ fn write_in_order(shared: &Shared, chunk: &mut Chunk, unsynced: &mut Option<Arc<
     Ok(())
 }
 
-/// What is known of the earlier bytes of a segment when more are written.
+/// Says whether the earlier bytes of a segment are known to be on disk when more bytes are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Before {
     /// All of them are on disk.
@@ -288,7 +288,8 @@ fn make_room(to: &Place<'_>, file: &dyn DiskFile, chunk: &Chunk) {
 fn remove_file(disk: &dyn Disk, segment: &Segment) {
     match disk.unlink(&segment.path) {
         Ok(()) => tracing::debug!(segment = %segment.path.display(), "purged raft log file removed"),
-        // The file holds nothing that is needed. The next opening removes it or reads over it.
+        // The file holds nothing that is needed. The next open of the log removes the file, or reads it and
+        // drops its purged entries.
         Err(e) => {
             tracing::warn!(segment = %segment.path.display(), error = %e, "cannot remove a purged raft log file");
         }
