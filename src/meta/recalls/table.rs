@@ -36,8 +36,9 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 struct Holder {
     /// A random number that distinguishes these leases from earlier ones of the same client.
     life: u64,
-    /// The raft term in which this life began. Another server may lead between two terms of this one, and its
-    /// updates recall nothing here. So the client must forget its records in each new term.
+    /// The raft term in which this life began. Another server may lead between two terms of this server, and
+    /// the updates of that other leader recall none of these leases. So the client must forget its records in
+    /// each new term.
     term: u64,
     /// When these leases end, unless they are prolonged.
     until: Instant,
@@ -290,7 +291,8 @@ impl Table {
             self.lease_count -= holder.inodes.len();
             inodes.extend(holder.inodes);
         }
-        // Once for each inode, because a thousand clients may have leased the same ones.
+        // Clean up once for each inode, not for each client: a thousand clients may have leased the same
+        // inodes.
         for inode in inodes {
             if let Some(clients) = self.leases.get_mut(&inode) {
                 clients.retain(|client| self.holders.contains_key(client));
