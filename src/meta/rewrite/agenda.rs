@@ -12,9 +12,9 @@ use crate::types::InodeId;
 
 /// Maximum number of changed files that are remembered: about 10 MiB.
 const CHANGED_MAX: usize = 200_000;
-/// A file that keeps changing is due after this many delays, counted from its first change.
+/// A file that keeps changing is due this many times `delay` after its first change.
 const RESTLESS: u32 = 10;
-/// The pause after a crawl is this many times as long as its reading took.
+/// The pause after a crawl is this many times as long as the crawl spent reading the state.
 const CRAWL_REST: u32 = 100;
 
 pub(super) struct Agenda {
@@ -63,7 +63,7 @@ impl Agenda {
         self.crawl_at.take_if(|at| now >= (*at).max(self.rests_until)).is_some()
     }
 
-    /// A crawl has ended, after reading the state for the time `busy`.
+    /// Notes that a crawl has ended. `busy` is the time that the crawl spent reading the state.
     pub(super) fn crawled(&mut self, busy: Duration, now: Instant) {
         self.rests_until = now + busy * CRAWL_REST;
     }

@@ -21,15 +21,16 @@ use crate::runtime::{self, Instant};
 use crate::types::{BlockRef, Claim, ClusterMap, ExtentSource, FsError, Job, RewriteStep, StorageClass};
 use crate::wire::RpcError;
 
-/// A rewrite that takes more space than it frees must leave a twentieth of each data server free for writers,
-/// but at most this many bytes.
+/// A rewrite that takes more space than it frees must leave a reserve for writers on each data server: a
+/// twentieth of the server's space, but no more than this many bytes.
 const RESERVE_MAX: u64 = 10 << 30;
 /// For the rate limit, a block counts as at least this long, because even a small one costs a few fsyncs.
 const CHARGED_MIN: u64 = 64 << 10;
-/// How often the copier checks whether an owner has released its files, and the pause between two checks.
+/// The maximum number of checks whether an owner has released its files, and the pause between two checks.
 const LOOKS_MAX: u32 = 20;
 const LOOK_PAUSE: Duration = Duration::from_millis(50);
-/// Attempts to store a block before its class is left to a later crawl, and the pause between them.
+/// The maximum number of attempts to store a block, and the pause between two attempts. If all fail, the
+/// blocks of that storage class wait for a later crawl.
 const ATTEMPTS_MAX: u32 = 3;
 const ATTEMPT_PAUSE: Duration = Duration::from_secs(1);
 
@@ -60,9 +61,10 @@ pub(super) struct Copier<'a> {
     pub(super) client: &'a Client,
     /// The map, with the free space at the start of the batch.
     pub(super) map: ClusterMap,
-    /// When the limit of the rate allows the next block.
+    /// The moment from which the rate limit allows the next block.
     pub(super) next_at: &'a Mutex<Instant>,
-    /// The classes that have failed to take a block, each with what it waits for.
+    /// The storage classes in which a block could not be stored, each with a text that says what the class
+    /// waits for.
     pub(super) refusing: &'a Mutex<BTreeMap<StorageClass, String>>,
 }
 

@@ -46,7 +46,8 @@ impl Amount {
 
 /// A pass over all files.
 struct Crawl {
-    /// If files may need a directory, all dentries are read first: this is the position among them.
+    /// The crawl's position among the dentries. If files may need a directory to adopt them, the crawl first
+    /// reads all dentries.
     after_dentry: Option<(InodeId, Cookie)>,
     after_inode: InodeId,
     shared: SharedBlocks,
@@ -66,7 +67,8 @@ pub(super) struct Finder {
     shared_from: Option<BlockId>,
     /// Some file waits for a directory to adopt it.
     has_unadopted: bool,
-    /// Files with several names that may follow the wrong directory. `None`: all such files may.
+    /// Files with several names that may follow the policy of the wrong directory. `None` stands for all
+    /// files with several names.
     doubtful: Option<BTreeSet<InodeId>>,
     /// Files with work: the offset at which the work goes on, and how much is left.
     files: BTreeMap<InodeId, (u64, Amount)>,
@@ -111,13 +113,13 @@ impl Finder {
         left
     }
 
-    /// Asks for a crawl that assumes nothing about the directories of files.
+    /// Asks for a crawl that checks anew which directory's policy each file follows.
     pub(super) fn doubt_all(&mut self) {
         self.doubtful = None;
         self.agenda.want_crawl(runtime::now());
     }
 
-    /// Takes in what has changed, and scans what is due.
+    /// Notes the changes in `changed`, and scans the files that are due.
     pub(super) async fn search(&mut self, changed: Changed) -> Result<(), RpcError> {
         let now = runtime::now();
         changed.files.iter().for_each(|file| self.agenda.note_change(*file, now));

@@ -3,7 +3,7 @@
 //!
 //! `worker` runs it while this server leads. `agenda` says when files are scanned, `finder` scans them,
 //! `copier` writes and swaps. Holds: the job may be dropped at any moment; blocks that it has not swapped in
-//! end with its session.
+//! are reclaimed after its session ends.
 
 mod agenda;
 mod copier;
@@ -123,7 +123,7 @@ impl Rewriter {
         }
     }
 
-    /// True if there may be more to do at once.
+    /// Runs one round. Returns true if the next round may find more work at once.
     async fn round(&mut self) -> Result<bool, RpcError> {
         if self.tools.reader.level()? < Level::POLICIES {
             return Ok(false);
