@@ -27,12 +27,12 @@ const SHORT_LEN_MAX: usize = 62;
 /// Bytes of one part of the cache, or a little more: a table of 2^14 places, and some long values. Small
 /// enough that callers do not notice when a table is rebuilt.
 const PART_BYTES: u64 = 7 << 18;
-/// Fewest parts of a cache.
+/// The minimum number of parts of a cache.
 const PARTS: u64 = 8;
 /// A sweep drops one in this many records of a part.
 const SWEEP: u64 = 8;
 
-/// What sled holds under a key.
+/// The cached result of a lookup in sled.
 #[derive(Clone)]
 enum Known {
     /// Nothing.
@@ -144,9 +144,9 @@ impl Part {
         if len < self.table.capacity() {
             return self.table.allocation_size() as u64 + heap <= bytes_max;
         }
-        // Left to itself, a table also grows when it is full of tombstones. Here it grows only with its
-        // records. If it cannot grow, it is rebuilt at the same size without tombstones, if that frees enough
-        // slots.
+        // A hash table would also grow by itself when it is full of tombstones. This table grows only when
+        // the number of records grows. If it cannot grow, it is rebuilt at the same size without tombstones,
+        // if that frees enough slots.
         let larger = len + len / 2 + 1;
         if table_bytes(larger) + heap <= bytes_max {
             self.rebuild(larger);
@@ -195,7 +195,7 @@ impl Part {
             if used && !all {
                 return true;
             }
-            // A random choice that is the same in every run.
+            // The choice is pseudo-random, and the same in every run.
             let stays = xxh3_64(&(record.hash() ^ sweeps).to_le_bytes()) % of >= quota;
             if !stays {
                 *heap -= record.heap();
@@ -235,7 +235,8 @@ impl ReadCache {
         self.parts.iter().map(|part| part.read().bytes()).sum()
     }
 
-    /// What is known of `key`: its value, or that it has none. The outer None: nothing is known.
+    /// Looks `key` up in the cache. `None`: the key is not cached. `Some(None)`: the key is known to have no
+    /// value.
     pub(super) fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
         let hash = xxh3_64(key);
         let part = self.part(hash).read();

@@ -46,7 +46,7 @@ pub(super) struct Core {
     pub memory: RwLock<Memory>,
     /// The requests that wait for locks.
     pub locks: LockWatch,
-    /// What has changed since the rewriter last looked; none unless this server leads.
+    /// The changes since the rewriter last took them; `None` unless this server leads.
     pub changed: Mutex<Option<Changed>>,
     pub queue: Queue,
     pub manifest: Mutex<Manifest>,
@@ -210,7 +210,7 @@ impl Core {
                 reason,
             ));
         }
-        // Packed at every format level: no other program reads it.
+        // The copy is packed at every format level, because no other program reads it.
         self.copy(
             Packing::Lz4,
             |_| self.snapshots.frozen_path(),
@@ -245,7 +245,7 @@ impl Core {
             self.write_cut(&engine, &stamp, &path, packing)
         };
         written.and_then(|out| end(out, &stamp, &path)).inspect_err(|_| {
-            // If this fails too, the rest of the file does no harm, and the next open removes it.
+            // If the unlink fails too, the partial file does no harm, and the next open removes it.
             let _left_over = self.config.disk.unlink(&path);
         })
     }

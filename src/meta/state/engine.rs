@@ -37,11 +37,11 @@ const STAMP_KEY: &[u8] = b"";
 const FILE: &str = "db";
 /// Bytes reserved after the end of that file: four segments, which is about what the largest batch takes.
 const AHEAD: u64 = 2 << 20;
-/// sled writes its buffers this often by itself. A killed process loses at most this much, and
-/// the log has it.
+/// The interval at which sled writes its buffers by itself. A killed process loses at most the changes of one
+/// interval, and the log still has them.
 const SLED_WRITE_EVERY_MS: u64 = 200;
-/// How often opening is tried while sled's own lock is held: if this process has just closed the database, a
-/// background thread releases the lock a little later.
+/// The maximum number of attempts to open the database while sled's own lock is held. If this process has
+/// just closed the database, a background thread releases the lock a little later.
 const OPEN_TRIES: u32 = 50;
 /// Pause between these attempts.
 const OPEN_RETRY: std::time::Duration = std::time::Duration::from_millis(100);
@@ -233,14 +233,15 @@ impl SledEngine {
         let Ok(about) = self.file.metadata() else { return true };
         match rustix::fs::fallocate(&self.file, FallocateFlags::KEEP_SIZE, about.len(), AHEAD) {
             Err(Errno::NOSPC | Errno::DQUOT) => false,
-            // A filesystem that cannot reserve room says at least how much there is.
+            // If the filesystem cannot reserve room, check its free space instead.
             Err(Errno::OPNOTSUPP) => rustix::fs::fstatvfs(&self.file)
                 .map_or(true, |vfs| vfs.f_bavail.saturating_mul(vfs.f_frsize) >= AHEAD),
             _ => true,
         }
     }
 
-    /// Caches what was just written, before the overlay drops it: from then on the cache answers.
+    /// Caches the records that were just written. Call this before the overlay drops them, because the cache
+    /// answers for them from then on.
     pub(super) fn remember(&self, changes: &BTreeMap<Key, super::record::Merged>) {
         for (key, merged) in changes {
             match &merged.new {

@@ -1,7 +1,7 @@
 //! The database behind the view: sled, or a journal if the disk is not the system's.
 //!
-//! Everything in `state` except `engine` and `journal` uses only this module. Holds: both databases keep what
-//! `engine` promises; the disk alone decides which one a view is in.
+//! Everything in `state` except `engine` and `journal` uses only this module. Holds: both databases give the
+//! guarantees that `engine` states; only the kind of disk decides which database a view uses.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, Deref};
@@ -96,7 +96,7 @@ impl Engine {
         }
     }
 
-    /// Caches what was just written, before the overlay drops it.
+    /// Caches the records that were just written. Call this before the overlay drops them.
     pub(super) fn remember(&self, changes: &BTreeMap<Key, Merged>) {
         match self {
             Self::Sled(engine) => engine.remember(changes),

@@ -1,14 +1,13 @@
-//! Says which keys sled may hold, by Bloom filters (B. H. Bloom, 1970), so that a question for an absent key
-//! need not look into sled.
+//! Bloom filters (B. H. Bloom, 1970) that say which keys sled may hold, so that a lookup of an absent key
+//! need not read sled.
 //!
-//! Most commands ask for absent keys: the name that a create is about to take, or the remembered reply to
-//! a request that is sent for the first time. The filter grows with the records, in layers (P. S. Almeida
-//! et al., 2007), and a question reads one line of memory for each layer (F. Putze, P. Sanders and J.
-//! Singler, 2007).
+//! Most commands ask for absent keys: the name that a create is about to take, or the remembered reply to a
+//! request that is sent for the first time. The filter grows with the records, in layers (P. S. Almeida et
+//! al., 2007), and a lookup reads one cache line for each layer (F. Putze, P. Sanders and J. Singler, 2007).
 //!
 //! Holds: the filter has no false negatives; the layers are made for at most four times as many keys as there
 //! are records. Removed keys stay in the filter until the next start, which fills it anew. So after very many
-//! keys came and went, more questions for absent keys reach sled, and the filter does not shrink.
+//! keys came and went, more lookups of absent keys reach sled, and the filter does not shrink.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,8 +25,8 @@ const BLOCK_WORDS: usize = 8;
 const BLOCK_BITS: u64 = 64 * BLOCK_WORDS as u64;
 /// Keys for each block in a full layer: 16 bits for each key.
 const BLOCK_KEYS: u64 = 32;
-/// Bits set for each key, all in one block. In a full layer, about one in five hundred questions for absent
-/// keys still reaches sled.
+/// Bits set for each key, all in one block. In a full layer, about one in five hundred lookups of absent keys
+/// still reaches sled.
 const PROBES: u64 = 5;
 /// Bits of a hash that choose one bit of a block.
 const PROBE_BITS: u64 = BLOCK_BITS.trailing_zeros() as u64;
@@ -202,7 +201,7 @@ mod tests {
         assert!(keys_max(&filter) < records * 4);
         assert!((0..records).all(|i| filter.may_hold(&key(i))));
         assert!(passed(&filter, 100_000) < 700, "{} of 100,000 absent keys pass", passed(&filter, 100_000));
-        // Keys that the filter knows do not fill it.
+        // Adding a key that the filter already holds does not make the filter fuller.
         let held =
             |filter: &KeyFilter| filter.made().map(|layer| layer.keys.load(Ordering::Relaxed)).sum::<u64>();
         let before = held(&filter);

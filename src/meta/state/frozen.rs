@@ -4,7 +4,7 @@
 //! [`super::State::frozen`] makes one for `check`, [`super::State::freeze`] for a dump. Holds: the records
 //! are those of one stamp, and their count and hash were verified; nothing is locked while they are read. The
 //! file has the format of a snapshot. It is unlinked once it is open, so nothing is left of it however its
-//! reader ends. What a crash leaves is removed by the next open.
+//! reader ends. If a crash leaves the file behind, the next open removes it.
 //!
 //! Memory: the first key of each block of the file (256 KiB each), and the last few blocks read.
 
@@ -24,8 +24,8 @@ use crate::namespace::{View, ViewError};
 use crate::runtime::disk::{Disk, DiskFile};
 use crate::types::{LogIndex, Tally};
 
-/// Blocks kept decoded. A reader that scans one table and looks into two others in the same order reads
-/// each block once.
+/// The number of decoded blocks that are cached. With this many, a reader that scans one table and looks into
+/// two others in the same order reads each block once.
 const KEPT: usize = 8;
 
 type Records = Arc<Vec<(Bytes, Bytes)>>;

@@ -14,8 +14,8 @@ use tokio::sync::watch;
 use crate::namespace::{Change, lock_place};
 use crate::types::{InodeId, RequestId, SessionId};
 
-/// Entries without a waiting caller are dropped only once at least this many places or requests are
-/// remembered.
+/// Entries without a waiting caller are not dropped until the table holds at least this many places or
+/// requests.
 const KEPT_MIN: usize = 1024;
 
 /// A file, and a place among its locks.
@@ -69,7 +69,7 @@ impl LockWatch {
         state.places.entry((request.0, place)).or_insert_with(|| watch::Sender::new(())).subscribe()
     }
 
-    /// Wakes the callers that wait for these changes, which can be read now.
+    /// Wakes the callers that wait for these changes. The changes must already be visible to readers.
     pub(super) fn changed(&self, changes: &[Change]) {
         let mut state = self.state.lock();
         if state.places.is_empty() {

@@ -1,4 +1,4 @@
-//! What is applied but not yet in sled, and the two ways of reading through it.
+//! The changes that are applied but not yet in sled, and the two views that read through them.
 //!
 //! ```text
 //! apply ──> overlay ──(writer, in batches)──> sled + cache
@@ -70,7 +70,7 @@ impl Memory {
 pub(super) struct ReadView<'a> {
     /// Locked by the caller.
     pub memory: &'a Memory,
-    /// Is told of damage.
+    /// The view reports damage to the core.
     pub core: &'a Core,
 }
 
@@ -100,7 +100,7 @@ impl View for ReadView<'_> {
 /// stays the same between these lookups, because only the applier changes records; the writer only moves
 /// them.
 pub(super) struct ApplyView<'a> {
-    /// The caller holds its applier lock.
+    /// The caller holds the `applier` lock of this core.
     pub core: &'a Core,
     /// The engine for the whole run: only the holder of the applier lock replaces it.
     pub engine: Arc<Engine>,

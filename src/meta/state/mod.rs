@@ -61,11 +61,12 @@ pub struct StateConfig {
     pub dir: PathBuf,
     /// Limit of the read cache, in bytes with overhead.
     pub cache_bytes: u64,
-    /// Limit of what is applied but not yet in sled, in bytes with overhead. Above it, apply waits. One
-    /// run of entries may exceed it. The records put aside while a snapshot is written take at most half
-    /// as much again.
+    /// Limit of what is applied but not yet in sled, in bytes with overhead. Above it, apply waits. One run
+    /// of entries may exceed it. While a snapshot is written, the saved pre-images (`cut`) take at most half
+    /// of this limit in addition.
     pub overlay_bytes_max: u64,
-    /// Limit of sled's own page cache, in bytes. sled takes more than this (benches/view.rs).
+    /// Limit of sled's own page cache, in bytes. sled's real use of memory exceeds this limit
+    /// (benches/view.rs).
     pub sled_cache_bytes: u64,
     /// Format levels that this program knows. It neither opens nor receives a state of another level, and
     /// applies no command of a later one.
@@ -95,8 +96,8 @@ impl StateConfig {
 pub struct StateStatus {
     /// Last log index applied in memory.
     pub applied_index: LogIndex,
-    /// Log index of the state in sled. None while sled is being written, which takes as long as
-    /// the disk does.
+    /// Log index of the state in sled. None while sled is being written, because a slow disk could make the
+    /// status wait for any length of time.
     pub sled_index: Option<LogIndex>,
     /// State hash at the applied index, in hex.
     pub hash: String,
@@ -138,7 +139,7 @@ struct Owner {
 /// What moves applied changes into the view.
 enum Writer {
     Thread(JoinHandle<()>),
-    /// If the disk has no threads. Ends when it is dropped.
+    /// The writer is a task if the disk has no threads. The task ends when it is dropped.
     Task(Task<()>),
 }
 
@@ -246,8 +247,8 @@ impl State {
         &self.core().locks
     }
 
-    /// Where apply notes changes for the rewriter; it notes nothing while the value is `None`. Apply waits
-    /// for this lock.
+    /// Locks the place where apply notes changes for the rewriter. Apply notes nothing while the value is
+    /// `None`, and waits while this lock is held.
     pub(super) fn changed(&self) -> parking_lot::MutexGuard<'_, Option<namespace::rewrite::Changed>> {
         self.core().changed.lock()
     }

@@ -1,4 +1,4 @@
-//! Several records in one entry of sled: sixteen at a time, if their keys count up.
+//! Stores several records in one entry of sled, a *page*: up to sixteen records with consecutive keys.
 //!
 //! sled takes as long for a record of a few bytes as for one of a kilobyte. Inodes, blocks and remembered
 //! replies have consecutive numbers, so the records that one batch writes are neighbours:
@@ -59,7 +59,8 @@ pub(super) fn place(key: &[u8]) -> Option<(PageKey, u8)> {
     if key.len() == len { split(key, len) } else { None }
 }
 
-/// The first entry of sled that may hold a record at or after `key`. None if that is `key` itself.
+/// The key of the first entry of sled that may hold a record at or after `key`. `None` means that the search
+/// can begin at `key` itself.
 pub(super) fn first_page(key: &[u8]) -> Option<PageKey> {
     let len = namespace::counting_key_len(*key.first()?)?;
     split(key, len).map(|(page, _)| page)

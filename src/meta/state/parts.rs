@@ -9,7 +9,7 @@ use std::ops::Bound;
 
 use sled::{IVec, Tree};
 
-/// Parts of the records of one kind.
+/// The number of parts into which the records of one kind are cut.
 const PARTS: u64 = 32;
 /// With fewer records than this, starting several threads does not pay.
 const PARTS_FROM: u64 = 50_000;

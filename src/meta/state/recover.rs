@@ -26,7 +26,7 @@ use super::snapshots::Snapshots;
 use crate::runtime::disk::Disk;
 use crate::types::LogIndex;
 
-/// How often removing a view is tried.
+/// The maximum number of attempts to remove a view.
 const REMOVE_TRIES: u32 = 10;
 /// Pause between these attempts.
 const REMOVE_RETRY: std::time::Duration = std::time::Duration::from_millis(50);

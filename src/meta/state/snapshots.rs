@@ -35,8 +35,8 @@ pub(super) struct Snapshots {
     dir: PathBuf,
     /// The newest snapshot that this process has made or read whole.
     known: Mutex<Option<SnapshotFile>>,
-    /// Counts snapshots that arrive. Each has a file of its own, because the previous one may still be
-    /// being installed.
+    /// Counts the snapshots that arrive. Each gets a file of its own, because the previous snapshot may still
+    /// be being installed.
     incoming: AtomicU64,
 }
 
@@ -203,7 +203,8 @@ impl Snapshots {
         Ok(None)
     }
 
-    /// Takes a damaged snapshot out of the way. A file that merely cannot be read now stays, and is an error.
+    /// Moves a damaged snapshot aside. If the fault is only an I/O error, the file stays, and the error is
+    /// returned.
     pub(super) fn put_aside(&self, path: &Path, fault: Fault) -> Result<(), StoreError> {
         let Fault::Damaged(reason) = fault else { return Err(fault.into_error("reading", path)) };
         tracing::error!(path = %path.display(), reason, "a snapshot is damaged: an older one, or one from the leader, is used instead");

@@ -1,7 +1,8 @@
 //! The writer that moves applied change sets from memory into sled, and the bounded queue before it.
 //!
-//! If the disk has threads, the writer is a thread. Otherwise it is a task, and a caller that would have to
-//! wait for it does its work instead. The applier pushes sets, and waits while too many bytes are queued.
+//! If the disk has threads, the writer is a thread. Otherwise the writer is a task, and a caller that would
+//! have to wait for the writer writes the batch itself. The applier pushes sets, and waits while too many
+//! bytes are queued.
 //! Holds: one sled batch is a run of whole sets with the stamp of the last one, so sled never holds half a
 //! set; sets reach sled in the order in which they were applied.
 //!
@@ -42,14 +43,14 @@ const BATCH_SETS: usize = 1024;
 /// five records that a create changes, only two need a write.
 const HOLD: Duration = Duration::from_millis(2000);
 /// After a batch, the writer rests this many times as long as the batch took. Once the queue is more than
-/// half full, the rest shrinks, down to zero for a full queue. So under a steady load, callers and writer
+/// half full, this pause shrinks, down to zero for a full queue. So under a steady load, callers and writer
 /// settle at a rate that both can keep, and the writer does not occupy a whole processor.
 ///
-/// sled needs about 10 µs for a record. Without the rest, three servers on a small machine spend half of its
-/// processor time on a view that no caller waits for. With the rest, a burst of half a million records costs
+/// sled needs about 10 µs for a record. Without the pause, three servers on a small machine spend half of its
+/// processor time on a view that no caller waits for. With the pause, a burst of half a million records costs
 /// its callers a thirtieth of a core, and reaches sled in the following minutes.
 const REST: f64 = 29.0;
-/// Longest rest, so that a batch delayed by a slow disk does not stop the writer for long.
+/// The longest pause after a batch, so that a batch delayed by a slow disk does not stop the writer for long.
 const REST_MAX: Duration = Duration::from_millis(200);
 /// When the writer wakes, it takes all sets that are at least this old. So it wakes once a second, and
 /// not for each set.
@@ -80,7 +81,7 @@ struct Waiting {
     written: u64,
     /// A caller waits for this set, so neither it nor any earlier one is held back.
     wanted: u64,
-    /// The writer must end: at once, or after the rest is written if `drain` is set.
+    /// The writer must end: at once, or, if `drain` is set, after it has written the queued sets.
     stop: bool,
     drain: bool,
     /// The writer has ended or failed: nothing more will be written.
@@ -433,7 +434,8 @@ fn step(core: &Core) -> bool {
     true
 }
 
-/// Waits until the queue has room for more, or makes room. True if it had to.
+/// Waits until the queue has room for more. If the writer is a task, writes batches instead of waiting.
+/// Returns true if the queue was full.
 pub(super) fn wait_for_room(core: &Core) -> Result<bool, Ended> {
     if core.queue.woken.is_none() {
         return core.queue.wait_for_room();
@@ -462,7 +464,7 @@ pub(super) fn wait_until_written(core: &Core) -> Result<(), Ended> {
     Ok(())
 }
 
-/// Writes what a stopped task has left, if that was asked for.
+/// Writes the sets that a stopped writer task has left in the queue, if the stop asked for a drain.
 pub(super) fn finish(core: &Core) {
     loop {
         let due = core.queue.due(&core.queue.waiting.lock());
@@ -473,7 +475,7 @@ pub(super) fn finish(core: &Core) {
     core.queue.end();
 }
 
-/// Does the next step of the writer in the caller, which would otherwise wait for it.
+/// Writes the next batch in the caller's thread, because the caller would otherwise wait for the writer.
 fn work(core: &Core) -> Result<(), Ended> {
     let ended = core.queue.waiting.lock().ended;
     if ended || !core.is_usable() || !step(core) { Err(Ended) } else { Ok(()) }
