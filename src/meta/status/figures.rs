@@ -54,7 +54,7 @@ pub(super) fn data_line(
     }
 }
 
-/// Fills in the replicas that readers miss on each data server.
+/// Fills in, for each data server, the number of replicas that readers cannot get from it.
 pub(super) fn count_missing(data: &mut [DataNodeStatus], map: &ClusterMap) {
     for line in data.iter_mut().filter(|line| map.groups.values().any(|g| g.members.contains(&line.node))) {
         line.missing = line.lacking + if line.answers() { 0 } else { line.block_count };

@@ -15,10 +15,11 @@ use crate::wire::status::{
     DataNodeStatus, ElsewhereStatus, GroupTotals, Health, HealthReason, MetaNodeStatus, TroubleStatus,
 };
 
-/// The status reports the disk of a metadata server once its free space is below this many times its reserve.
+/// The status warns about the disk of a metadata server once the free space is below the reserve times this
+/// factor.
 const IN_GOOD_TIME: u64 = 2;
 
-/// What is wrong now, each with what to do about it. `leader` is the leader that the answering server knows.
+/// The current problems, each with advice. `leader` is the leader that the answering server knows.
 pub(super) fn reasons(
     map: &ClusterMap,
     meta: &[MetaNodeStatus],

@@ -23,8 +23,8 @@ pub(super) struct Recorder {
     history: History,
     /// The counters of the servers that answered the last time.
     before: BTreeMap<NodeId, Tallies>,
-    /// The requests and the elapsed time of the day's current step. Its point is replaced until the step is
-    /// over.
+    /// The requests and the elapsed time of the unfinished step of the day's series. Each sample replaces the
+    /// point of that step until the step is over.
     open: Option<(Tallies, Duration)>,
 }
 
@@ -57,7 +57,7 @@ impl Recorder {
         requests
     }
 
-    /// Adds the step of length `span` that ends `at` this second.
+    /// Adds a step of length `span` that ends at the time `at`, in seconds.
     pub(super) fn record(&mut self, at: i64, mut span: Duration, mut requests: Tallies, space: Totals) {
         let point = |requests: &Tallies, span| HistoryPoint {
             at,
@@ -76,7 +76,7 @@ impl Recorder {
         self.open = (span < DAY_STEP).then_some((requests, span));
     }
 
-    /// The history `at` this second.
+    /// The history as of the time `at`, in seconds.
     pub(super) fn history(&self, at: i64) -> History {
         History { at, ..self.history.clone() }
     }

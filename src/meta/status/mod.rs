@@ -409,7 +409,7 @@ fn readiness(raft: &super::raft::RaftStatus, superblock: Option<&SuperblockInfo>
             (false, "the cluster is being founded, or its log has not arrived here yet".into())
         }
         () if restoring.is_some() => (false, restoring.map(|r| come_so_far(&r)).unwrap_or_default()),
-        // Some entries are always on their way.
+        // A small lag is normal: some entries are always in flight.
         () if lag > 1000 => (false, format!("catching up: {lag} log entries are not applied yet")),
         () => (true, String::new()),
     }
@@ -481,7 +481,7 @@ fn meta_line(map: &ClusterMap, node: NodeId, status: Result<ServerStatus, RpcErr
     match status {
         Ok(status) => {
             let meta = status.meta.unwrap_or_default();
-            // The map has only voters.
+            // The map lists only voters, so a learner's name and address come from its own status.
             if known.is_none() {
                 (line.name, line.address) = (status.name, status.address);
             }

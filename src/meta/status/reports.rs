@@ -121,7 +121,7 @@ impl MetaStatusSource {
         let turn = self.reports.walking.clone().lock_owned().await;
         let (state, map) = (self.service.state.clone(), self.service.map().map_err(unavailable)?);
         let walked = runtime::blocking("usage", move || {
-            // The thread holds the lock, because it keeps running when the caller gives up.
+            // Move the lock into the thread, because the thread keeps running when the caller gives up.
             let (_turn, began, root) = (turn, runtime::now(), Cred::root());
             let mut ask = |query: &Query| {
                 (began.elapsed() < WALK_MAX).then(|| state.read(|view| namespace::query(view, &root, query)))

@@ -24,7 +24,7 @@ use crate::wire::{Class, Hello, Role};
 
 /// Longest wait for one server.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// How long a survey is used again.
+/// How long the result of a survey is reused.
 const FRESH: Duration = Duration::from_millis(500);
 
 /// What one server said, or why it said nothing.
@@ -40,7 +40,7 @@ pub(super) struct Surveyor(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// To the data servers that are not down.
+    /// Channels to the data servers that are not down.
     channels: BTreeMap<NodeId, Channel>,
     last: Option<(Instant, Arc<[Answer]>)>,
 }
@@ -106,7 +106,7 @@ fn parse(json: &str) -> Result<ServerStatus, String> {
     serde_json::from_str(json).map_err(|e| format!("its status cannot be read: {e}"))
 }
 
-/// Adds up what the servers said `at` this second.
+/// Adds up the answers of the servers. `at` is the current time, in seconds.
 pub(super) fn activity(answers: &[Answer], sessions: &[SessionInfo], at: i64) -> Activity {
     let mut all = Activity { at, servers: answers.iter().map(server_line).collect(), ..Activity::default() };
     let (mut recent, mut clients) = (Tallies::default(), BTreeMap::<&str, ClientStatus>::new());
@@ -122,7 +122,8 @@ pub(super) fn activity(answers: &[Answer], sessions: &[SessionInfo], at: i64) ->
                 .or_insert_with(|| client.clone());
         }
     }
-    // A session outlives restarts of the servers; a connection does not.
+    // Count a client's age from its session: a session outlives restarts of the servers, but a connection
+    // does not.
     for session in sessions {
         if let Some(client) = clients.get_mut(session.label.as_str()) {
             client.since = client.since.min(session.opened.secs());

@@ -1,4 +1,4 @@
-//! Walks a tree: who uses its space, and which of its files lack replicas.
+//! Walks a tree to find out which users take its space, and which of its files lack replicas.
 //!
 //! Holds: the state is locked for one page at a time, so updates go on, and the figures are not those of one
 //! moment; time and memory of a walk are bounded, and a walk that ends early says so.
@@ -24,18 +24,19 @@ const LISTED_MAX: usize = 10;
 /// Answers a query with the rights of root; none when the time of the walk is over.
 pub(super) type Ask<'a> = &'a mut dyn FnMut(&Query) -> Option<Result<FsResult<QueryReply>, ViewError>>;
 
-/// The rest of a directory that is still to be read.
+/// The unread part of a directory.
 struct Pending {
     inode: InodeId,
     after: Cookie,
     path: String,
-    /// Index of the entry of the top directory that contains it; none for the top directory itself.
+    /// The index of the top directory's entry that contains this directory; `None` for the top directory
+    /// itself.
     entry: Option<usize>,
 }
 
 struct Walk<'a> {
     ask: Ask<'a>,
-    /// Groups with silent members, and how many replicas each has left at least.
+    /// The groups with silent members, each with a lower bound of its remaining replicas.
     short_groups: BTreeMap<GroupId, u64>,
     /// Directories take turns page by page, so that a walk that ends early has seen a part of each.
     pending: VecDeque<Pending>,
