@@ -43,7 +43,7 @@ const CENSUS_TTL_MIN: Duration = Duration::from_secs(1);
 /// Maximum number of groups in one command: some ten KiB.
 const GROUPS_MAX: usize = 1024;
 
-/// The sizes of all groups.
+/// A census: the result of counting the sizes of all groups.
 struct Census {
     sizes: BTreeMap<GroupId, Size>,
     good_until: Instant,
@@ -164,7 +164,8 @@ impl Upkeep {
             return Ok(Duration::ZERO);
         }
         let (map, facts) = self.facts()?;
-        // A group with too few running members is a problem only if it has blocks, so it needs a census.
+        // A group with too few running members is a problem only if it has blocks, so such a group calls for
+        // a census.
         let is_short = |group: &GroupId| {
             group
                 .class()
@@ -273,7 +274,7 @@ impl Upkeep {
         Ok(true)
     }
 
-    /// False if the step was decided on an older map.
+    /// Commits a step. Returns false if the step was decided on an older map.
     async fn commit(&self, step: UpkeepStep) -> Result<bool, RpcError> {
         match self.proposer.submit(Op::Upkeep(step)).await? {
             Ok(_) => Ok(true),

@@ -17,7 +17,8 @@ use crate::types::{
 use crate::wire::RpcError;
 use crate::wire::upkeep::{Order, Ordered};
 
-/// Longest time to sum up the files below a directory. If the sum is too low, the rewriter waits for room.
+/// The longest time for adding up the sizes of the files below a directory. If the walk ends early and its
+/// sum is too low, the policy may be accepted without enough room; the rewriter then waits for room.
 const WALK_MAX: Duration = Duration::from_millis(500);
 /// Entries that are read under one lock.
 const PAGE: u32 = 128;

@@ -14,8 +14,8 @@ use crate::wire::upkeep::{Comparison, Report};
 
 /// How long decisions wait for the first report of a server that is up. Older programs never send one.
 const FIRST_REPORT: Duration = Duration::from_secs(3);
-/// Repairs wait this many times as long if several servers are down, and more than a third of all. Then the
-/// network has most likely failed, and the copies would fill the remaining servers for nothing.
+/// Repairs wait this many times as long if several data servers are down and these are more than a third of
+/// all. Then the network has most likely failed, and the copies would fill the remaining servers for nothing.
 const OUTAGE_FACTOR: u32 = 6;
 
 /// How long a data server may be silent.
@@ -30,7 +30,7 @@ pub(in crate::meta) struct Patience {
 /// What a move waits for; the more serious reasons come last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Wait {
-    /// A server compares and fetches.
+    /// A server is still comparing its blocks with the namespace, or fetching blocks.
     Working,
     /// This server sends no reports.
     Unreported(NodeId),
@@ -90,7 +90,8 @@ impl Table {
         &self.reports
     }
 
-    /// The moves and drains that wait for `node` need a comparison under this map, or under a newer one.
+    /// The oldest epoch under which a comparison by `node` counts for the moves and drains that wait for
+    /// `node`.
     pub(super) fn compare_at(&self, node: NodeId) -> Epoch {
         self.compare_at.get(&node).copied().unwrap_or_default()
     }
@@ -216,7 +217,8 @@ impl Table {
         away.filter(is_lost).map(|server| server.node).collect()
     }
 
-    /// The last comparison of `node`, unless it began before the map `since`.
+    /// The last comparison that `node` has reported, unless `node` began it under a map older than epoch
+    /// `since`.
     fn compared(&self, node: NodeId, since: Epoch) -> Option<&Comparison> {
         self.reports.get(&node)?.compared.as_ref().filter(|compared| compared.epoch >= since)
     }
