@@ -1,7 +1,7 @@
 //! Decides which callers a metadata server answers, and when it answers nobody.
 //!
-//! `service` asks here before every request, except requests for the status, which tells every caller the
-//! reason for a refusal.
+//! `service` asks here before every request, except a request for the status: the status tells every caller
+//! why the server refuses.
 //! Not here: the hello of a connection (`net`), which is checked once, when the connection begins.
 
 use super::pulse::{DOUBLE, Pulses};
@@ -10,7 +10,7 @@ use super::reader::StateReader;
 use crate::types::ClusterId;
 use crate::wire::RpcError;
 
-/// Why a server that was removed answers nothing.
+/// The reason that a removed server gives when it refuses a request.
 pub(super) const REMOVED: &str = "it was removed from the cluster: stop it, and do not use its directory again (`pohmelfs cluster members` on another server lists the remaining members)";
 /// Admits a caller that says it belongs to the cluster `caller`.
 ///

@@ -20,8 +20,8 @@ pub(super) const ENTRY_OPS_MAX: usize = 512;
 const IN_FLIGHT_MAX: usize = 4;
 /// An entry waits until the queue holds this fraction of the operations that were recently in flight.
 const COMPANY: (usize, usize) = (7, 8);
-/// Longest time that an entry waits for more operations. The clock of the runtime can add up to a
-/// millisecond.
+/// Longest time that an entry waits for more operations. The timer of the runtime may fire up to a
+/// millisecond late.
 const PATIENCE: Duration = Duration::from_millis(1);
 /// If the last entry took less than this, the next one does not wait: there is little to win, and the clock
 /// is too coarse.
@@ -43,7 +43,7 @@ pub(super) enum Next {
 pub(super) struct Pace {
     entries_in_flight: usize,
     ops_in_flight: usize,
-    /// How many operations were recently on their way at the same time.
+    /// The number of operations that were recently in flight at the same time.
     around: usize,
     /// How long the last entry took.
     round: Duration,
@@ -71,12 +71,12 @@ impl Pace {
         if now < until {
             return Next::StaysUntil(until);
         }
-        // The missing callers are not coming back.
+        // The wait is over: stop expecting the callers that have not come back.
         self.around = queued;
         Next::Leaves
     }
 
-    /// An entry with `ops` operations has left.
+    /// Notes that an entry with `ops` operations was proposed.
     pub(super) fn left(&mut self, ops: usize) {
         self.entries_in_flight += 1;
         self.ops_in_flight += ops;
@@ -85,7 +85,8 @@ impl Pace {
         self.since = None;
     }
 
-    /// An entry with `ops` operations is done, or has failed, `took` after it left.
+    /// Notes that an entry with `ops` operations is done or has failed. `took` is the time since its
+    /// proposal.
     pub(super) fn done(&mut self, ops: usize, took: Duration) {
         self.entries_in_flight -= 1;
         self.ops_in_flight -= ops;

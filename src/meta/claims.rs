@@ -31,7 +31,8 @@ use crate::wire::claims::ClaimsRequest;
 
 /// A recall is repeated after this time: it may have been lost, or the writer's session may have ended.
 const RECALL_PERIOD: Duration = Duration::from_millis(100);
-/// Sessions share this many signals, so that a recall wakes few of the watching writers.
+/// The number of wake-up signals. Sessions are spread over them, so that a recall wakes only a few of the
+/// watching writers.
 const SIGNALS: usize = 256;
 
 /// The leader's side of claims.
@@ -39,7 +40,7 @@ pub(super) struct Claims {
     reader: Arc<StateReader>,
     linearizer: Arc<Linearizer>,
     proposer: Proposer,
-    /// Claims that a request waits for, until their writer is told.
+    /// The claims that requests wait for. A claim stays here until its writer is told of the recall.
     wanted: Mutex<BTreeSet<Claim>>,
     signals: Box<[Notify]>,
     /// Notified when claims have ended.
@@ -116,7 +117,8 @@ impl Claims {
         self.signal(claim.session).notify_waiters();
     }
 
-    /// Call this after a batch of an owner, which may have released inodes.
+    /// Makes waiting recalls check their claims again. Call this after a batch of an owner, which may have
+    /// released inodes.
     pub(super) fn look_again(&self) {
         self.ended.notify_waiters();
     }
@@ -128,7 +130,7 @@ impl Claims {
     async fn watch(&self, session: SessionId, until: Instant) -> Vec<Claim> {
         let bound = |n| Claim { session, number: n, inode: InodeId(n) };
         loop {
-            // Registered before looking, so that no wake-up is lost.
+            // Register for the signal before the check, so that no wake-up is lost.
             let mut signal = pin!(self.signal(session).notified());
             signal.as_mut().enable();
             let of_session = bound(0)..=bound(u64::MAX);

@@ -67,7 +67,7 @@ impl DataServers {
         self.callers.lock().clone()
     }
 
-    /// The grace after a restore that runs now, by the clock and the configuration of this server.
+    /// The current grace after a restore, if any, by the clock and the configuration of this server.
     pub(super) fn grace(&self, view: &dyn View) -> Result<Option<Grace>, ViewError> {
         let newest = namespace::lineage(view)?.pop();
         Ok(grace::running(newest, self.reclaim_grace_ms, runtime::wall_clock()))
@@ -187,7 +187,7 @@ impl DataServers {
         Ok(MetaReply::Fates(fates.collect()))
     }
 
-    /// Where each of the blocks belongs that `node` has stored.
+    /// Says where each of `blocks` belongs. The data server `node` has stored these blocks.
     pub(super) fn homes(&self, node: NodeId, blocks: &[BlockId]) -> Result<MetaReply, RpcError> {
         let (map, grace, uses) = self.reader.read(|view, epoch| {
             Ok((self.reader.map_of(view, epoch)?, self.grace(view)?, uses(view, blocks)?))

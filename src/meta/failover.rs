@@ -19,7 +19,7 @@ pub(super) const LEADER_POLL: Duration = Duration::from_millis(20);
 /// silently is replaced within that time, and the request then goes to the new one.
 pub(super) const LEADER_PATIENCE: Duration = Duration::from_millis(1000);
 
-/// Awaits `asked`, a request to `leader`. Fails as soon as the leadership changes.
+/// Awaits `asked`, which is a request to `leader`. Fails as soon as the leader changes.
 pub(super) async fn while_leading<T>(
     consensus: &Consensus,
     leader: Leader,

@@ -2,7 +2,7 @@
 //!
 //! The server that a client asks decides, before it answers or forwards the request. Only a server's key may
 //! forward, so the leader does not decide again. Holds: every decision follows from the key, the tokens and
-//! the replicated state, so a failover changes none. (Decision 0030.)
+//! the replicated state, so a failover changes no decision. (Decision 0030.)
 //! Not here: the rules themselves (`wire/needs`, `namespace/bounds`).
 
 use std::collections::BTreeSet;
@@ -106,14 +106,15 @@ impl Guard {
         }
     }
 
-    /// False if one of the sessions is not open; an error if another key has opened one.
+    /// True if `key` may use all `sessions`. False if a session is not open; an error if another key has
+    /// opened a session.
     fn are_own(&self, key: &KeyInfo, sessions: &[SessionId]) -> Result<bool, RpcError> {
         let mut are_open = true;
         for session in sessions.chunk_by(PartialEq::eq).map(|run| run[0]) {
             match self.reader.read(|view, _| Opener::of(view, session))? {
                 None => are_open = false,
                 Some(Opener::Key(serial)) if serial == key.serial => {}
-                // While a cluster moves over to keys, a client may open its session at a server without one.
+                // While a cluster moves over to keys, a client may open its session at a keyless server.
                 Some(Opener::Keyless) if !key.is_bound() => {}
                 Some(_) => return Err(Denial::Forbidden.of(key, format!("has not opened session {session}"))),
             }
@@ -210,7 +211,7 @@ impl Guard {
         Ok(MetaReply::Answered { result: Err(FsError::Stale), epoch, addresses: Vec::new(), as_of: None })
     }
 
-    /// The answer for a confined key, with the tokens for what it names.
+    /// Returns the answer for a confined key, with tokens for the scopes that the answer names.
     pub(super) fn sign(&self, pass: &Pass, reply: MetaReply) -> Result<(MetaReply, Vec<Token>), RpcError> {
         // Judge again: the answer may come from a later state than the first verdict, and a directory may
         // have moved meanwhile.
@@ -232,7 +233,7 @@ impl Guard {
     }
 }
 
-/// If the request opens a session, notes in it which key does so.
+/// If the request opens a session, writes the serial of the caller's key into the request.
 fn mark_opener(request: &mut MetaRequest, serial: KeySerial) -> Admitted {
     if let MetaRequest::Update(request) | MetaRequest::Change(ChangeRequest { update: request, .. }) = request
         && let Update::OpenSession(open) = &mut request.update

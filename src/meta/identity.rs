@@ -47,7 +47,7 @@ pub(super) struct Identity {
     told: Told,
 }
 
-/// What the file says.
+/// The contents of the identity file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Told {
     node: NodeId,
@@ -152,8 +152,8 @@ fn read(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
     disk.open(path)?.read_at(0, LEN_MAX + 1)
 }
 
-/// In a directory without an identity: the name of an entry that cannot be a leftover of an interrupted first
-/// start.
+/// Looks in a directory without an identity file for an entry that an interrupted first start cannot have
+/// left. Returns the name of that entry.
 fn foreign(disk: &dyn Disk, dir: &Path) -> Result<Option<String>, StoreError> {
     let failed = |e: io::Error| StoreError::new(format!("listing {}", dir.display()), e);
     let names = disk.list(dir).map_err(failed)?.into_iter();

@@ -53,7 +53,7 @@ enum Fact {
     Access(InodeId),
 }
 
-/// The facts that an answer states. None for queries whose answers have no leases.
+/// The facts that an answer states. `None` for a query whose answer never gets a lease.
 fn said(query: &Query, answer: &FsResult<QueryReply>) -> Option<Vec<Fact>> {
     match (query, answer) {
         (Query::List { inode, .. }, Ok(QueryReply::Listed { entries, .. })) => {
@@ -76,12 +76,12 @@ fn said(query: &Query, answer: &FsResult<QueryReply>) -> Option<Vec<Fact>> {
 }
 
 /// The facts that an update may change, as far as the update itself tells. A create touches its name even if
-/// the name is free. An unlink of that name may be applied but not acknowledged yet, and a client that still
-/// relies on the old inode must not see the new one first.
+/// the name is free, because an unlink of that name may be applied but not acknowledged yet, and a client
+/// that still relies on the old inode must not see the new one first.
 #[derive(Debug, Default)]
 pub(super) struct Touched {
     facts: Vec<Fact>,
-    /// Names that lead to moved inodes.
+    /// Names that lead to moved inodes once the update is applied.
     moved: Vec<(InodeId, Name)>,
     /// The update is a create: if the name existed already, nothing becomes untrue.
     makes: bool,
@@ -142,8 +142,8 @@ impl Touched {
         Self { facts, ..Self::default() }
     }
 
-    /// All facts that the update has made untrue, once it was answered. They include the attributes of moved
-    /// and removed inodes, which may have other names.
+    /// All facts that the update has made untrue, given its `reply`. They include the attributes of moved and
+    /// removed inodes, because these inodes may have other names.
     fn all(self, reply: &UpdateReply, view: &dyn View) -> Result<Vec<Fact>, ViewError> {
         let Self { mut facts, moved, makes } = self;
         if makes && !matches!(reply, UpdateReply::Made { created: true, .. }) {

@@ -40,7 +40,8 @@ pub struct RoundCounts {
 }
 
 impl Linearizer {
-    /// Asks through `consensus` and `peers`, and waits for a leader no longer than `leader_wait_max`.
+    /// Makes a linearizer that asks through `consensus` and `peers`, and waits for a leader no longer than
+    /// `leader_wait_max`.
     pub(super) fn new(consensus: Consensus, peers: Arc<Peers>, leader_wait_max: Duration) -> Self {
         Self {
             consensus,

@@ -53,7 +53,7 @@ pub(super) async fn lock_waits(
     reader.answer(cred, query, Epoch(0), false, |_| None)
 }
 
-/// The answer after which a client asks again.
+/// The answer "still waiting". A client that gets it asks again.
 fn waits_still(reader: &StateReader) -> Result<MetaReply, RpcError> {
     reader.read(|view, now| {
         let epoch = reader.map_of(view, now)?.epoch;

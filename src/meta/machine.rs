@@ -37,7 +37,7 @@ impl StoreError {
     }
 }
 
-/// How far the state has come. It is stored in the same batch as the records of that index.
+/// The position of the state in the log. It is stored in the same batch as the records of that index.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Position {
     /// Last log index applied; 0: none yet.
@@ -79,8 +79,8 @@ pub struct Room {
     pub free: u64,
     /// Space for the next snapshot, and for the growth of the log while it is built.
     pub needed: u64,
-    /// The space that removing all files, one after the other, may need before it frees any. With less free
-    /// space than this, no files are made.
+    /// The space that the removal of all files, one after the other, may use up before any space is freed.
+    /// With less free space than this, no files are made.
     pub reserve: u64,
     /// A number for the disk, the same on all servers that share it; 0 if it is not known.
     pub disk: u64,

@@ -10,7 +10,7 @@
 //! reuse it. `status` reports how the server and the cluster are, and `upkeep` moves blocks between data
 //! servers. `claims` makes a writer publish what other clients need. `rewrite` compacts and converts files.
 //!
-//! Each part owns its state and is handed what it needs. Only `updates`, `worker` and `status` see
+//! Each part owns its state and is handed what it needs. Only `updates`, `owners`, `worker` and `status` see
 //! the whole `service`: they bring its parts together.
 //!
 //! Not here: namespace rules (`namespace`), blocks (`data`), several roles in one process (`cli`).

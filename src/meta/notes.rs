@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use super::pulse::seconds;
 use crate::types::{Layout, Timestamp};
 
-/// Only times that are further ahead of the clock than this, in nanoseconds, are worth a note.
+/// A time gets a note only if it is more than this many nanoseconds ahead of the clock.
 const AHEAD_MIN: i64 = Timestamp::NANOS;
 
-/// The layout in a server's configuration is not the one of the cluster.
+/// A note if the layout in a server's configuration differs from the layout of the cluster.
 pub(super) fn of_layout(configured: Layout, has: Layout) -> Option<String> {
     let words =
         |layout: Layout| format!("replicas = {}, durable_min = {}", layout.replica_count, layout.durable_min);
@@ -23,7 +23,7 @@ pub(super) fn of_layout(configured: Layout, has: Layout) -> Option<String> {
     })
 }
 
-/// The newest time that the cluster has given out is ahead of the clock.
+/// A note if the newest time that the cluster has given out is ahead of the clock.
 pub(super) fn of_times(newest: Timestamp, clock: Timestamp) -> Option<String> {
     let ahead = newest.0.saturating_sub(clock.0);
     (ahead > AHEAD_MIN).then(|| {

@@ -1,5 +1,5 @@
-//! What a metadata server does about owners: it recalls their inodes for other clients, and gives owners the
-//! records of their inodes.
+//! The metadata server's side of grants: the server recalls owned inodes for other clients, and gives owners
+//! the records of their inodes.
 //!
 //! A grant is recalled like a claim (`claims`). Most clients themselves recall the grants that their queries
 //! meet. The server does the recalls for all updates, and for the queries of older clients and of confined
@@ -34,7 +34,7 @@ impl Service {
             OwnerRequest::WritesBack => Ok(OwnerReply::WritesBack(self.bounds.write_back)),
             OwnerRequest::Records { inodes, .. } if inodes.len() > OwnerUpdate::TAKE_MAX => Err(too_much()),
             OwnerRequest::Records { session, inodes, with_cluster } => {
-                // A leader that is replaced may lack the newest batches.
+                // Catch up first: a deposed leader may lack the newest batches.
                 self.linearize(runtime::now() + self.bounds.request_max).await?;
                 self.read(|view, epoch| {
                     Ok(OwnerReply::Records(
@@ -46,7 +46,7 @@ impl Service {
         }
     }
 
-    /// Call this first for each update. True if the update is an owner's.
+    /// Call this first for each update. Returns true if the update comes from an owner.
     pub(super) fn admit_owner(&self, request: &UpdateRequest) -> Result<bool, RpcError> {
         let Update::Owner(update) = &request.update else { return Ok(false) };
         if !update.is_bounded() {

@@ -130,7 +130,7 @@ impl Peers {
         self.state.read().channels.get(&node).map(|channel| channel.address().clone())
     }
 
-    /// Asks a member for its disk, its clock and its process; `own` is the process that asks.
+    /// Asks a member for its disk, its clock and its process; `own` describes this server's process.
     ///
     /// # Errors
     /// When the exchange failed.
@@ -150,7 +150,8 @@ impl Peers {
         deadline: Duration,
     ) -> Result<(Introduction, Program), RpcError> {
         let hello = self.state.read().hello.clone();
-        // A refused connection fails at once, but a server that is still starting gets the whole time.
+        // A refused connection fails at once. But a server that is still starting may take until the deadline
+        // to send its hello.
         let options = ChannelOptions {
             node: Some(node),
             connect_timeout: deadline,

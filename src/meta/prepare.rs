@@ -12,8 +12,8 @@ use crate::runtime::Instant;
 use crate::types::{Timestamp, Update};
 use crate::wire::message::UpdateRequest;
 
-/// While the newest time is ahead of the clock, times advance this many times slower than the clock. So later
-/// changes have later times, and the clock catches up.
+/// While the newest time is ahead of the clock, the times of commands advance this many times slower than the
+/// clock. So later changes still get later times, and the clock catches up.
 const SLOWER: u32 = 2;
 
 /// Gives commands their times.
@@ -30,7 +30,7 @@ impl Prepare {
     /// `clock`. Then times go on from `seen`, at a slower pace, until the clock has caught up.
     pub fn begin(&mut self, clock: Timestamp, seen: Timestamp, now: Instant) {
         if seen > self.newest {
-            // Another server has led, and it is not known when it gave that time.
+            // Another leader gave out `seen`, at an unknown moment. So count from now.
             (self.newest, self.given) = (seen, Some(now));
         }
         let passed = self.given.map_or(Duration::ZERO, |given| now.saturating_duration_since(given));

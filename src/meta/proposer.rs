@@ -26,7 +26,8 @@ use crate::wire::RpcError;
 /// Maximum number of operations that wait for a place in an entry: more than all clients of a busy cluster
 /// have in flight. Beyond that the answer is Busy, and clients slow down.
 const QUEUE_MAX: usize = 8192;
-/// Bytes in one entry at most, roughly: followers must fsync it within a heartbeat or two.
+/// The approximate maximum number of bytes in one entry: followers must fsync the entry within a heartbeat or
+/// two.
 const ENTRY_BYTES_MAX: usize = 512 << 10;
 
 struct Item {
@@ -34,7 +35,7 @@ struct Item {
     waiter: Waiter,
 }
 
-/// What waits for the answer to an operation.
+/// A caller that waits for the answer to an operation.
 struct Waiter {
     reply: oneshot::Sender<Result<Reply, RpcError>>,
     /// Released when the outcome is known, even if the caller has gone away.
@@ -45,7 +46,8 @@ impl Waiter {
     fn answer(self, reply: Result<Reply, RpcError>) {
         // End the turn before replying, because the caller may rely on its change at once.
         drop(self.turn);
-        // A caller that has gone away (its connection broke) asks again elsewhere, by its request id.
+        // If the caller has gone away (its connection broke), it asks another server under the same request
+        // id.
         let _ = self.reply.send(reply);
     }
 }
@@ -85,7 +87,8 @@ impl Proposer {
         Self { queue, own_address, counts }
     }
 
-    /// Proposes `op` and awaits the reply of the namespace: a majority has it on disk then.
+    /// Proposes `op` and awaits the reply of the namespace. When the reply comes, a majority has the
+    /// operation on disk.
     ///
     /// # Errors
     /// This server does not lead (any more), or too much is queued. The error says whether the operation may
@@ -226,7 +229,7 @@ async fn propose(
 
 fn settle(outcome: Result<Vec<Reply>, ConsensusError>, waiters: Waiters) {
     match outcome {
-        // A waiter that has gone away (its connection broke) asks again elsewhere, by its request id.
+        // If a waiter has gone away (its connection broke), it asks another server under the same request id.
         Ok(replies) if replies.len() == waiters.len() => {
             for (reply, waiter) in replies.into_iter().zip(waiters) {
                 waiter.answer(Ok(reply));

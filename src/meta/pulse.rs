@@ -34,13 +34,13 @@ const PLENTY: u64 = 256 << 20;
 const PATIENCE: Duration = Duration::from_millis(500);
 /// After this time without a new answer, the last one no longer counts.
 const FRESH: Duration = Duration::from_secs(5);
-/// Clocks that are set over the network differ by milliseconds. From a second on, programs that compare the
-/// times of files begin to notice.
+/// A clock is reported if it is off by more than this. Clocks that are set over the network differ by
+/// milliseconds. At a second or more, programs that compare the times of files begin to notice.
 const CLOCK_SLACK: i64 = Timestamp::NANOS;
 /// Bytes of a metadata server's disk that one more file takes: database, log and snapshots.
 const FILE_LEN: u64 = 2 << 10;
 
-/// Why a server answers nothing if it is a copy of a member.
+/// The reason that a copy of a member gives when it refuses a request.
 pub(super) const DOUBLE: &str = "another server with the same id answers at the address that the cluster uses, and this one is a copy: stop it; \
                                  to make it another member, give it an id of its own and an empty directory";
 
@@ -165,7 +165,7 @@ impl Pulses {
     fn failed(&self, node: NodeId, error: &RpcError, now: Instant) {
         let mut heard = self.heard.lock();
         if matches!(error, RpcError::Refused { .. } | RpcError::NotReady { .. }) {
-            // It runs, but its program is older.
+            // The server runs, but its program is too old to answer a pulse.
             heard.silent.remove(&node);
         } else {
             heard.silent.entry(node).or_insert(now);
@@ -182,7 +182,8 @@ impl Pulses {
             let (node, mut address) = (caller.process.node, caller.process.address.clone());
             let called = heard.answers.get(&node).map(|answer| &answer.pulse.process.address);
             if is_double && called == Some(&address) {
-                // The configuration was copied too.
+                // Both processes name the same address, because the configuration was copied too. So add the
+                // IP address from which the copy called.
                 address.0 += &format!(" on {}", caller.from);
             }
             (is_double || is_silent && !is_fresh(caller.first)).then_some(Elsewhere {
@@ -275,9 +276,9 @@ impl Disks {
         self.told.iter().map(|(node, room)| (*node, room.free, self.reserve(*node, room)))
     }
 
-    /// True if the voters that have room are no majority. An entry that most voters cannot write is never
-    /// committed, even if it removes a file. If the disks were full `before`, a little more than the reserve
-    /// must be free; otherwise the answer would flip with every file.
+    /// True if full disks leave less than a majority of the voters able to write. An entry that most voters
+    /// cannot write is never committed, even if it removes a file. If the disks were full `before`, a little
+    /// more than the reserve must be free; otherwise the answer would flip with every file.
     pub(super) fn are_full(&self, before: bool) -> bool {
         let more = |reserve: u64| if before { reserve.saturating_add(reserve / 16) } else { reserve };
         let full = self.rooms().filter(|(_, free, reserve)| *free < more(*reserve)).count();
@@ -325,8 +326,8 @@ impl Pulses {
     }
 
     fn look_at(&self, consensus: &Consensus, disks: &Disks) {
-        // The servers judge the disks at different moments. So each one also counts the leader's last verdict
-        // as its previous state, because it is the leader that refuses the updates.
+        // The servers judge the disks at different moments, but only the leader refuses updates. So the disks
+        // count as full `before` if this server or the leader last found them full.
         let leader = consensus.leader().map(|leader| leader.node);
         let before = self.is_full() || leader.is_some_and(|leader| self.says_full(leader));
         let are_full = disks.are_full(before);
@@ -403,8 +404,8 @@ pub(super) async fn run(pulses: Arc<Pulses>, consensus: Consensus, peers: Arc<Pe
             );
         }
         was_odd = ahead.is_some();
-        // Believe it only after two rounds: a single answer may be a late one from the process that ran here
-        // before.
+        // This server takes itself for a copy only after two rounds: a single answer may be a late one about
+        // the process that ran here before.
         let called = pulses.called(runtime::now());
         let is_double = called.is_double && was_double;
         was_double = called.is_double;

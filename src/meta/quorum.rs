@@ -32,7 +32,7 @@ const PATIENCE: Duration = Duration::from_millis(50);
 /// Which server to ask first.
 #[derive(Debug, Default)]
 pub struct Quorum {
-    /// Counts failures of servers: after each, the next round begins with the next server.
+    /// Counts the failures of servers. After each failure, the following round asks the next server first.
     turn: AtomicUsize,
 }
 

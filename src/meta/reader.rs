@@ -14,7 +14,7 @@ use crate::wire::RpcError;
 use crate::wire::message::MetaReply;
 use crate::wire::owners::OwnerReply;
 
-/// Why a cluster that is being restored answers nothing else.
+/// The reason that a server gives when it refuses a request during a restore.
 pub(super) const RESTORING: &str = "the cluster is being restored from a dump: wait until `pohmelfs restore` has ended; if it was interrupted, run it again with the same file";
 
 /// The applied state, as the parts of the server read it.

@@ -56,7 +56,8 @@ pub(super) struct Recalls {
     freed: Notify,
 }
 
-/// An update on its way. While this exists, no other client gets a lease on what the update touches.
+/// An update in flight. While this value exists, no other client gets a lease on the records that the update
+/// touches.
 pub(super) struct Turn {
     recalls: Arc<Recalls>,
     marks: Marks,
@@ -91,7 +92,7 @@ impl Recalls {
     /// Waits until no other update changes the same names, and marks what this one touches.
     async fn take_turn(self: &Arc<Self>, touched: &Touched, own: Own<'_>) -> Turn {
         loop {
-            // Registered before looking, so that no wake-up is lost.
+            // Register for the signal before the check, so that no wake-up is lost.
             let freed = self.freed.notified();
             tokio::pin!(freed);
             freed.as_mut().enable();

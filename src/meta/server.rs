@@ -31,7 +31,8 @@ use crate::wire::{Hello, Role, RpcError};
 
 /// Bytes that must be free on the disk for a start, because log and database are opened for writing.
 const START_ROOM: u64 = 3 << 20;
-/// How long a start waits for what the peers say of their cluster. A running peer answers in a moment.
+/// How long a starting server waits for its peers to say which cluster they belong to. A running peer answers
+/// in a moment.
 const STRANGER_PATIENCE: Duration = Duration::from_millis(500);
 
 /// A running metadata server.
@@ -101,8 +102,8 @@ impl MetaServer {
         hello.node = Some(node);
         hello.program = config.program.clone();
         hello.versions = config.versions;
-        // Set from the beginning, so that a peer of another cluster neither takes our log nor sends us its
-        // own.
+        // Name the cluster in the hello from the beginning, so that a peer of another cluster neither takes
+        // our log nor sends us its own.
         hello.cluster = identity.cluster();
         let channels = PeerChannels::new(node, &addresses, &hello, key.clone());
         refuse_misfits(&config, identity.cluster(), &channels).await?;
@@ -342,7 +343,7 @@ fn frame_limit(kind: u16) -> (u32, u32) {
     use crate::wire::message::{META_REQUEST_LEN_MAX, kind as kinds};
     match kind {
         kinds::META => (META_REQUEST_LEN_MAX, 0),
-        // It may hold a metadata request that another server passes on.
+        // A frame of a peer may hold a metadata request that the peer forwards.
         kinds::PEER => (META_REQUEST_LEN_MAX + FORWARD_LEN, 0),
         _ => (u32::MAX, u32::MAX),
     }

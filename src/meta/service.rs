@@ -1,4 +1,4 @@
-//! Answers requests: reads here, writes through the leader, whichever server was asked.
+//! Answers requests, whichever server was asked: this server answers queries, and the leader runs updates.
 //!
 //! `net::Server` calls it for every frame.
 //! Holds: when an update is answered, a majority has it on disk. A query that is not marked stale sees every
@@ -65,7 +65,7 @@ pub struct Service {
     pub(super) node: NodeId,
     /// This server's name and addresses, as configured.
     pub(super) own: MetaNode,
-    /// Which program it is.
+    /// The program that this server runs.
     pub(super) program: Program,
     pub(super) bounds: Bounds,
     pub(super) consensus: Consensus,
@@ -102,7 +102,7 @@ pub struct Bounds {
     pub request_max: Duration,
     /// Longest life of a session without a keep-alive, in milliseconds.
     pub ttl_ms_max: u32,
-    /// Sessions at a time.
+    /// The maximum number of open sessions.
     pub sessions_max: usize,
     /// How long older blocks are kept after a restore, in milliseconds.
     pub reclaim_grace_ms: u64,
@@ -244,7 +244,7 @@ impl Service {
             Admitted::Confined(pass) => (encode(&request)?.into(), Some(pass)),
             Admitted::Answered(reply, tokens) => return Ok((*reply, tokens)),
         };
-        // Checked here too: a leader with an older program would not know the command.
+        // Check the level before forwarding too: a leader with an older program would not know the command.
         self.membership.allow(level_of(&request), deadline).await?;
         let reply = self.answer(caller, request, bytes, deadline).await?;
         match pass {
@@ -464,7 +464,7 @@ impl Service {
                 applied = Applied::Maybe;
             }
             if !worth_waiting(&failed) || runtime::now() + LEADER_POLL >= deadline {
-                // An earlier leader may have applied it, whatever the last one said.
+                // An earlier leader may have applied the request, whatever the last leader said.
                 let is_open = applied == Applied::Maybe && failed.applied() == Applied::No;
                 return Err(if is_open { RpcError::LeaderLost } else { failed });
             }
@@ -616,7 +616,7 @@ fn level_of(request: &MetaRequest) -> Level {
     }
 }
 
-/// Why a server does not say how far its log goes.
+/// The reason that a wiped server gives when it refuses to say how far its log goes.
 const FORGETFUL: &str = "it came with an empty disk and does not remember yet what it accepted";
 
 /// True for errors after which another leader, or this one a moment later, may succeed.
@@ -652,7 +652,7 @@ impl Handler for Entrance {
     /// Keep-alives and status requests are exempt from the rate limit, so that a session does not end because
     /// its client sends many requests.
     fn is_urgent(&self, request: &Request) -> bool {
-        // The position of the variant, in one byte (`docs/protocol.md`).
+        // The first byte of a request is the position of its variant in `MetaRequest` (`docs/protocol.md`).
         request.kind == kind::META && matches!(request.meta.first(), Some(2 | 10))
     }
 

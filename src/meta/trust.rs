@@ -57,7 +57,7 @@ impl Trustee {
         deadline: Instant,
     ) -> Result<MetaReply, RpcError> {
         if matches!(request, RightsRequest::Tokens(_)) {
-            // The guard answers the callers that need tokens.
+            // The guard has already answered every caller that needs tokens, so this caller needs none.
             return Ok(MetaReply::Done);
         }
         self.linearizer.linearize(deadline).await?;

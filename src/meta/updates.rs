@@ -1,5 +1,5 @@
-//! Runs an update on the leader: the checks that refuse it without the log, and the waits before and after
-//! its commit.
+//! Runs an update on the leader: the checks that may refuse the update before it enters the log, and the
+//! waits before and after its commit.
 //!
 //! `service` calls it for every update. These are methods of [`Service`], because an update touches most of
 //! its parts: bounds, levels, disks, leases and the log.
@@ -21,7 +21,8 @@ use crate::wire::claims::ClaimsRequest;
 use crate::wire::message::{ChangeRequest, Holder, MetaReply, UpdateRequest};
 
 impl Service {
-    /// `own`: the client that sends the update, and the inodes whose records it does not rely on meanwhile.
+    /// Runs an update. `own` names the client that sends the update, and the inodes whose records that client
+    /// does not rely on until the reply arrives.
     pub(super) async fn update(
         &self,
         leader: &Leader,

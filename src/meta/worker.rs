@@ -23,7 +23,8 @@ use crate::runtime::{self, Failures, StopSignal, Tasks};
 use crate::types::{ClusterId, Layout, Level, MetaNode, NodeId, SessionId};
 use crate::wire::RpcError;
 
-/// Time between two ticks. A tenth of the shortest time that is measured (a suspect data server).
+/// Time between two ticks: a tenth of the shortest timeout that a tick checks, which is the default silence
+/// after which a data server is suspect.
 const TICK: Duration = Duration::from_millis(150);
 /// If a tick is later than this, the process was suspended and has missed heartbeats and keep-alives.
 const STOOD_STILL: Duration = Duration::from_secs(2);
@@ -32,7 +33,7 @@ const LEVEL_LOOK: Duration = Duration::from_millis(500);
 /// Longest wait of a new leader for its own first entry to be applied; then it tries again.
 const TAKE_OVER: Duration = Duration::from_secs(5);
 
-/// What a leader is told by the configuration.
+/// The settings that a leader takes from the configuration.
 #[derive(Clone, Debug)]
 pub struct LeaderConfig {
     /// How long data servers may be silent.
@@ -41,7 +42,7 @@ pub struct LeaderConfig {
     pub repair_after: Duration,
     /// How long a file must be unchanged before it is rewritten.
     pub rewrite_after: Duration,
-    /// How files are kept, for the founder of the cluster.
+    /// The layout that the cluster gets if this server founds it.
     pub layout: Layout,
     /// This server makes a cluster if there is none.
     pub founds: bool,
@@ -205,7 +206,7 @@ async fn lead(
         return;
     }
     if is_unused(service) {
-        // Its founder may have failed before it raised the level.
+        // The founder of the cluster may have failed before it raised the level.
         service.membership.begin_to_raise();
     }
     let leader = Arc::new(Leader::begin(runtime::now(), config.times));
@@ -230,7 +231,7 @@ async fn lead(
     };
     let rewriter = Rewriter::new(tools, service.own.clone(), upkeep.clone(), config.rewrite_after);
     let mut rewriter = runtime::spawn("rewriter", Box::pin(rewriter.run()));
-    // The next leader decides a dropped step of the upkeep again.
+    // If a step of the upkeep is dropped here, the next leader decides that step again.
     tokio::select! {
         () = tick_through(term, service, config, &leader, failures, stop) => {}
         () = upkeep.run() => {}
@@ -290,7 +291,7 @@ async fn tick(service: &Arc<Service>, config: &LeaderConfig, leader: &Leader) ->
         tracing::info!(%cluster, "founds the cluster");
         let op = Op::Found { cluster, hash_seed: runtime::random_u64(), layout: config.layout };
         match service.proposer.submit(op).await? {
-            // Nothing is in it yet that an older program would have to read.
+            // The new cluster holds nothing yet that an older program would have to read.
             Ok(_) => service.membership.begin_to_raise(),
             // Another leader has founded the cluster first.
             Err(refused) => tracing::debug!(%refused, "founded already"),
@@ -331,9 +332,9 @@ fn is_unused(service: &Service) -> bool {
     matches!(superblock, Ok(Some(s)) if s.next_session == SessionId(1) && s.restoring.is_none())
 }
 
-/// Names and addresses of the metadata servers. The configuration takes precedence. For other servers, this
-/// is their own introduction with the address that the operator gave. The leader cannot ask itself, so its
-/// own entry comes from `own`.
+/// Names and addresses of the metadata servers. The configuration takes precedence. A server that is not in
+/// the configuration is described by its own introduction, with the address that the operator gave. The
+/// leader cannot ask itself, so its own entry comes from `own`.
 fn known(
     own: &MetaNode,
     configured: &[MetaNode],
@@ -399,7 +400,7 @@ mod tests {
         let (ops, nameless) = of_members(&map, &members, &known);
         assert_eq!(ops, [Op::RemoveMeta(NodeId(3)), Op::PutMeta(moved), Op::PutMeta(server(4, "d:1"))]);
         assert_eq!(nameless, [NodeId(5)]);
-        // It cannot ask itself.
+        // The leader cannot ask itself for its name.
         assert!(of_members(&map, &members, &known_to(5)).1.is_empty());
         let changing = Members { is_changing: true, ..members.clone() };
         assert_eq!(of_members(&map, &changing, &known), (Vec::new(), Vec::new()));
