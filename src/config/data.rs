@@ -49,8 +49,8 @@ pub struct DataConfig {
     #[serde(default)]
     #[schema(value_type = String)]
     pub key_file: PathBuf,
-    /// True: although this server has a key, it also talks to clients and servers without one. For the time
-    /// in which a running cluster moves over to keys.
+    /// True: although this server has a key, it also talks to clients and servers without one. Set this while
+    /// a running cluster switches to keys.
     #[serde(default)]
     pub allow_keyless: bool,
     /// HOST:PORT of the metadata servers to register with. A name is resolved at every connect and need not
@@ -69,12 +69,13 @@ pub struct DataConfig {
     /// server, so that it is a domain of its own.
     #[serde(default)]
     pub domain: String,
-    /// For one start only. True: directories that this server used before and that are missing now are lost
-    /// for good, and new ones may take their places. False: an empty directory counts as the mount point of a
-    /// disk that is not mounted.
+    /// Set this for one start only. True: directories that this server used before and that are missing now
+    /// are lost for good, and new ones may take their places. False: an empty directory counts as the mount
+    /// point of a disk that is not mounted.
     #[serde(default)]
     pub forget_missing: bool,
-    /// Bytes that new blocks leave free on the filesystem of each directory.
+    /// The number of bytes that must stay free on the filesystem of each directory. New blocks do not use
+    /// them.
     #[serde(default = "DataConfig::default_reserve_bytes")]
     pub reserve_bytes: u64,
     /// Timers of this server.
@@ -118,15 +119,17 @@ impl Default for DataTimers {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct DataLimits {
-    /// Most connections at once. Further ones are refused.
+    /// The maximum number of connections at once. Further ones are refused.
     pub connection_count: u32,
-    /// Most requests at once over all connections. Further ones are answered with Busy, and the clients send
-    /// them again. Each may hold a block in memory. The last quarter is for connections with few requests.
+    /// The maximum number of requests at once over all connections. Further ones are answered with Busy, and
+    /// the clients send them again. Each may hold a block in memory. The last quarter is reserved for
+    /// connections with few requests.
     pub in_flight: u32,
     /// Requests per second that the clients of one address may begin on this server, on average. Further ones
     /// wait for their turn. 0: no limit.
     pub requests_per_second: u32,
-    /// Threads for each directory. They are needed because its reads and fsyncs block.
+    /// The number of threads for each directory. A directory needs threads because its reads and fsyncs
+    /// block.
     pub threads: u16,
 }
 
@@ -174,8 +177,8 @@ impl DataConfig {
         NodeId(self.node)
     }
 
-    /// Where others reach this server. If `listen` has port 0, the caller has to put in the actual port
-    /// first.
+    /// The address at which others reach this server. If `listen` has port 0, the caller must first replace
+    /// it with the bound port.
     #[must_use]
     pub fn address(&self) -> NodeAddress {
         NodeAddress(if self.advertise.is_empty() { &self.listen } else { &self.advertise }.clone())

@@ -111,8 +111,8 @@ impl Schemas {
         all.iter().map(key).collect()
     }
 
-    /// What a number counts shows in the name of its key (`bytes`, `ms`). Paths are keys that begin with
-    /// `director`.
+    /// The name of a key gives the unit of its number (`bytes`, `ms`). A key whose name begins with
+    /// `director` (`directory`, `directories`) takes paths.
     fn kind(&self, name: &str, schema: &Value, example: &Value, default: &Value) -> Kind {
         let schema = self.resolve(schema);
         let counts = |what| name.split('_').any(|part| part == what);
@@ -169,7 +169,7 @@ pub(super) fn join(place: &str, name: &str) -> String {
     if place.is_empty() { name.to_owned() } else { format!("{place}.{name}") }
 }
 
-/// The known path that may have been meant by `path`.
+/// The known path that is most similar to `path`, as a suggestion for a misspelled key.
 pub(super) fn nearest(path: &str, keys: &[Key]) -> Option<String> {
     let all = paths(keys);
     nearest_of(path, all.iter().map(String::as_str)).map(str::to_owned)

@@ -1,8 +1,8 @@
 //! Turns files, environment variables and flags into a validated configuration.
 //!
 //! Called once by `cli` at the start. Holds: an unknown key is refused, and the error names the most similar
-//! known key. Only in the environment it is just logged, because other programs may own variables with the
-//! same prefix, unless the variable names a key within one of our tables. An error names all mistakes.
+//! known key. An unknown environment variable is only logged, because other programs may own variables with
+//! the same prefix; but it is refused if it names a part or one of our tables. An error names all mistakes.
 //! Not here: which keys there are (`keys`), what they mean (`meta`, `data`), and in which encoding a file was
 //! saved (`read`).
 
@@ -24,8 +24,8 @@ use super::{DataConfig, MetaConfig};
 /// separated by commas.
 pub const ENV_PREFIX: &str = "POHMELFS_";
 
-/// Variables with this prefix that mean something else. A test in `cli` compares them with the variables that
-/// the command line reads.
+/// Variables that begin with [`ENV_PREFIX`] but are not configuration keys. A test in `cli` compares them
+/// with the variables that the command line reads.
 const ENV_RESERVED: &[&str] =
     &["cluster", "http", "bin", "log", "log_format", "threads", "config", "pretend", "parent", "key", "keys"];
 
@@ -104,7 +104,8 @@ pub(super) fn load<T: Serialize + DeserializeOwned>(
     found.result().map(|()| config)
 }
 
-/// Sets the keys that variables and flags name. Returns the variables that count, by the paths of their keys.
+/// Sets the keys that variables and flags name. Returns a map from the path of a key to the variable that set
+/// it, except for keys that a flag overrides.
 fn set_variables_and_flags(
     source: &Source,
     file: &File,
@@ -139,8 +140,8 @@ fn set_variables_and_flags(
     variables
 }
 
-/// Reports the required keys that are not set. Their examples take their places, so that the other keys can
-/// be checked.
+/// Reports the required keys that are not set. Fills in their example values, so that the other keys can be
+/// checked.
 fn fill_missing(place: &str, tree: &mut Map<String, Value>, keys: &[Key], found: &mut Mistakes) {
     for key in keys {
         let path = join(place, &key.name);
@@ -238,7 +239,8 @@ pub(crate) fn is_reserved(name: &str) -> bool {
     path_of(name).is_some_and(|path| ENV_RESERVED.contains(&path.as_str()))
 }
 
-/// Adds the variable that has set the key to the error, because the value is not in the file.
+/// Names the environment variable in the error if a variable set the key, because the user will not find that
+/// value in the file.
 fn with_variable(mut error: ConfigError, variables: &BTreeMap<String, String>) -> ConfigError {
     if let ConfigError::Value { key, allowed, .. } = &mut error
         && let Some(name) = variables.get(key)

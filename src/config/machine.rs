@@ -130,7 +130,7 @@ impl Machine {
         }))
     }
 
-    /// The same machine, whose servers have the key in `file`.
+    /// Returns this configuration with `file` as the key file of its servers.
     #[must_use]
     pub fn with_key(mut self, file: &Path) -> Self {
         self.meta.iter_mut().for_each(|meta| meta.key_file = file.to_owned());

@@ -14,7 +14,8 @@ use super::{
 use crate::types::{BLOCK_LEN_MAX, Layout, MetaNode, NodeAddress, NodeId};
 use crate::wire::{Program, VersionRange};
 
-/// Most servers in `peers`: all members that a cluster may have, and some that were members earlier.
+/// The maximum number of servers in `peers`. It leaves room for all members that a cluster may have, and for
+/// some former members.
 const PEERS_MAX: usize = 16;
 
 /// Configuration of a metadata server.
@@ -51,8 +52,8 @@ pub struct MetaConfig {
     #[serde(default)]
     #[schema(value_type = String)]
     pub key_file: PathBuf,
-    /// True: although this server has a key, it also talks to clients and servers without one. For the time
-    /// in which a running cluster moves over to keys.
+    /// True: although this server has a key, it also talks to clients and servers without one. Set this while
+    /// a running cluster switches to keys.
     #[serde(default)]
     pub allow_keyless: bool,
     /// Where this server keeps its log, snapshots and database.
@@ -60,7 +61,7 @@ pub struct MetaConfig {
     pub directory: PathBuf,
     /// The initial voters, including this server. Each of them needs the same list: together they found the
     /// cluster. Later the cluster itself keeps the list of members, and `peers` only helps to find members
-    /// that have moved. With `join`: members of the cluster that this server asks.
+    /// that have moved. With `join`, the list names existing members, which this server contacts.
     pub peers: Vec<Peer>,
     /// True: this server founds no cluster. With an empty directory it waits until `pohmelfs cluster add`
     /// makes it a member of the cluster that `peers` belong to.
@@ -84,7 +85,8 @@ pub struct MetaConfig {
     /// Limits of this server.
     #[serde(default)]
     pub limits: MetaLimits,
-    /// The program that this server says it runs. Not a key: tests set it to another program.
+    /// The program that this server reports in its hello. The configuration file has no key for this field;
+    /// tests set it.
     #[serde(skip, default = "Program::this")]
     pub program: Program,
     /// The protocol versions that this server speaks. The configuration file has no key for this field; tests
@@ -121,13 +123,15 @@ pub struct MetaTimers {
     /// Longest time that a follower waits for a leader before it stands for election. Each wait is drawn at
     /// random, so that two followers seldom stand at once.
     pub election_ms_max: u64,
-    /// Longest time that a session may ask to live without a keep-alive.
+    /// The maximum ttl that a client may request for a session: how long the session lives without a
+    /// keep-alive.
     pub session_ttl_ms: u64,
     /// A data server that has been silent for this long counts as `Suspect`.
     pub suspect_ms: u64,
     /// A data server that has been silent for this long counts as `Down`.
     pub down_ms: u64,
-    /// A data server that is `Down` and has been silent for this long is replaced in its groups by others.
+    /// When a data server is `Down` and has been silent for this long, other servers replace it in its
+    /// groups.
     pub repair_ms: u64,
     /// A file is compacted or converted once it has not changed for this long. A file that keeps changing
     /// waits ten times as long.
@@ -135,8 +139,9 @@ pub struct MetaTimers {
     /// Time after which a request that finds no leader is answered with an error, unless its client has set a
     /// shorter deadline.
     pub request_ms: u64,
-    /// How long after a restore blocks are kept that were written before it and that nothing refers to. This
-    /// is the time to notice that the dump was too old, and to restore a newer one. 0: they are not kept.
+    /// How long after a restore the cluster keeps unreferenced blocks that were written before the restore.
+    /// This is the time to notice that the dump was too old, and to restore a newer one. 0: they are not
+    /// kept.
     pub reclaim_grace_ms: u64,
 }
 
@@ -161,19 +166,20 @@ impl Default for MetaTimers {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct MetaLimits {
-    /// Most connections at once. Further ones are refused.
+    /// The maximum number of connections at once. Further ones are refused.
     pub connection_count: u32,
-    /// Most requests at once over all connections. Further ones are answered with Busy, and the clients send
-    /// them again. The last quarter is for connections with few requests.
+    /// The maximum number of requests at once over all connections. Further ones are answered with Busy, and
+    /// the clients send them again. The last quarter is reserved for connections with few requests.
     pub in_flight: u32,
-    /// Most bytes of requests at once, over all connections.
+    /// The maximum total size of the requests in flight, over all connections.
     pub request_bytes: u64,
     /// Requests per second that the clients of one address may begin on this server, on average. Further ones
     /// wait for their turn. 0: no limit.
     pub requests_per_second: u32,
-    /// Most sessions at once in the whole cluster: mounts, and programs that use the library.
+    /// The maximum number of sessions at once in the whole cluster: mounts, and programs that use the
+    /// library.
     pub sessions: u32,
-    /// Most bytes of changes in memory that the database does not hold yet. When they are reached, new
+    /// The maximum size of the changes in memory that the database does not hold yet. At this limit, new
     /// changes slow down.
     pub overlay_bytes: u64,
     /// Size of the cache in front of the database.
@@ -185,9 +191,9 @@ pub struct MetaLimits {
     /// Number of log entries kept although a snapshot covers them, so that a follower that was away for a
     /// moment needs no snapshot.
     pub keep_entries: u64,
-    /// Longest log on disk; on a small disk, an eighth of that disk. In a longer log the entries that a
-    /// snapshot covers are removed, and if that is not enough a snapshot is built at once. An entry has at
-    /// most 512 KiB, under load usually 5 to 50 KB.
+    /// The maximum size of the log on disk; on a small disk, the limit is an eighth of that disk. If the log
+    /// is larger, the server removes the entries that a snapshot covers. If that is not enough, it builds a
+    /// snapshot at once. An entry has at most 512 KiB, under load usually 5 to 50 KB.
     pub log_bytes: u64,
 }
 
@@ -559,8 +565,8 @@ mod tests {
         refused_for("directory", |c| c.directory = PathBuf::new());
     }
 
-    /// A server that listens on all addresses is reached where `peers` say, also its HTTP. A server that
-    /// joins is not in `peers`, so it has to say where it is reached.
+    /// If a server listens on all addresses, `peers` gives its address and the host of its HTTP address. A
+    /// server that joins is not in `peers`, so it has to say where it is reached.
     #[test]
     fn a_server_that_listens_on_all_addresses_is_reached_where_peers_say() {
         let everywhere = |c: &mut MetaConfig| {

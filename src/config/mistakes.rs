@@ -80,7 +80,7 @@ impl Mistakes {
         }
     }
 
-    /// Adds those of `later` that do not follow from an earlier mistake.
+    /// Adds the mistakes in `later` that do not follow from an earlier mistake.
     pub(super) fn add_independent(&mut self, later: Self) {
         let unread = self.keys.clone();
         for error in later.errors {

@@ -36,7 +36,7 @@ use std::fmt::Display;
 use crate::types::{AddressError, NodeAddress};
 
 /// Checks that `value` is HOST:PORT. The host may be any name; it is resolved only when something connects to
-/// it. `port_0`: port 0 is allowed.
+/// it. Port 0 is allowed if `port_0` is true.
 pub(crate) fn check_address(key: &str, value: &str, port_0: bool) -> Result<(), ConfigError> {
     let wanted = "HOST:PORT, for instance 127.0.0.1:7001 or meta-1:7001";
     match value.parse::<NodeAddress>() {

@@ -70,7 +70,7 @@ pub(super) struct File {
 }
 
 impl File {
-    /// Without a path, the file is empty.
+    /// Reads the file at `path`. Without a path, returns an empty file.
     pub(super) fn read(path: Option<&Path>) -> Result<Self, ConfigError> {
         let Some(path) = path else { return Ok(Self::default()) };
         Ok(Self { name: path.display().to_string(), top: read::table(path)? })

@@ -65,7 +65,7 @@ impl Host {
     /// The hosts in the values of `--hosts`, separated by commas or spaces.
     ///
     /// # Errors
-    /// Names the first that is no host.
+    /// The error names the first value that is not a valid host.
     pub fn parse_lists(lists: &[String]) -> Result<Vec<Self>, String> {
         let names =
             lists.iter().flat_map(|list| list.split([',', ' ', '\n'])).filter(|name| !name.is_empty());
@@ -78,22 +78,22 @@ impl Host {
         &self.name
     }
 
-    /// Its name in the names of files.
+    /// The name of this host as it appears in file names.
     #[must_use]
     pub fn label(&self) -> String {
         let name = self.name.replace(':', "-");
         if self.port == PORT { name } else { format!("{name}-{}", self.port) }
     }
 
-    /// HOST:PORT of the port `distance` above its first.
+    /// HOST:PORT for the port that lies `distance` above the first port of this host.
     #[must_use]
     pub fn address(&self, distance: u16) -> String {
         let (name, port) = (&self.name, self.port + distance);
         if name.contains(':') { format!("[{name}]:{port}") } else { format!("{name}:{port}") }
     }
 
-    /// A machine that is known by a name listens on all its addresses: the name may resolve differently
-    /// there.
+    /// The IP address to listen on. A machine that is given by name, except `localhost`, listens on all its
+    /// addresses, because the name may resolve differently on that machine.
     fn listen_ip(&self) -> IpAddr {
         let of_name = if self.name == "localhost" { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
         self.name.parse().unwrap_or(of_name.into())
@@ -104,8 +104,8 @@ impl Host {
     }
 }
 
-/// A new cluster. Each machine gets a data server. The first three get a metadata server too; of fewer than
-/// three machines, only the first does. Its mounts write back.
+/// A new cluster. Each machine gets a data server. The first three machines get a metadata server too; with
+/// fewer than three machines, only the first gets one. The mounts of the cluster write back.
 #[derive(Clone, Debug)]
 pub struct Plan {
     /// The machines.

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use super::ConfigError;
 
-/// A file with more errors is no configuration at all.
+/// The maximum number of errors to report. A file with more errors is probably not a configuration.
 const ERRORS_MAX: usize = 20;
 /// An error quotes this many bytes of a line: more than a line that a person has typed.
 const QUOTED_LEN_MAX: usize = 200;

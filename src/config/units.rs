@@ -38,7 +38,7 @@ pub fn time(text: &str, unit: Duration) -> Option<Duration> {
     times(&number, millis).map(Duration::from_millis)
 }
 
-/// The number, and the unit after it in small letters. Only a number with a unit may have a fraction.
+/// Splits `text` into a number and a lowercase unit. Only a number with a unit may have a fraction.
 fn split(text: &str) -> Option<(String, String)> {
     let text = text.trim();
     let end = text.find(|c: char| !c.is_ascii_digit() && c != '_' && c != '.').unwrap_or(text.len());

@@ -63,7 +63,7 @@ fn of_value(path: &str, kind: &Kind, example: &Value, value: &toml::Value) -> Re
         (Kind::Number | Kind::Bytes | Kind::Millis, Toml::Boolean(false)) => return Ok(0.into()),
         (Kind::Switch, Toml::Boolean(is_on)) => return Ok((*is_on).into()),
         (Kind::Switch, Toml::Integer(number @ (0 | 1))) => return Ok((*number == 1).into()),
-        // Names may look like other values: a rack `2`, a room `1.5`.
+        // A name may look like a number, such as rack `2` or room `1.5`.
         (Kind::Text | Kind::Path, Toml::Float(number)) => return Ok(number.to_string().into()),
         (Kind::Text | Kind::Path, Toml::Integer(_) | Toml::Boolean(_) | Toml::Datetime(_)) => {
             return Ok(value.to_string().into());
@@ -119,8 +119,8 @@ pub(super) fn of_text(name: &str, kind: &Kind, example: &Value, text: &str) -> R
         .ok_or_else(|| ConfigError::value(name, text, wanted(kind, example)))
 }
 
-/// Digits, also with `_` between them, or a float without a fraction such as `1e9`. `off`, `no` and `false`
-/// mean 0, for keys that 0 switches off: `scrub_ms = "off"`.
+/// Parses digits, which may have `_` between them, or a float without a fraction such as `1e9`. `off`, `no`
+/// and `false` mean 0, for keys that 0 switches off: `scrub_ms = "off"`.
 fn number(text: &str) -> Option<u64> {
     if ["false", "off", "no"].iter().any(|word| word.eq_ignore_ascii_case(text)) {
         return Some(0);

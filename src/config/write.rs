@@ -1,4 +1,4 @@
-//! Writes a configuration as TOML for people: sizes and times have units, and keys may have their meanings.
+//! Writes a configuration as TOML for people: sizes and times have units, and a comment may explain each key.
 //!
 //! Holds: the text loads as the configuration from which it was written.
 
