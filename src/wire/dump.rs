@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::DumpStamp;
 
-/// A request for a dump. Only the server that made a copy has it. New variants go to the end.
+/// A request for a dump. A copy of the state exists only on the server that made it. New variants go to the
+/// end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DumpRequest {
     /// Make a copy of the whole current state.
@@ -50,7 +51,7 @@ pub enum DumpReply {
     Ended,
     /// To `Block`: there is no such copy or block. Begin again.
     Unknown,
-    /// To `Begin`: as many copies are being read as the server allows.
+    /// To `Begin`: the server has reached its limit of copies that are being read.
     TooMany,
 }
 
@@ -78,7 +79,7 @@ pub enum RestoreRefusal {
          contents: stop the metadata servers, move their directories away, start them with empty ones, and restore again"
     )]
     NotEmpty {
-        /// What it has.
+        /// A description of the contents of the cluster.
         what: String,
     },
     /// The cluster is being restored from another dump.

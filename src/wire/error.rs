@@ -2,8 +2,8 @@
 //! have taken effect.
 //!
 //! Made by `net` and by the handlers of both roles, read by the retry loop of the client. Holds: each variant
-//! answers these three questions; codes never change their meaning; of an error from a newer peer, a caller
-//! understands as much as it needs. Not here: answers about the namespace, which are `FsError` and travel
+//! answers these three questions; codes never change their meaning; a caller gets these answers even from an
+//! unknown error of a newer peer. Not here: answers about the namespace, which are `FsError` and travel
 //! inside a reply.
 
 use std::time::Duration;
@@ -83,7 +83,7 @@ pub enum RpcError {
         /// Versions of the server.
         server: VersionRange,
     },
-    /// The peer has as many requests as it accepts.
+    /// The peer has reached its limit of requests in flight.
     #[error("{peer} is busy: ask again in a moment")]
     Busy {
         /// The busy server.
@@ -94,7 +94,7 @@ pub enum RpcError {
         "the request was refused ({reason}): the caller made a mistake, or caller and server differ in version"
     )]
     Refused {
-        /// Why.
+        /// The reason for the refusal.
         reason: String,
     },
     /// The peer is being shut down.
@@ -159,12 +159,12 @@ pub enum RpcError {
         /// Why the level is not higher, and what to do.
         reason: String,
     },
-    /// The request exceeds what a server does for one caller, or what it keeps in all.
+    /// The request exceeds a limit of the server: either for one caller, or for the total that it keeps.
     #[error("{peer} refuses this for now ({reason}): ask less often, or again later")]
     TooMany {
         /// The server that refuses.
         peer: NodeAddress,
-        /// What there is too much of.
+        /// The limit that was exceeded, in words.
         reason: String,
     },
     /// An error without a variant of its own.
@@ -187,7 +187,7 @@ const WRONG_SERVICE: u16 = 2013;
 const BAD_KEY: u16 = 2014;
 
 impl RpcError {
-    /// `found` answers at `peer`, instead of a server of the kind that was called.
+    /// The error for a call that reached `found` at `peer`, instead of the expected kind of server.
     #[must_use]
     pub fn wrong_service(peer: &NodeAddress, found: &str) -> Self {
         let text = format!(
@@ -202,7 +202,7 @@ impl RpcError {
         self.code() == WRONG_SERVICE
     }
 
-    /// One end has no key, or refuses the key of the other.
+    /// The error for a connection on which one end has no key, or refuses the key of the other.
     #[must_use]
     pub const fn bad_key(text: String) -> Self {
         Self::Other { code: BAD_KEY, text, retry: RetryClass::Never, applied: Applied::No }
@@ -248,8 +248,8 @@ impl RpcError {
         matches!(self, Self::Busy { .. } | Self::TooMany { .. })
     }
 
-    /// True if the peer is not a server of our cluster, or passed the request on to one that says so. One
-    /// address is wrong then, and others may be right.
+    /// True if the peer has the wrong cluster, service or key, or forwarded the request to a server that
+    /// reports this. Then one address is wrong, but other addresses may be right.
     #[must_use]
     pub const fn is_by_stranger(&self) -> bool {
         matches!(self, Self::WrongCluster { .. }) || self.is_wrong_service() || self.is_bad_key()

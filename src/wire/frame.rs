@@ -12,9 +12,9 @@
 //! ```
 //!
 //! Holds: a length is compared with its limit before memory is allocated for it; bytes are handed out only
-//! after their checksum (crc32c) was verified; a payload is a slice of the buffer into which it was read,
-//! never a copy. The header is the same in every protocol version, so that peers without a common version can
-//! still tell each other why they disconnect.
+//! after their checksum (crc32c) was verified, except payloads after [`Decoder::leave_payloads`]; a payload
+//! is a slice of the buffer into which it was read, never a copy. The header is the same in every protocol
+//! version, so that peers without a common version can still tell each other why they disconnect.
 
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -24,11 +24,11 @@ use crate::types::codec;
 pub const MAGIC: [u8; 4] = *b"PHMF";
 /// Length of a header, in bytes.
 pub const HEADER_LEN: usize = 44;
-/// Largest meta, in bytes: the codec encodes no more.
+/// The maximum length of meta, in bytes. It equals the limit of the codec.
 #[allow(clippy::cast_possible_truncation, reason = "checked below")]
 pub const META_LEN_MAX: u32 = codec::ENCODED_LEN_MAX as u32;
 const _: () = assert!(META_LEN_MAX as u64 == codec::ENCODED_LEN_MAX);
-/// Largest payload, in bytes: a block, and room for what may precede it.
+/// The maximum length of a payload, in bytes: one block, plus room for bytes that precede it.
 pub const PAYLOAD_LEN_MAX: u32 = crate::types::BLOCK_LEN_MAX + (64 << 10);
 /// Maximum number of requests with [`Flags::WAITS`] at a time on one connection. If the programs of a mount
 /// wait for more locks than this, the mount asks for the others again and again.
@@ -64,7 +64,7 @@ impl Flags {
         self.0 & other.0 == other.0
     }
 
-    /// The flags of both together.
+    /// The union of both sets of flags.
     #[must_use]
     pub const fn and(self, other: Self) -> Self {
         Self(self.0 | other.0)
@@ -95,7 +95,7 @@ pub struct Header {
     pub payload_crc: u32,
 }
 
-/// Why bytes are not a valid frame. Their connection cannot continue.
+/// Why bytes are not a valid frame. The connection cannot continue after such an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// The bytes do not begin with [`MAGIC`]: the peer speaks another protocol.
@@ -141,7 +141,8 @@ pub enum FrameError {
     OutOfPlace(&'static str),
 }
 
-/// Largest meta and payload of a kind, in bytes. The limits of the protocol apply too.
+/// Gives the maximum lengths of meta and payload for a kind of frame, in bytes. The limits of the protocol
+/// apply too.
 pub type FrameLimit = fn(kind: u16) -> (u32, u32);
 
 /// Allows everything that the protocol allows.

@@ -29,8 +29,8 @@ use super::{PROGRAM_VERSION_LEN_MAX, Program, RpcError};
 
 /// The newest protocol version this build speaks.
 pub const PROTOCOL_VERSION: u16 = 2;
-/// The oldest protocol version this build speaks. A peer that agreed on this version is sent nothing from
-/// later versions.
+/// The oldest protocol version this build speaks. If a peer agrees on this version, we send it no message
+/// that later versions added.
 pub const PROTOCOL_VERSION_FIRST: u16 = 1;
 /// Longest name in a hello, in bytes.
 pub const HELLO_NAME_LEN_MAX: usize = 128;

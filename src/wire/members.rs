@@ -47,7 +47,7 @@ pub enum MembersRequest {
     TransferLeader {
         /// The leader that the operator saw. If another voter leads by now, nothing is left to do.
         from: NodeId,
-        /// The new leader. `None`: the voter that has most of the log.
+        /// The new leader. `None`: the voter with the longest log.
         to: Option<NodeId>,
     },
     /// From now on the cluster works at the newest format level that all members know. This cannot be undone.
@@ -155,7 +155,7 @@ pub enum Refusal {
         "another change of the members is under way ({what}): wait until it is done, and send the command again"
     )]
     Changing {
-        /// That change.
+        /// A description of the running change.
         what: String,
     },
     /// After the change too few voters would be ready.
@@ -244,7 +244,7 @@ pub enum Refusal {
     OlderPrograms {
         /// The level of the cluster.
         active: Level,
-        /// These members, and the program that each runs.
+        /// The members with older programs, each with the program that it runs.
         older: Vec<String>,
     },
     /// The program of a new server does not know the level of the cluster.

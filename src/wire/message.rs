@@ -116,7 +116,7 @@ pub enum MetaRequest {
     Check,
     /// Status of the cluster as JSON, as the HTTP endpoint gives it. Answered by [`MetaReply::Status`].
     Status,
-    /// How far the log of the asked server goes, for [`Reading::Beside`]. Answered by
+    /// Asks for the last index in the server's log, for [`Reading::Beside`]. Answered by
     /// [`MetaReply::Accepted`]. A server that does not remember all entries it ever accepted refuses with
     /// `NotReady`.
     Accepted,
@@ -134,8 +134,8 @@ pub enum MetaRequest {
         /// What the data server keeps; none: not counted yet.
         kept: Option<Kept>,
     },
-    /// Ask the namespace, for an answer that stays true for a short time. Answered by [`MetaReply::Leased`],
-    /// from the leader.
+    /// Query the namespace and get a short lease on the answer. Answered by [`MetaReply::Leased`], from the
+    /// leader.
     Lease(LeaseRequest),
     /// A data server still runs, although another one has since registered under its id. Answered by
     /// [`MetaReply::Done`].
@@ -155,7 +155,7 @@ pub enum MetaRequest {
         /// The troubles, at most [`TROUBLES_MAX`].
         troubles: Vec<Trouble>,
     },
-    /// Ask the namespace, for the records from which the answer follows. Answered by [`MetaReply::Records`],
+    /// Get the records from which the client can answer a query itself. Answered by [`MetaReply::Records`],
     /// from the leader.
     Records(RecordsRequest),
     /// Wait for recalls. Answered by [`MetaReply::Watched`] once there is one, from the leader.
@@ -223,9 +223,9 @@ pub struct LeaseRequest {
 pub struct Holder {
     /// A random id, chosen by the client, and chosen again after it has forgotten all records.
     pub client: u64,
-    /// A random id, chosen by the leader ([`Terms::life`]); 0 before its first answer.
+    /// The random id that the leader chose ([`Terms::life`]); 0 before the leader's first answer.
     pub life: u64,
-    /// The last recall that the client has carried out, and with it all earlier ones.
+    /// The number of the last recall that the client has carried out. All earlier recalls are done too.
     pub seen: u64,
     /// The last recall that the client has received. Kernels may still keep recalled answers for a moment.
     pub told: u64,
@@ -236,7 +236,7 @@ pub struct Holder {
 /// The records of an inode are about to change: the client must not rely on them any more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recall {
-    /// Counts the recalls of one client.
+    /// The sequence number of this recall. Each client has its own sequence.
     pub number: u64,
     /// The inode whose records change.
     pub inode: InodeId,
@@ -245,7 +245,7 @@ pub struct Recall {
 /// How long a client may rely on its records, and which of them are recalled.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Terms {
-    /// If the client knows another value, it must forget all its records.
+    /// A random id, chosen by the leader. If the client has another value, it must forget all its records.
     pub life: u64,
     /// Length of the lease in milliseconds, counted from the moment the request was sent; 0: the lease is not
     /// extended.
@@ -255,7 +255,7 @@ pub struct Terms {
     pub recalls: Vec<Recall>,
 }
 
-/// A question that the client wants to answer by itself the next time.
+/// A request for the records behind a query, so that the client can answer it by itself the next time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordsRequest {
     /// The client that keeps the records.
@@ -329,7 +329,7 @@ pub const BLOCKS_MAX: usize = 4096;
 /// Longest request to a metadata server, in bytes. The server closes the connection that brings a longer one.
 pub const META_REQUEST_LEN_MAX: u32 = 1 << 20;
 
-/// Keeps a session alive. The answer may ask about orphans; the client then sends the next one at once.
+/// Keeps a session alive. The answer may ask about orphans; the client then sends a new keep-alive at once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeepAlive {
     /// The session to keep.
@@ -493,7 +493,7 @@ pub enum MetaReply {
 /// newer dump is restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grace {
-    /// Blocks of sessions below this one were written before the restore.
+    /// Blocks of sessions with a lower id than this were written before the restore.
     pub below: SessionId,
     /// When it ends.
     pub until: Timestamp,
@@ -540,8 +540,8 @@ pub enum PeerRequest {
     ReadIndex,
     /// Status of the asked server itself as JSON. Answered by [`MetaReply::Status`].
     Status,
-    /// How far the log of the asked server goes, whether committed or not. Answered by a [`LogIndex`]. A
-    /// server that does not remember all entries it ever accepted refuses with `NotReady`.
+    /// Asks for the last index in the server's log, committed or not. Answered by a [`LogIndex`]. A server
+    /// that does not remember all entries it ever accepted refuses with `NotReady`.
     Accepted,
     /// Identity of the asked server. Answered by an [`Introduction`], also by a server that belongs to no
     /// cluster yet.
@@ -586,7 +586,7 @@ pub struct DiskRoom {
     pub disk: u64,
     /// Free space.
     pub free: u64,
-    /// Free space that this server needs to be able to remove files. With less, no new files are made.
+    /// The free space that this server needs in order to remove files. With less, no new files are made.
     pub reserve: u64,
 }
 

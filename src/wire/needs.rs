@@ -1,7 +1,7 @@
-//! The rule of roles: what each kind of request needs of the caller's key.
+//! The rule of roles: which kind of key the caller needs for each kind of request.
 //!
-//! `meta/guard` and `data/guard` apply it before anything else. Holds: no wildcard allows anything: a new
-//! kind of request needs a decision here, and a row in `docs/security.md`.
+//! `meta/guard` and `data/guard` apply the rule before anything else. Holds: no wildcard match arm allows a
+//! request, so a new kind of request needs a decision here, and a row in `docs/security.md`.
 //! Not here: which files a confined key may use (`types/uses`, `namespace/bounds`).
 
 use super::claims::ClaimsRequest;
@@ -54,7 +54,7 @@ impl Need {
         }
     }
 
-    /// The same need, for a key that is not confined.
+    /// The same need, but with the added condition that the key is not confined.
     const fn whole(self) -> Self {
         match self {
             Self::Read => Self::WholeRead,
@@ -240,7 +240,7 @@ pub fn uses_of(request: &MetaRequest) -> Option<Vec<(InodeId, Use<'_>)>> {
     match request {
         MetaRequest::Update(request) => Some(request.update.uses()),
         MetaRequest::Query { query, .. } => Some(Vec::from_iter(query.uses())),
-        // Like attributes, the policies of the directories above the key's own may be read.
+        // A key may read the policies of the directories above its own directory, like their attributes.
         MetaRequest::Policy(inode) => Some(vec![(*inode, Use::Walk(&[]))]),
         MetaRequest::Claims(ClaimsRequest::Recall(claims)) => {
             // An answer may name grants on inodes that the key cannot use, such as the directories above its

@@ -9,13 +9,13 @@ use crate::types::{Claim, Epoch, FsResult, InodeId, LogIndex, QueryReply, Record
 pub enum OwnerRequest {
     /// Do mounts write back unless their options say otherwise?
     WritesBack,
-    /// All records of those inodes that the session owns. Very large inodes are left out.
+    /// Asks for all records of those of `inodes` that the session owns. Very large inodes are left out.
     Records {
         /// The owner.
         session: SessionId,
         /// At most [`OwnerUpdate::TAKE_MAX`](crate::types::OwnerUpdate::TAKE_MAX).
         inodes: Vec<InodeId>,
-        /// True: also the records of the cluster that updates and queries read.
+        /// If true, the answer also has the cluster-wide records that updates and queries read.
         with_cluster: bool,
     },
 }

@@ -1,7 +1,7 @@
 //! The program at one end of a connection: its version, for people, and the format levels that it knows.
 //!
-//! Every hello names it, so each end of a connection knows what the other one can do. Programs from before
-//! format levels do not name it; they know only the first level.
+//! Every hello names the sender's program, so each end of a connection knows what the other end can do.
+//! Programs that are older than format levels omit this part; they know only the first level.
 
 use std::fmt;
 

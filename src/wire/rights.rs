@@ -59,7 +59,7 @@ pub fn attach(mut request: Vec<u8>, tokens: &[Token]) -> Result<Vec<u8>, codec::
 /// Decodes a request and the tokens that follow it.
 ///
 /// # Errors
-/// [`RpcError::Refused`] for other bytes.
+/// [`RpcError::Refused`] if the bytes are not a request with or without tokens.
 pub fn detach<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, Vec<Token>), RpcError> {
     codec::decode(bytes).map(|request| (request, Vec::new())).or_else(|error| {
         let carrying = codec::decode::<(T, Vec<Token>)>(bytes).ok();
@@ -77,7 +77,7 @@ pub enum Denial {
     Forbidden = 2015,
     /// The key may change nothing.
     ReadOnly = 2016,
-    /// No valid token came with a request for a block. A new one may help.
+    /// No valid token came with a request for a block. A new token may help.
     NoToken = 2017,
 }
 
@@ -91,7 +91,7 @@ impl Denial {
 }
 
 impl RpcError {
-    /// Why the caller's key may not do what it asked, if that is the error.
+    /// The reason why the caller's key may not make the request; `None` for any other error.
     #[must_use]
     pub fn denial(&self) -> Option<Denial> {
         [Denial::Forbidden, Denial::ReadOnly, Denial::NoToken].into_iter().find(|d| *d as u16 == self.code())

@@ -81,9 +81,9 @@ pub struct ServerStatus {
     pub resident_bytes: u64,
     /// Background tasks.
     pub workers: Vec<WorkerStatus>,
-    /// What clients ask of it; absent while it starts, or if its program does not say.
+    /// The requests of clients; absent while the server starts, or if its program does not report them.
     pub traffic: Option<Traffic>,
-    /// What an operator should know about its key and those of its callers; absent if there is nothing.
+    /// Notes for an operator about the keys of the server and of its callers; absent if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub key_notes: Vec<String>,
     /// The values that only a metadata server has.
@@ -182,8 +182,8 @@ pub struct MetaStatus {
     pub sled_bytes: u64,
     /// Bytes of its raft log on disk.
     pub log_bytes: u64,
-    /// Size of the filesystem that holds the database and the log. 0: not known yet, also in `disk_free` and
-    /// `disk_needed`.
+    /// Size of the filesystem that holds the database and the log. Here, in `disk_free` and in `disk_needed`,
+    /// 0 means that the value is not known yet.
     pub disk_total: u64,
     /// Free bytes on that filesystem.
     pub disk_free: u64,
@@ -254,15 +254,15 @@ pub struct HeardStatus {
     pub read_rate: u64,
     /// Bytes written per second.
     pub write_rate: u64,
-    /// True: since it was last away, it has compared the blocks it should hold with those it holds.
+    /// True if the server has compared its blocks with those it should hold, since it was last away.
     pub compared: bool,
     /// Blocks known to be missing on the server. The count may be too low until `compared` is true.
     pub lacking: u64,
     /// The replicas that the server keeps only for the grace period after a restore. Absent if no grace
     /// period runs, or if the server has not counted them yet.
     pub kept: Option<KeptStatus>,
-    /// Its space and blocks. They are newer than those in the cluster map, which follows only large changes.
-    /// Absent if the program of the leader does not say.
+    /// The server's space and block count. These are newer than the values in the cluster map, which follows
+    /// only large changes. Absent if the leader's program does not report them.
     pub space: Option<SpaceStatus>,
 }
 
@@ -336,7 +336,7 @@ pub struct DataStatus {
     pub read_rate: u64,
     /// Bytes written per second, over the last few seconds.
     pub write_rate: u64,
-    /// True: since it was last away, it has compared the blocks it should hold with those it holds.
+    /// True if the server has compared its blocks with those it should hold, since it was last away.
     pub compared: bool,
     /// Blocks known to be missing on the server. The count may be too low until `compared` is true.
     pub lacking: u64,
@@ -351,7 +351,8 @@ pub struct DataStatus {
 pub struct DirectoryStatus {
     /// Its path.
     pub path: String,
-    /// `ok`, `full`, `read-only` or `failed`; if there is a reason, it follows after a colon.
+    /// `ok`, `ok, draining`, `ok, drained`, `full`, `read-only`, `failed`, `missing` or `silent`; if there is
+    /// a reason, it follows after a colon.
     pub state: String,
     /// Size of its filesystem, in bytes.
     pub total: u64,
@@ -385,7 +386,7 @@ pub struct DataCounters {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Health {
-    /// Everything works, with all spares.
+    /// Everything works, with full redundancy.
     Ok,
     /// The cluster works, but one more failure may stop something.
     Degraded,
@@ -485,7 +486,7 @@ pub struct MetaNodeStatus {
     pub reason: String,
     /// `voter`, `learner`, `leaving` (a voter until a change ends); empty if the asked server is no member.
     pub role: String,
-    /// Log entries of the leader that it is not known to have; absent if no leader answered.
+    /// The number of the leader's log entries that this server may lack; absent if no leader answered.
     pub lag: Option<u64>,
     /// Its raft state; empty if it is not reachable.
     pub raft_state: String,
@@ -502,7 +503,7 @@ pub struct MetaNodeStatus {
     pub disk_free: Option<u64>,
     /// Free bytes that its next snapshot needs there.
     pub disk_needed: Option<u64>,
-    /// Free bytes without which no files can be made.
+    /// The free bytes that its disk needs so that new files can be made.
     pub disk_reserve: Option<u64>,
     /// Requests per second.
     pub request_rate: Option<f64>,
@@ -553,14 +554,14 @@ pub struct DataNodeStatus {
     pub free: u64,
     /// Blocks stored.
     pub block_count: u64,
-    /// Requests in flight at its last heartbeat. 0 while it is silent; the same holds for the next two.
+    /// Requests in flight at its last heartbeat. This and both rates are 0 while the server is silent.
     pub in_flight: u32,
     /// Bytes read per second at its last heartbeat.
     pub read_rate: u64,
     /// Bytes written per second at its last heartbeat.
     pub write_rate: u64,
-    /// True: since it was last away, it has compared the blocks it should hold with those it holds. Absent
-    /// while the leader has no heartbeat of it.
+    /// True if the server has compared its blocks with those it should hold, since it was last away. Absent
+    /// while the leader has no heartbeat from the server.
     pub compared: Option<bool>,
     /// Blocks known to be missing on the server at its last heartbeat. The count may be too low until
     /// `compared` is true.

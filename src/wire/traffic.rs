@@ -183,7 +183,7 @@ pub struct Latency {
     pub write: Option<u64>,
 }
 
-/// What a client has asked for.
+/// The totals of a client's requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 #[serde(default)]
@@ -207,7 +207,7 @@ impl Amounts {
         self.write_bytes = self.write_bytes.saturating_add(other.write_bytes);
     }
 
-    /// The rates, if the amounts were `earlier` a `span` ago.
+    /// The rates over the last `span`, given the amounts `earlier` at its start.
     #[must_use]
     pub fn rates_since(self, earlier: Self, span: Duration) -> Rates {
         let rate = |now: u64, then: u64| now.saturating_sub(then) as f32 / span.as_secs_f32().max(0.001);
@@ -272,7 +272,7 @@ pub struct ClientStatus {
 }
 
 impl ClientStatus {
-    /// Orders `clients`: the busiest first; of idle ones, those that are still connected.
+    /// Sorts `clients`, the busiest first. Among idle clients, those that are still connected come first.
     pub fn rank(clients: &mut [Self]) {
         clients.sort_by(|a, b| {
             let rest = || (a.connection_count == 0, &a.name).cmp(&(b.connection_count == 0, &b.name));

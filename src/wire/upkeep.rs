@@ -19,9 +19,9 @@ pub struct Report {
     pub capacity: Capacity,
     /// Bytes of its blocks; mirrored copies count once.
     pub stored: u64,
-    /// The last comparison since the server was away, if one has ended.
+    /// The last comparison that has ended since the server was last away, if any.
     pub compared: Option<Comparison>,
-    /// The epoch of a map under which the server holds no block and accepts none.
+    /// Set if the server holds no block and accepts none: the epoch of its cluster map at that time.
     pub empty_at: Option<Epoch>,
     /// Its workers.
     pub workers: Vec<Progress>,
@@ -30,7 +30,7 @@ pub struct Report {
 /// A data server has compared its blocks with the namespace, and has fetched what it could.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Comparison {
-    /// The server's map when it began.
+    /// The epoch of the server's map when the comparison began.
     pub epoch: Epoch,
     /// The groups of which it still lacks blocks.
     pub incomplete: Vec<GroupId>,
@@ -58,7 +58,7 @@ pub struct Progress {
 /// The leader's answer to a report.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Duties {
-    /// The leader waits for a comparison that begins under this map or a newer one.
+    /// The leader waits for a comparison that begins with a map of this epoch or a newer one.
     pub compare_at: Epoch,
     /// Maximum number of bytes per second to fetch.
     pub rate_max: u64,
@@ -91,17 +91,17 @@ pub enum Order {
     Drain(NodeId, Drain),
     /// Call off the drain of a data server.
     Keep(NodeId),
-    /// Change the policy of the cluster. A value that is not given stays, but the write rule sinks to the
-    /// number of replicas.
+    /// Change the policy of the cluster. A value that is not given stays unchanged, except that the write
+    /// rule is lowered if it exceeds the number of replicas.
     Policy {
         /// Replicas of each block.
         replica_count: Option<u8>,
         /// The write rule.
         durable_min: Option<u8>,
     },
-    /// A job begins nothing new.
+    /// Pause a job: it begins no new work.
     Pause(Job),
-    /// A paused job goes on.
+    /// Resume a paused job.
     Resume(Job),
     /// Each data server fetches at most this many bytes per second.
     Limit(u64),
@@ -127,13 +127,13 @@ pub enum Ordered {
 /// What an operator wants for one directory of a data server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DirectoryOrder {
-    /// Nothing changes.
+    /// Only report the progress of the drain.
     Look,
     /// Its blocks move to the other directories of the server.
     Drain,
     /// Its drain is called off.
     Keep,
-    /// As `Drain`, but the directory at this path gets the blocks, as far as it can take them.
+    /// As `Drain`, but the blocks go to the directory at this path, as long as that directory can take them.
     Replace(String),
 }
 

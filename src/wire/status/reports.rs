@@ -9,15 +9,15 @@ use utoipa::ToSchema;
 use super::{AttrStatus, PathStatus, ServerRole, WorkerStatus};
 use crate::wire::traffic::{ClientStatus, Latency, Rates};
 
-/// Who does what now: `GET /activity`, `pohmelfs top`.
+/// The current activity of clients and servers: `GET /activity`, `pohmelfs top`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct Activity {
     /// When the servers were asked, in seconds since 1970.
     pub at: i64,
-    /// Of all clients together.
+    /// The rates of all clients together.
     pub rates: Rates,
-    /// Over the last few seconds.
+    /// The latency over the last few seconds.
     pub latency: Latency,
     /// The clients, the busiest first.
     pub clients: Vec<ClientStatus>,
@@ -35,7 +35,7 @@ pub struct ServerActivity {
     pub name: String,
     /// Its role.
     pub role: ServerRole,
-    /// What clients ask of it; absent if it does not say.
+    /// The rates of client requests; absent if the server does not report them.
     pub rates: Option<Rates>,
     /// Why there are no rates; else empty.
     pub reason: String,
@@ -63,7 +63,7 @@ pub struct HistoryPoint {
     pub at: i64,
     /// Averages over the step.
     pub rates: Rates,
-    /// Over all requests of the step.
+    /// The latency over all requests of the step.
     pub latency: Latency,
     /// Bytes that extents cover.
     pub used: u64,
@@ -97,7 +97,7 @@ pub struct EntryStatus {
     pub attr: AttrStatus,
 }
 
-/// Who uses the space below a directory, and which files there lack replicas: `GET /usage?path=`.
+/// The use of space below a directory, and the files there that lack replicas: `GET /usage?path=`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct Usage {
@@ -131,7 +131,8 @@ pub struct Share {
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct LackingFile {
-    /// Replicas left of the block that has the fewest. Those that a running move has made do not count.
+    /// The lowest number of replicas left among the file's blocks. Replicas that a running move has made do
+    /// not count.
     pub replica_count: u64,
     /// Its path, percent-encoded where it is not plain text.
     pub path: String,

@@ -35,7 +35,7 @@ impl StatusError {
         Self { code, error: error.into(), hint: hint.into(), http: 503 }
     }
 
-    /// A metadata server was asked for a report, and the exchange failed.
+    /// The error for a failed exchange with the metadata server that was asked for a report.
     #[must_use]
     pub fn no_report(error: &RpcError) -> Self {
         match error {
@@ -86,7 +86,7 @@ pub trait StatusSource: Send + Sync + 'static {
     /// What an absolute path leads to, with the rights of root. `path` is bytes as in POSIX, not split yet.
     ///
     /// # Errors
-    /// The answer of the namespace, or that no metadata server can be asked now.
+    /// The namespace returned an error, or no metadata server can be asked now.
     fn lookup(&self, path: Vec<u8>) -> BoxFuture<'_, Result<PathStatus, StatusError>>;
 
     /// The report on a topic, as JSON.
@@ -108,7 +108,7 @@ pub fn report_reply(report: Result<String, StatusError>) -> MetaReply {
 /// The report in a reply.
 ///
 /// # Errors
-/// The error that the reply carries, or that it is no reply to a report.
+/// The reply carries an error, or does not answer a request for a report.
 pub fn report_in(reply: MetaReply) -> Result<String, StatusError> {
     let reason = match reply {
         MetaReply::Shown { http: 200, json } => return Ok(json),
