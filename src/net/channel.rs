@@ -43,8 +43,8 @@ pub struct ChannelOptions {
     pub in_flight_max: u32,
     /// The node that must answer; `None` accepts any node.
     pub node: Option<NodeId>,
-    /// The longest deadline that is sent to the peer. A caller may wait longer because the network is slow,
-    /// but the peer should not work longer on a request that it has received.
+    /// The maximum deadline that a request tells the peer. A caller may wait longer because the network is
+    /// slow, but the peer should not work longer on a request that it has received.
     pub told_max: Duration,
     /// Decides which failures of this peer are logged. Channels to the same peer share it.
     pub failures: Arc<Failures>,
@@ -90,8 +90,8 @@ struct Inner {
 }
 
 impl Channel {
-    /// A channel to `address`. It connects at the first call, for consensus at once. Must be called inside a
-    /// runtime.
+    /// A channel to `address`. A consensus channel connects at once, any other channel at its first call.
+    /// Must be called inside a runtime.
     #[must_use]
     pub fn new(address: NodeAddress, hello: Hello, class: Class, options: ChannelOptions) -> Self {
         let standing = if class == Class::Consensus { Standing::Connecting } else { Standing::Idle };
@@ -315,7 +315,7 @@ impl Channel {
         }
     }
 
-    /// Bytes queued for the peer since this connection was made, and how many of them the network has taken.
+    /// Returns two counts of bytes for this connection: those queued, and those that the socket has taken.
     #[must_use]
     pub fn sending_progress(&self) -> (u64, u64) {
         match &*self.inner.shared.standing.borrow() {

@@ -32,8 +32,8 @@ use super::link::{Broken, Link, Outbox, Side};
 use super::pipe::Pipe;
 use super::{ChannelOptions, Reply, socket};
 
-/// A connection counts as broken if one side stops in the middle of a frame for this long. A working network
-/// never pauses that long, and an operator would not yet call it a hang.
+/// A connection counts as broken if one side stops in the middle of a frame for this long. The time is longer
+/// than any pause of a working network, and too short for an operator to see it as a hang.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Wait after the first failed attempt to connect. It doubles after each further one, up to
 /// [`ChannelOptions::backoff_max`].
@@ -136,7 +136,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
                 }
                 shared.standing.send_replace(Standing::Up(connection.clone()));
                 let broken = drive(&shared, &mut link, &connection, shown.as_ref()).await;
-                // The state changes before the calls fail: a caller that is woken must not find the broken
+                // Change the state before failing the calls, so that a woken caller does not find the broken
                 // connection.
                 shared.standing.send_replace(Standing::Connecting);
                 connection.credits.close();

@@ -61,7 +61,7 @@ pub(super) enum Failed {
     TooLong,
 }
 
-/// Why one end refuses the key of the other; none if the error is not about keys.
+/// The reason why one end refuses the other's key; `None` if the error is not about keys.
 fn refusal(error: &Error) -> Option<String> {
     use AlertDescription as Alert;
     match error {
@@ -79,7 +79,7 @@ fn refusal(error: &Error) -> Option<String> {
 }
 
 impl Failed {
-    /// The error of the calls to `peer`.
+    /// Converts this failure into the error that the calls to `peer` get.
     pub(super) fn of_call(&self, peer: &NodeAddress) -> RpcError {
         match self {
             Self::Http => RpcError::wrong_service(peer, "an HTTP server"),

@@ -9,7 +9,7 @@ use super::keys::{Key, server_name};
 use super::pipe::Pipe;
 use super::stream::Stream;
 
-/// Longer than any handshake, and short enough for the buffer of a socket.
+/// The maximum input length. It is more than any handshake needs, and fits into the buffer of a socket.
 const INPUT_LEN_MAX: usize = 20 << 10;
 
 /// Sends the input to each end. Neither may let the sender in, because recorded bytes prove no key.
@@ -30,7 +30,7 @@ pub(crate) fn both_ends(key: &Key, input: &[u8]) {
     });
 }
 
-/// All that each end sends during one handshake between two holders of `key`.
+/// The bytes that each end sends during one handshake between two holders of `key`.
 pub(crate) fn recorded(key: &Key) -> Vec<Vec<u8>> {
     let contents = key.contents();
     let caller = ClientConnection::new(contents.calling.clone(), server_name()).expect("the key is valid");

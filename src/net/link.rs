@@ -39,8 +39,8 @@ const PACKED_LEN_MAX: usize = 8 << 10;
 /// How long a connection may dispatch frames before it yields to the other connections of its thread.
 /// Handlers start in the task that reads the requests, and one read may bring hundreds of requests.
 const TURN: Duration = Duration::from_millis(2);
-/// Maximum number of slices in one vectored write. Linux takes 1024; this many are enough for the blocks of
-/// 32 frames.
+/// Maximum number of slices in one vectored write. Linux allows 1024, but 64 slices are enough for 32 frames
+/// with blocks.
 const SLICES_MAX: usize = 64;
 
 /// Frames that wait to be sent. Any task may push. A server stops reading requests while the outbox exceeds a
@@ -203,8 +203,8 @@ pub(super) struct Link {
     decoder: Decoder,
     writing: VecDeque<Bytes>,
     writing_bytes: usize,
-    /// Reading pauses while more bytes than this wait to be sent. So a peer that reads no replies cannot
-    /// cause new ones.
+    /// Reading pauses while more bytes than this wait to be sent. So a peer that reads no replies cannot make
+    /// the server produce more replies.
     pause_above: usize,
     stall: Duration,
     /// The offset within a memory page at which the payload of a large frame begins.

@@ -1,8 +1,8 @@
 //! [`Lobby`]: the connections that have not shown a key yet.
 //!
 //! Holds: their number is limited, and they take no place from connections that have shown a key. A new
-//! connection always gets in: it displaces the oldest connection of the address that has the most. So a peer
-//! cannot lock others out by leaving handshakes unfinished.
+//! connection always gets in: it displaces the oldest connection of the address with the most connections. So
+//! a peer cannot lock others out by leaving handshakes unfinished.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ pub struct Lobby {
 
 #[derive(Debug, Default)]
 struct State {
-    /// By address and number of arrival. Dropping a sender displaces its guest.
+    /// The waiting connections, by address and order of arrival. Dropping a sender displaces its guest.
     guests: BTreeMap<IpAddr, BTreeMap<u64, oneshot::Sender<()>>>,
     count: usize,
     arrivals: u64,
@@ -76,7 +76,7 @@ impl Lobby {
 impl Guest {
     /// Returns when a newcomer has taken this place.
     pub async fn displaced(mut self) {
-        // Nothing is ever sent.
+        // No message is ever sent: the receiver wakes when its sender is dropped.
         let _ = (&mut self.displaced).await;
     }
 }

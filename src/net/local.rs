@@ -1,10 +1,10 @@
 //! Connections within one machine: Unix sockets in addition to TCP. A message over them takes a fraction of
 //! the processor time.
 //!
-//! `socket` also listens here, and tries this way first when it connects. The socket file is named after the
-//! TCP address and the network namespace, and lies in a directory that only root can write to. Holds: where
-//! no connection can be made here, TCP is used; only root can listen and connect here, so no other user can
-//! take a server's name, or send the server anything that TCP does not carry. (Decision 0022.)
+//! `socket` listens on a Unix socket too, and tries the Unix socket first when it connects. The socket file
+//! is named after the TCP address and the network namespace, and lies in a directory that only root can write
+//! to. Holds: if the Unix socket cannot be reached, TCP is used; only root can listen and connect, so no
+//! other user can take a server's name, or send the server anything that TCP does not carry. (Decision 0022.)
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -21,7 +21,7 @@ fn path_of(address: SocketAddr) -> io::Result<PathBuf> {
     Ok(Path::new(ROOT_SOCKETS).join(format!("{network}-{address}.sock")))
 }
 
-/// Listens in addition to the TCP socket with `address`. `None` if that is impossible.
+/// Listens on the Unix socket that belongs to the TCP `address`. `None` if that is impossible.
 pub(super) fn listen(address: SocketAddr) -> Option<UnixSocket> {
     let listening = path_of(address).and_then(|path| UnixSocket::listen(path, 0o600));
     listening
@@ -44,7 +44,7 @@ pub(super) async fn connect(address: SocketAddr) -> Option<UnixStream> {
     None
 }
 
-/// The unspecified address: a server that listens on it is also reached at `ip`.
+/// The wildcard address of the family of `ip`. A server that listens on it is also reached at `ip`.
 const fn everywhere(ip: IpAddr) -> IpAddr {
     match ip {
         IpAddr::V4(_) => IpAddr::V4(Ipv4Addr::UNSPECIFIED),

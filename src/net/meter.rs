@@ -1,7 +1,7 @@
 //! Counts the requests of clients: for the whole server with their durations, and for each client.
 //!
 //! `serve` opens an [`Account`] for each connection of a client, and times each request with a [`Stopwatch`].
-//! Holds: a request takes no lock and no memory here, only one reading of the clock and a few atomic
+//! Holds: counting a request needs no lock and no allocation, only one reading of the clock and a few atomic
 //! additions; the table of clients is bounded, whatever names they give.
 
 use std::collections::BTreeMap;
@@ -17,11 +17,12 @@ use crate::wire::traffic::{
     Amounts, BUCKET_MICROS, ClientStatus, RequestKind, RequestTally, Tallies, Traffic,
 };
 
-/// Maximum number of clients with a line of their own, of less than 1 KiB each. Further ones share the line
-/// [`OTHERS`].
+/// The maximum number of clients with their own line in the table. A line takes less than 1 KiB. Further
+/// clients share the line [`OTHERS`].
 const CLIENTS_MAX: usize = 1024;
 const OTHERS: &str = "(other clients)";
-/// Maximum number of clients in a status, which servers send to each other every second while somebody looks.
+/// The maximum number of clients in a status. Servers send each other their status every second while
+/// somebody watches the page or `pohmelfs top`.
 const LISTED_MAX: usize = 100;
 /// A client stays in the table this long after it has left, so that the status also shows short-lived
 /// commands.
@@ -44,7 +45,7 @@ struct KindCounters {
     errors: AtomicU64,
 }
 
-/// The fields of [`Amounts`], by the number of their kind.
+/// The fields of [`Amounts`], indexed by [`RequestKind`].
 type ClientCounters = [AtomicU64; RequestKind::ALL.len()];
 
 #[derive(Debug)]
@@ -58,7 +59,7 @@ struct Table {
 #[derive(Debug, Default)]
 struct Line {
     counters: Arc<ClientCounters>,
-    /// Rates and totals are those of `rated_at`.
+    /// The rates and totals in this status were computed at `rated_at`.
     status: ClientStatus,
     /// When the last connection ended.
     left: Option<Instant>,

@@ -1,9 +1,9 @@
 //! Connections between clients and servers: addresses, listeners, and many requests in flight over one
 //! connection.
 //!
-//! The only door to sockets. Callers hold a [`Channel`] for each peer and class; servers bind a [`Server`]
-//! with a [`Handler`]. Holds: every call ends by its deadline; every queue has a limit; what a peer sends can
-//! end its own connection and nothing else.
+//! All access to sockets goes through this module. Callers hold a [`Channel`] for each peer and class;
+//! servers bind a [`Server`] with a [`Handler`]. Holds: every call ends by its deadline; every queue has a
+//! limit; what a peer sends can end its own connection and nothing else.
 
 mod calls;
 mod channel;

@@ -30,7 +30,8 @@ const KEPT: usize = 4;
 /// After a pause, the clients of an address may send a burst: as many requests as their rate allows in this
 /// time.
 const BURST: Duration = Duration::from_secs(1);
-/// When more addresses than this are known, each new one makes the table forget those without connections.
+/// When the table has more addresses than this, each new connection makes it forget the addresses that have
+/// no connection and no rate limit pending.
 const ADDRESSES_MAX: usize = 4096;
 
 /// What is known of one address.
@@ -63,15 +64,16 @@ impl Origins {
         let mut origins = self.0.lock();
         if let Some(origin) = origins.get_mut(&address) {
             origin.connections -= 1;
-            // Keep an address that has a rate to obey, even after its last connection has ended.
+            // Keep the address if a rate limit applies to it, even after its last connection has ended.
             if origin.connections == 0 && origin.due.is_none() {
                 origins.remove(&address);
             }
         }
     }
 
-    /// How long a request that arrived `at` has to wait, so that on average at most `rate` requests a second
-    /// begin from `address`. `None` if that is longer than `patience`; such a request is not counted.
+    /// Returns how long a request that arrived at time `at` must wait, so that on average at most `rate`
+    /// requests a second begin from `address`. `None` if the wait is longer than `patience`; such a request
+    /// is not counted.
     pub(super) fn wait(
         &self,
         address: IpAddr,
@@ -126,8 +128,8 @@ pub(super) struct Place {
 }
 
 impl Place {
-    /// A place for a request of `bytes` on a connection that holds `held` places already. `None` if all are
-    /// taken, or if the rest is kept for connections that hold fewer.
+    /// A place for a request of `bytes` on a connection that holds `held` places already. `None` if all
+    /// places are taken, or if the remaining places are kept for connections that hold fewer.
     pub(super) fn take(
         shared: &Arc<Shared>,
         held: &Arc<AtomicUsize>,

@@ -24,7 +24,7 @@ pub(super) struct Pipe {
     read: ReadHalf,
     write: WriteHalf,
     tls: Option<Box<Connection>>,
-    /// Bytes from the socket that nobody has taken yet.
+    /// Bytes that were read from the socket but not consumed yet.
     ahead: BytesMut,
     read_len: usize,
     /// Bytes that are encrypted, but not yet reported as written.
@@ -136,8 +136,8 @@ impl AsyncRead for Pipe {
                 }
                 ahead.reserve(*read_len);
                 match ready!(pin!(read.read_buf(ahead)).poll(cx))? {
-                    // The peer has closed the socket without `close_notify`. That hides no cut, because
-                    // each frame states its length.
+                    // The peer has closed the socket without `close_notify`. A truncation is still noticed,
+                    // because each frame states its length.
                     0 => break,
                     len if len >= *read_len => *read_len = (*read_len * 2).min(BATCH_LEN),
                     _ => {}

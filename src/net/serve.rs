@@ -48,8 +48,8 @@ use super::visitors::{PeerInfo, Proof};
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long it may take to send a last error before the connection is closed.
 const FAREWELL_TIMEOUT: Duration = Duration::from_millis(500);
-/// No further request is read while more bytes of replies than this wait to be sent. Four blocks keep a link
-/// busy.
+/// The connection reads no further request while its unsent replies exceed this many bytes. Four blocks keep
+/// a link busy.
 const BACKLOG_MAX: usize = 16 << 20;
 
 /// Tells a client that the server has too many connections. Returns `None` if too many refusals are already
@@ -186,7 +186,7 @@ pub(super) async fn connection<H: Handler>(
     end(link, side, broken).await;
 }
 
-/// Closes a connection. `broken` is none if the server stops.
+/// Closes a connection. `broken` is `None` if the connection ends because the server stops.
 async fn end<H: Handler>(mut link: Link, mut side: Callee<H>, broken: Option<Broken>) {
     let (outbox, shared) = (side.outbox.clone(), side.shared.clone());
     let (remote, version) = (side.peer.remote, side.version);
@@ -211,7 +211,7 @@ async fn end<H: Handler>(mut link: Link, mut side: Callee<H>, broken: Option<Bro
     }
 }
 
-/// Only clients are counted: not other servers, nor tools that look at the cluster.
+/// Only clients are counted. Other servers, and tools that inspect the cluster, get no account.
 fn account(shared: &Shared, peer: &PeerInfo) -> Option<Arc<Account>> {
     let open = || Arc::new(shared.meter.open(&peer.name, peer.remote.ip(), &peer.program.version));
     (peer.role == Role::Client).then(open)
@@ -360,7 +360,7 @@ struct Answered {
     kind: u16,
     /// False for a one-way request, whose client expects no answer.
     answered: bool,
-    /// The answer waits for something to happen.
+    /// True if the request waits for an event, such as the release of a lock.
     waits: bool,
 }
 
@@ -375,7 +375,7 @@ struct Callee<H> {
     /// Handlers in the task of the connection. `open` cancels them, by request id.
     waiting: FuturesUnordered<Waiting>,
     open: HashMap<u64, AbortHandle>,
-    /// How many handlers in the task of the connection wait for something to happen.
+    /// The number of handlers in the task of the connection that wait for an event.
     waits: usize,
     /// Number of places held by requests, and by replies that have not been sent yet.
     held: Arc<AtomicUsize>,

@@ -29,8 +29,8 @@ use super::stream::Listener;
 use super::visitors::{PeerInfo, Visitors};
 use super::{Reply, serve, socket};
 
-/// A client that acknowledges nothing for this long counts as gone, so that nothing waits for its locks and
-/// leases.
+/// A client that acknowledges nothing for this long counts as gone, so that other clients do not keep waiting
+/// for its locks and leases.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The server refuses at most this many surplus connections with Busy at a time. Each refusal takes up to a
 /// second and some memory.
@@ -41,8 +41,8 @@ const LOBBY_MAX: usize = super::BACKLOG as usize;
 /// Wait after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// A request as it arrived. `meta` and `payload` share the buffer into which they were read: copy what is
-/// kept for long.
+/// A request as it arrived. `meta` and `payload` share the buffer into which they were read: copy any bytes
+/// that are kept for long.
 #[derive(Clone, Debug)]
 pub struct Request {
     /// The kind of message that `meta` encodes.
@@ -144,7 +144,7 @@ pub struct Server {
 pub(super) struct Shared {
     pub(super) hello: Mutex<Hello>,
     pub(super) limits: Limits,
-    /// The name of this server in its errors.
+    /// The address by which this server names itself in its errors.
     pub(super) address: NodeAddress,
     /// Requests whose handler runs, except those that wait for something to happen; on bulk connections also
     /// those whose reply has not been sent yet.
@@ -239,13 +239,13 @@ impl Server {
         self.shared.limits.key.as_ref()
     }
 
-    /// What an operator should know about the key of this server, and about the keys of its callers.
+    /// Notes for an operator about the key of this server and the keys of its callers.
     #[must_use]
     pub fn key_notes(&self) -> Vec<String> {
         self.shared.visitors.notes(self.key(), self.local)
     }
 
-    /// What clients ask of this server.
+    /// The counts and rates of the requests that clients send to this server.
     #[must_use]
     pub fn traffic(&self) -> Traffic {
         self.shared.meter.traffic()

@@ -130,7 +130,8 @@ fn bind(address: SocketAddr, unix_socket: bool) -> io::Result<Listener> {
     // Lets a restarted server bind its port although old connections still linger.
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
-    // Listen on the Unix socket first: a local client that has fallen back to TCP keeps that connection.
+    // Listen on the Unix socket first. Otherwise a local client could fall back to TCP in between, and would
+    // keep that connection.
     let beside = if unix_socket { local::listen(socket.local_addr()?) } else { None };
     Ok(Listener::Real { beside, tcp: socket.listen(BACKLOG.into())? })
 }

@@ -20,11 +20,11 @@ const NAMED_MAX: usize = 10;
 /// How a peer has shown that it belongs to the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Proof {
-    /// Not at all: this server has no key, or still lets in peers without one.
+    /// The peer has shown nothing: this server has no key, or still lets in peers without one.
     Keyless,
     /// The peer has no key, but came over the Unix socket, which only root of this machine can open.
     LocalRoot,
-    /// With this key.
+    /// The peer has shown this key.
     Key(Arc<KeyInfo>),
 }
 
@@ -66,7 +66,7 @@ impl Visitors {
         peer
     }
 
-    /// What an operator should know about the keys of the server that listens at `local`, and of its callers.
+    /// Notes for an operator about the keys of the server that listens at `local`, and of its callers.
     pub(super) fn notes(&self, key: Option<&Key>, local: SocketAddr) -> Vec<String> {
         let Some(key) = key else {
             let open = "no key: everybody who reaches the port may read and change all files; see \

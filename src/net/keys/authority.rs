@@ -20,7 +20,7 @@ use super::key::Key;
 
 const BEGIN: &str = "-----BEGIN ";
 /// Maximum number of host names of a server, and maximum length of one name. These limits keep a handshake
-/// within its limit.
+/// within its maximum length.
 const HOSTS_MAX: usize = 32;
 const HOST_LEN_MAX: usize = 253;
 
@@ -28,8 +28,8 @@ const HOST_LEN_MAX: usize = 253;
 pub struct Authority {
     /// The authority's own certificate. All certificates here are PEM.
     own: String,
-    /// Set while this authority replaces an old one. First this authority's certificate, signed by the old
-    /// authority; then the old authority's own certificate.
+    /// Set while this authority replaces an old one. The pair holds this authority's certificate, signed by
+    /// the old authority, and the old authority's own certificate.
     former: Option<(String, String)>,
     issuer: Issuer<'static, KeyPair>,
 }
@@ -49,7 +49,8 @@ impl Authority {
         Self::make(&rcgen::PKCS_ECDSA_P256_SHA256, None)
     }
 
-    /// A new authority that signs with Ed25519. All its signatures have one length, so a simulation repeats.
+    /// A new authority that signs with Ed25519. All its signatures have the same length, so a simulation is
+    /// reproducible.
     ///
     /// # Errors
     /// As [`Authority::new`].
@@ -90,10 +91,10 @@ impl Authority {
         Ok(Self { own: params.self_signed(&pair)?.pem(), former, issuer: Issuer::new(params, pair) })
     }
 
-    /// Reads what [`Authority::to_text`] gave.
+    /// Parses the text that [`Authority::to_text`] produces.
     ///
     /// # Errors
-    /// The text is something else.
+    /// The text is not the file of an authority.
     pub fn from_text(text: &[u8]) -> Result<Self, KeyError> {
         let broken =
             || KeyError::new("it is damaged, or is not the authority that `pohmelfs keys init` has made");
@@ -189,7 +190,7 @@ fn params(name: &str, begins: Timestamp, expires: Timestamp) -> CertificateParam
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, name);
     (params.not_before, params.not_after) = (date(begins), date(expires));
-    // With the highest bit set, all numbers have one length.
+    // Setting the highest bit gives all serial numbers the same length.
     params.serial_number = Some(SerialNumber::from_slice(&(random_u128() | (1 << 127)).to_be_bytes()));
     params.use_authority_key_identifier_extension = true;
     params

@@ -60,7 +60,7 @@ pub(super) fn info(certificate: &[u8]) -> Option<KeyInfo> {
     check(&info).ok().map(|()| info)
 }
 
-/// Says what is wrong with a description of a key.
+/// Checks the description of a key. The error says what is wrong with it.
 pub(super) fn check(info: &KeyInfo) -> Result<(), &'static str> {
     let is_name = info.name.starts_with(|c: char| c.is_ascii_alphanumeric())
         && info.name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));

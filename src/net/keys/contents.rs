@@ -106,7 +106,7 @@ impl Contents {
     }
 }
 
-/// The settings of a server that shows `own`.
+/// The TLS settings of a server that presents the certificate `own`.
 pub(super) fn serving(
     own: &Arc<CertifiedKey>,
     verifier: Arc<dyn ClientCertVerifier>,

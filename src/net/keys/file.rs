@@ -9,7 +9,7 @@ use std::path::Path;
 
 use rustix::fs::{Mode, OFlags};
 
-/// Longest file. A key has about 2 KB.
+/// The maximum length of a file, in bytes. A key file has about 2 KB.
 const LEN_MAX: u64 = 64 << 10;
 
 /// Why a key cannot be made or used, and what to do.
@@ -22,7 +22,7 @@ impl KeyError {
         Self(reason.to_string())
     }
 
-    /// The same error with the file that it is about.
+    /// Adds the path of the file to the error.
     #[must_use]
     pub fn at(self, path: &Path) -> Self {
         Self(format!("key file {}: {self}", path.display()))

@@ -22,7 +22,7 @@ use super::file::{KeyError, read_secret};
 
 /// Time between two checks of the key file and of each peer's key.
 const LOOK_PERIOD: Duration = Duration::from_secs(1);
-/// Longest wait for the file: a small part of the time in which a connection has to be made.
+/// The maximum wait for a read of the key file. It is a small part of the connect timeout.
 const READ_PATIENCE: Duration = Duration::from_millis(100);
 
 /// The key with which a program proves that it belongs to a cluster. Clones are cheap and share it.
@@ -72,7 +72,7 @@ impl Key {
     /// The key that the configuration of a server names; none if `path` is empty.
     ///
     /// # Errors
-    /// Those of [`Key::load`]; it is not a server's key.
+    /// Those of [`Key::load`], or the key is not a server's key.
     pub fn of_server(path: &Path, allows_keyless: bool) -> Result<Option<Self>, KeyError> {
         if path.as_os_str().is_empty() {
             return Ok(None);
@@ -85,7 +85,7 @@ impl Key {
         Ok(Some(key.allowing_keyless(allows_keyless)))
     }
 
-    /// The key with this text of a key file. It may have expired.
+    /// Parses the text of a key file. The key may have expired.
     ///
     /// # Errors
     /// The text is not a whole key.
@@ -173,7 +173,7 @@ impl Key {
             return Ok(());
         }
         let contents = valid_now(&text).map_err(|e| e.at(path))?;
-        // The sessions and tokens of a client belong to its serial.
+        // A client must keep its serial, because its sessions and tokens belong to that serial.
         let holder = |info: &KeyInfo| (info.role, (info.role == KeyRole::Client).then_some(info.serial));
         if holder(&contents.info) != holder(&self.info()) {
             return Err(KeyError::new(
@@ -186,7 +186,7 @@ impl Key {
         Ok(())
     }
 
-    /// What the certificates of a peer say, if they are valid now and not revoked.
+    /// Returns the [`KeyInfo`] in a peer's certificates, if they are valid now and not revoked.
     pub(in crate::net) fn judge(&self, chain: &[CertificateDer<'_>]) -> Result<KeyInfo, rustls::Error> {
         let info = self.contents().verify(chain, wall_clock())?;
         self.check(&info).map(|()| info)

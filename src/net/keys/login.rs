@@ -19,7 +19,7 @@ use super::contents::{explain, serving};
 use super::file::KeyError;
 use super::key::Key;
 
-/// Longest token. One has about 1500 digits.
+/// The maximum length of a token. A usual token has about 1500 hexadecimal digits.
 const TOKEN_LEN_MAX: usize = 32 << 10;
 
 #[derive(Serialize, Deserialize)]

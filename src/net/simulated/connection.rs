@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::HostId;
 
-/// Limit for bytes that one end has received and not read, and for bytes on their way: what a kernel buffers.
+/// The limit for the unread bytes of one end, and for the bytes in transit. It models the kernel's buffers.
 pub(super) const WINDOW: usize = 1 << 20;
 
 /// How far the connection is established.
@@ -23,7 +23,7 @@ pub(super) enum Stage {
     Open,
 }
 
-/// One connection. The end of the caller comes first.
+/// One connection. In `ends`, the caller's end comes first.
 #[derive(Debug)]
 pub(super) struct Connection {
     pub(super) stage: Stage,

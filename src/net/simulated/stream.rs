@@ -1,6 +1,7 @@
 //! The simulated streams and listeners that the rest of `net` uses.
 //!
-//! Holds: dropping a stream closes its connection, as with a socket; if bytes were left unread, it resets it.
+//! Holds: dropping a stream closes its connection, as with a socket; if bytes were left unread, the
+//! connection is reset.
 
 use std::fmt;
 use std::future::poll_fn;

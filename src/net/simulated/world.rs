@@ -260,8 +260,8 @@ impl World {
                 return;
             }
             if !self.is_open(here, there) {
-                // A host that has forgotten the connection does not send again. Others do, until they give
-                // up.
+                // A host that has forgotten the connection does not retransmit. Other hosts retransmit until
+                // they give up.
                 if sender.is_gone {
                     sender.outbox.clear();
                     sender.outbox_len = 0;
@@ -307,7 +307,7 @@ impl World {
         }
     }
 
-    /// What the kernel of one end does when the other end is silent.
+    /// Simulates the keepalive probes and timeouts of the kernel at one end while the other end is silent.
     fn give_up(&mut self, connection: &mut Connection, this: usize, woken: &mut Vec<Waker>) {
         if connection.stage != Stage::Open {
             return;
