@@ -175,7 +175,7 @@ pub(super) async fn pass(core: &Core) -> Result<Pass, RpcError> {
     }
 }
 
-/// Those of `blocks` of which this server has no good replica, or not its shard.
+/// Returns the `blocks` for which this server lacks a good replica or, for a coded block, its own shard.
 async fn lacking_of(core: &Core, map: Arc<ClusterMap>, blocks: Vec<BlockRef>) -> Vec<BlockRef> {
     let compare = move |store: &BlockStore| {
         let is_good = |share: BlockRef| replica_state(store, &share, false) == ReplicaState::Good;
@@ -278,12 +278,13 @@ fn book(core: &Core, len: u32) -> runtime::Instant {
 
 /// Stores a block that was fetched.
 async fn store(core: &Core, block: BlockRef, data: Bytes, from: &str) -> Result<(), String> {
-    // The throttle: a fetch keeps its slot until the rate limit allows its bytes and all earlier ones.
+    // This enforces the rate limit: a fetch keeps its slot until the rate limit allows its bytes and all
+    // earlier ones.
     let due = book(core, block.len);
     let stored = core.with_store("catch-up", move |store| match store.put(block.id, block.checksum, &data) {
         Err(StoreError::Conflict { .. }) => {
-            // The block stored under this id is not the one that the namespace refers to, and good bytes are
-            // at hand.
+            // The block stored under this id is not the one that the namespace refers to. Delete it, because
+            // the right bytes have been fetched.
             store.delete(block.id)?;
             store.put(block.id, block.checksum, &data)
         }

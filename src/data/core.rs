@@ -36,7 +36,7 @@ const THREADS_MAX: usize = 256;
 /// of memory.
 const GATHERS_MAX: usize = 16;
 
-/// Why a removed server does not work.
+/// The message that explains why a removed server does not work.
 pub(crate) const REMOVED: &str = "this data server was removed from the cluster, and its machine can be wiped. To use it again, start it with a new node id and empty directories";
 
 /// State that all parts of the data server share.
@@ -147,7 +147,7 @@ impl Whole {
     }
 }
 
-/// Bytes read and written per second, and the time and counters to compute the next rates from.
+/// The bytes read and written per second, with the time and the counters from which the next rates follow.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Rates {
     pub at: Instant,
@@ -227,8 +227,9 @@ impl Core {
         self.map.read().clone()
     }
 
-    /// Adopts `map`, unless a newer one is known. Starts a catch-up when this server joined a group, or when
-    /// another member of one of its groups is up again; and a hand-over when it may have left a group.
+    /// Adopts `map`, unless a newer one is known. Starts a catch-up if this server joined a group, if one of
+    /// its groups changed, or if another member of one is up again. Starts a hand-over if this server may
+    /// have left a group.
     pub(super) fn learn(&self, map: ClusterMap) {
         let old = self.map();
         if map.cluster == old.cluster && map.epoch < old.epoch {
@@ -298,7 +299,7 @@ impl Core {
         Duration::from_millis(self.config.timers.request_ms)
     }
 
-    /// Closes the connections to other data servers, because their hellos named another cluster.
+    /// Closes the connections to other data servers. Their hellos named another cluster, or no cluster.
     pub(super) fn forget_peers(&self) {
         self.peers.lock().clear();
     }

@@ -1,4 +1,4 @@
-//! Decides whether the caller's key may make a request, and follows which keys and tokens count.
+//! Decides whether the caller's key may make a request, and tracks which keys and tokens are valid.
 //!
 //! Holds: a client stores blocks only under the ids of its own sessions; a confined key reads only bytes for
 //! which it has a token. A server that demands keys serves no block to clients and admins until
@@ -24,7 +24,7 @@ const ASK_PERIOD: Duration = Duration::from_secs(1);
 /// tokens must not cause many.
 const ASK_PAUSE: Duration = Duration::from_millis(50);
 
-/// Which keys and tokens count, as the metadata servers last said.
+/// Which keys and tokens are valid, as the metadata servers last said.
 #[derive(Debug)]
 pub(super) struct Guard {
     /// This server's own key.
@@ -64,7 +64,8 @@ impl Guard {
         judge(&trust, key, request, token)
     }
 
-    /// Asks the metadata servers, unless another question began after this call.
+    /// Asks the metadata servers which keys and tokens are valid, unless another question began after this
+    /// call.
     async fn ask(&self, meta: &MetaServers) {
         let called = runtime::now();
         let mut asked = self.asked.lock().await;
@@ -93,7 +94,7 @@ impl Guard {
         }
     }
 
-    /// Follows the metadata servers until the server stops, if it has a key.
+    /// If this server has a key, polls the metadata servers for valid keys and tokens until the server stops.
     pub(super) async fn follow(&self, meta: &MetaServers, stop: StopSignal) {
         while self.own.is_some() {
             let round = async {

@@ -4,8 +4,8 @@
 //! list the stored blocks -> ask where they belong -> mark -> each stayer reads its replica -> delete
 //! ```
 //!
-//! Holds: a replica of a block in use is deleted only after other servers have read their replicas to the
-//! last byte, as many servers as a block has replicas. This server denies having a marked replica, so two
+//! Holds: a replica of a block in use is deleted only after as many other servers as a block has replicas
+//! have each read their own replica to the last byte. This server denies having a marked replica, so two
 //! servers never rely on each other, however old their maps are (decision 0027). An unpublished block stays,
 //! unless this server is drained: then the block is copied to other servers first. A shard is deleted in the
 //! same way, after the shard's keeper has read its own copy.
@@ -98,7 +98,7 @@ async fn pass(core: &Core) -> Result<u64, RpcError> {
                 }
                 Home::Pending if is_leaving && !core.hand_over.is_paused() => {
                     core.hand_over.found(1);
-                    // Data servers read and verify a block without its group.
+                    // The group id is a placeholder: data servers do not need it to read and verify a block.
                     let block = BlockRef { id, group: GroupId::default(), len, checksum };
                     match lodge(core, block).await {
                         Ok(holders) => by_stayers.entry(holders).or_default().push(block),

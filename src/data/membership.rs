@@ -2,9 +2,9 @@
 //!
 //! One task. Holds: the server never stops trying, whichever servers are unreachable. It sends no heartbeats
 //! while another server is registered under its id. It writes the id of its cluster into its directories,
-//! durably, before it counts as registered; after that it moves to another cluster only if the state of its
-//! own was restored there. After an absence it catches up.
-//! Not here: what the cluster makes of a heartbeat.
+//! durably, before it counts as registered; after that it moves to another cluster only if a dump of its own
+//! cluster was restored there. After an absence it catches up.
+//! Not here: how the cluster reacts to a heartbeat.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -74,7 +74,7 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
                     Standing { problem: Some(problem.to_string()), ..Standing::default() };
                 tokio::select! {
                     () = stop.stopped() => return,
-                    // As above.
+                    // An interrupted registration is sent again at the next start.
                     () = take_back(&core) => period,
                 }
             }
@@ -172,15 +172,15 @@ async fn take_back(core: &Core) {
     }
 }
 
-/// Capacity of the store. Does not queue with other store calls: in a long queue the heartbeat would be late,
-/// and the cluster would consider this server silent.
+/// Returns the capacity of the store. This call bypasses the queue of store calls: in a long queue the
+/// heartbeat would be late, and the cluster would consider this server silent.
 async fn capacity(core: &Core) -> Capacity {
     let store = core.store.clone();
     let look = move || (store.capacity(), store.distrust_failed());
     let (capacity, has_failed) = runtime::blocking("capacity", look).await;
     if has_failed {
-        // Blocks in a failed directory are fetched from other servers, and are reported as lacking until
-        // then.
+        // The blocks of a failed directory count as lacking until `catch_up` has fetched them from other
+        // servers.
         core.whole.lock().was_away();
         core.catch_up.call();
     }
@@ -210,7 +210,7 @@ async fn heartbeat(core: &Core) -> Result<(), Problem> {
     let was_away = |state| matches!(state, Some(NodeState::Suspect | NodeState::Down));
     if before != state {
         tracing::info!(from = ?before, to = ?state, "the cluster changed the state of this server");
-        // Writers stored blocks without this server.
+        // Writers may have stored blocks without this server while it counted as away.
         if was_away(before) || was_away(state) {
             note_absence(core);
             core.catch_up.call();
@@ -222,8 +222,9 @@ async fn heartbeat(core: &Core) -> Result<(), Problem> {
     if epoch > core.map().epoch {
         fetch_map(core, core.map().epoch).await?;
     }
-    // The map is at least as new as this server's registration, so another address comes from a later
-    // registration. If two servers reported under one id, each would hide what the other lacks.
+    // The map is at least as new as this server's registration, so a different address in the map means that
+    // another server has registered later. If two servers reported under one id, each would hide what the
+    // other lacks.
     let own = core.map().data.get(&core.node).map(|own| own.address.clone());
     if let Some(address) = own.filter(|address| *address != core.address) {
         return Err(Problem::Replaced { node: core.node, address });

@@ -86,10 +86,10 @@ impl MetaServers {
     }
 
     /// Asks one server after the other until one answers; returns its address with the answer. Asks each
-    /// server once: the pause before another round is the caller's.
+    /// server once; the caller must pause before another round.
     ///
     /// # Errors
-    /// The last error, or the first one that another server would only repeat.
+    /// The last server's error. An error that any other server would repeat is returned at once.
     pub(super) async fn ask(&self, request: &MetaRequest) -> Result<(MetaReply, NodeAddress), RpcError> {
         self.ask_within(request, ATTEMPT_TIMEOUT).await
     }
@@ -165,8 +165,7 @@ impl MetaServers {
             if error.retry() == RetryClass::Never && !error.is_by_stranger() {
                 return Err(Failed { error, strangers: Vec::new() });
             }
-            // Prefer the answer of a server of another cluster or service to "unreachable": it is the more
-            // useful error.
+            // An error about a wrong cluster, service or key is more useful than "unreachable", so keep it.
             if !last.is_by_stranger() || !matches!(error, RpcError::Unreachable { .. }) {
                 last = error;
             }

@@ -99,7 +99,7 @@ async fn has_shards(core: &Core, map: &ClusterMap, block: BlockRef) -> bool {
 /// once, so its blocks do not prove that the older blocks still exist.
 fn is_old_member(map: &ClusterMap, group: &Group, node: NodeId) -> bool {
     let (stayers, leavers) = group.members.split_at(map.stayers(group).len());
-    // For each leaver, a new stayer was put last.
+    // Each move appended one new stayer for its leaver, so skip that many stayers from the end.
     leavers.contains(&node) || stayers.iter().rev().skip(leavers.len()).any(|stayer| *stayer == node)
 }
 

@@ -188,7 +188,7 @@ pub(super) async fn sweep(core: &Core) -> Result<u64, RpcError> {
         for (block, fate) in page.into_iter().zip(fates) {
             match fate {
                 BlockFate::Garbage => garbage.push(block.id),
-                // The session of its writer ended with the cluster that was restored.
+                // The writer's session ended with the old cluster, so only the grace keeps this block.
                 BlockFate::Pending if in_grace.is_some_and(|grace| grace.covers(block.id)) => {
                     kept.block_count += 1;
                     kept.len += u64::from(block.len);
@@ -207,8 +207,8 @@ pub(super) async fn sweep(core: &Core) -> Result<u64, RpcError> {
     Ok(count)
 }
 
-/// Deletes blocks that `cluster` has declared garbage. Returns those that are gone now, and how many of them
-/// were stored here.
+/// Deletes blocks that `cluster` has declared garbage. Returns the blocks that are gone now, and how many of
+/// them were stored here.
 pub(super) async fn delete(
     core: &Core,
     cluster: Option<ClusterId>,

@@ -17,7 +17,7 @@ use crate::wire::RpcError;
 use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::upkeep::Report;
 
-/// Pause after a refusal: the metadata servers run a program that knows no reports.
+/// The pause after a refused report. A refusal means that the metadata servers are too old to know reports.
 const REFUSED_PAUSE: Duration = Duration::from_secs(5);
 
 /// Runs this task until the server stops.
@@ -68,7 +68,7 @@ async fn send(core: &Core) -> Result<(), RpcError> {
     let kept_garbage = core.reclaim.is_paused();
     core.workers().iter().for_each(|worker| worker.obey(&duties.paused));
     if kept_garbage && !core.reclaim.is_paused() {
-        // Garbage of groups that this server has left is not in its reclaim queue.
+        // Wake `hand_over` too: the reclaim queue lacks the garbage of groups that this server has left.
         core.hand_over.call();
     }
     let begun = core.whole.lock().begun;

@@ -1,8 +1,9 @@
 //! Reads blocks from other data servers, and finds blocks that are not where the map says.
 //!
-//! Such a block was uploaded under an older map, its reader has an older map, or an older map was restored
-//! from a dump. `catch_up` searches to fetch a block, `service` to answer a client, `hand_over` to count
-//! replicas. Holds: a search causes no further search, because only requests of clients are relayed.
+//! That happens if the block was uploaded under an older map, if its reader has an older map, or if an older
+//! map was restored from a dump. `catch_up` searches to fetch a block, `service` to answer a client,
+//! `hand_over` to count replicas. Holds: a search causes no further search, because only requests of clients
+//! are relayed.
 
 use std::time::Duration;
 
@@ -53,7 +54,7 @@ pub(super) async fn get(
     }
 }
 
-/// The other servers that may answer: members of the block's group, and the rest.
+/// Returns the other servers that may answer, in two lists: the members of the block's group, and the rest.
 pub(super) fn others(core: &Core, map: &ClusterMap, block: BlockRef) -> (Vec<DataNode>, Vec<DataNode>) {
     let may_answer = |server: &&DataNode| server.state.answers() || server.state == NodeState::Suspect;
     let others = map.data.values().filter(may_answer).filter(|server| server.node != core.node);

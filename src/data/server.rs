@@ -141,7 +141,8 @@ impl DataServer {
             key: key.clone(),
             ..Limits::default()
         };
-        // The core needs the bound address, and requests need the core: until it is set, they are refused.
+        // The core needs the bound address, and requests need the core. So requests are refused until `late`
+        // is set.
         let late = Arc::new(OnceLock::new());
         let listen = NodeAddress(config.listen.clone());
         let server = Server::bind(&listen, hello, LateEntrance(late.clone()), limits, tasks)
@@ -190,9 +191,9 @@ impl DataServer {
         Arc::new(DataStatusSource(self.core.clone()))
     }
 
-    /// Stops all tasks. Puts that have reached the store end, or are not acknowledged. Ports and directories
-    /// are free afterwards; if a directory does not answer, the log says that the process cannot end before
-    /// it does.
+    /// Stops all tasks. A put that has reached the store either completes or is not acknowledged. Ports and
+    /// directories are free afterwards; if a directory does not answer, the log says that the process cannot
+    /// end before the directory answers.
     pub async fn stop(self) {
         self.tasks.stop().await;
         let store = self.core.store.clone();

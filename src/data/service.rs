@@ -90,7 +90,8 @@ async fn answer(
                 called.puts.fetch_sub(1, SeqCst);
                 stored
             };
-            // A server that is being taken out answers like a full one: then clients fetch the map.
+            // A server that is being taken out answers `NoSpace`, because that makes clients fetch the new
+            // map.
             core.with_store("put", put).await.ok_or(RpcError::NoSpace)?.map_err(refused)?;
             DataReply::Stored
         }

@@ -25,7 +25,7 @@ use crate::runtime;
 use crate::types::{BLOCK_LEN_MAX, BlockRef, Checksum, Code, RUN_LEN, SECTOR_LEN};
 use crate::wire::RpcError;
 
-/// After this time without an answer, one more shard is asked for: many times what a disk needs for a shard.
+/// If no answer comes within this time, one more shard is requested. A disk reads a shard many times faster.
 const HEDGE: Duration = Duration::from_millis(250);
 
 /// `len` bytes of a coded block from `offset`.
@@ -92,7 +92,8 @@ fn internal(error: impl std::fmt::Display) -> RpcError {
     RpcError::Internal { reason: format!("erasure coding failed: {error}") }
 }
 
-/// The same `range` of the `wanted` data shards, and perhaps of others, by their numbers.
+/// Reads the same `range` of the `wanted` data shards, and perhaps of others. The result is keyed by shard
+/// number.
 async fn gather(
     core: &Core,
     block: BlockRef,
@@ -163,7 +164,8 @@ fn worse(core: &Core, block: BlockRef, so_far: RpcError, error: &RpcError) -> Rp
     }
 }
 
-/// A range of a shard: from this server or from the shard's keeper; with `searches`, from any other server.
+/// Reads a range of a shard from this server or from the shard's keeper. If `searches` is true, any other
+/// server may supply it.
 async fn read_shard(
     core: &Core,
     shard: BlockRef,

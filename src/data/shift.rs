@@ -115,7 +115,8 @@ async fn pass(core: &Core, shift: Shift) -> u64 {
         runtime::yield_now().await;
     }
     if shift.to.is_some() && moved == 0 {
-        // With mirrors, the emptiest directory may have all these blocks already.
+        // Nothing could move, so reset the progress. With mirrors, the emptiest directory may have all these
+        // blocks already.
         worker.begin();
     }
     match core.with_store("retire", move |store| store.retire(shift.from)).await {

@@ -1,4 +1,4 @@
-//! The status of a data server, and the status of the cluster, which it passes on.
+//! Builds the status of a data server, and relays the cluster's status from a metadata server.
 //!
 //! Called by `http` and for `DataRequest::Status`. Holds: the server's own status never waits for another
 //! server.

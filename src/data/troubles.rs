@@ -4,7 +4,7 @@
 //! Two kinds of trouble that a heartbeat does not show: a directory that is not in use, and another data
 //! server that does not answer at its address. Holds: each trouble comes with what to do; the leader hears of
 //! a change within seconds, and so does a new leader.
-//! Not here: what the cluster makes of it (`meta/status/health`).
+//! Not here: how troubles affect the health of the cluster (`meta/status/health`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +22,8 @@ use crate::wire::message::{DataRequest, MetaReply, MetaRequest, Trouble, kind};
 
 /// Time between two looks at the directories.
 const PERIOD: Duration = Duration::from_secs(2);
-/// After this many looks, the leader is told again (it may be a new one), and other servers are called again.
+/// After this many checks, the troubles are sent again (the leader may be new), and the other data servers
+/// are called again.
 const AGAIN: u32 = 5;
 /// Timeout for a call to another data server.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
@@ -98,8 +99,8 @@ fn of_directory(server: &str, usage: &DirectoryUsage) -> Option<Trouble> {
     })
 }
 
-/// The data servers that this one calls: those it shares a group with. If there are none, itself, at the
-/// address that it gives to others.
+/// The data servers that this server calls: those that are up and share a group with it. If there are none,
+/// this server calls itself at its advertised address.
 fn others(map: &ClusterMap, own: NodeId) -> Vec<&DataNode> {
     let shares = |node: NodeId| {
         map.groups.values().any(|group| group.members.contains(&own) && group.members.contains(&node))

@@ -6,7 +6,7 @@
 //! has stopped, or a dead disk, holds up a few threads of its own and no other work. A thread that hangs
 //! cannot be freed, because the system lets no thread out of such a call (decision 0024). If the disk has no
 //! threads (in a simulation), the caller does the work itself.
-//! Not here: the work itself, and what becomes of the blocks of a silent directory.
+//! Not here: the work itself, and what happens to the blocks of a silent directory.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -27,7 +27,7 @@ use crate::runtime::disk::Watchdog;
 const IDLE_MAX: Duration = Duration::from_secs(10);
 /// A waiting caller checks this often whether a call has taken too long.
 const LOOK_PERIOD: Duration = Duration::from_millis(250);
-/// A call that takes this long makes its directory slow: another one is preferred if there is a choice.
+/// A call that takes this long marks its directory as slow. The store then prefers other directories.
 const SLOW_AFTER: Duration = Duration::from_secs(1);
 
 /// The directory has not answered in time.
@@ -175,7 +175,7 @@ impl<T> Ticket<T> {
     }
 }
 
-/// Awaiting a ticket does not call [`Crew::look`]: the heartbeats do so meanwhile.
+/// Awaiting a ticket does not call [`Crew::look`]. The heartbeats call it when they ask for the free space.
 impl<T> Future for Ticket<T> {
     type Output = Result<T, Silent>;
 
@@ -280,7 +280,7 @@ impl Crew {
         self.shared.as_ref().is_some_and(|shared| shared.state.lock().is_silent)
     }
 
-    /// True while a call takes long.
+    /// True while some call has been running for longer than [`SLOW_AFTER`].
     pub(super) fn is_slow(&self) -> bool {
         let Some(shared) = &self.shared else { return false };
         let mut state = shared.state.lock();
@@ -347,7 +347,7 @@ impl Shared {
         let started = thread::Builder::new().name("directory".to_owned()).spawn(move || shared.serve());
         if let Err(error) = started {
             state.thread_count -= 1;
-            // The existing threads will do the job. If there are none, this caller has to.
+            // The existing threads will do the job. If there are none, the caller does the job itself.
             let job = if state.thread_count == 0 { state.waiting.pop_back() } else { None };
             drop(state);
             tracing::warn!(%error, "no thread for a directory");
@@ -386,7 +386,7 @@ impl Shared {
     }
 }
 
-/// Starts a process that watches a directory. Without one, the directory is used all the same.
+/// Starts a process that watches a directory. If that fails, the directory is used without a watchdog.
 pub(super) fn start_watchdog(program: &Path, dir: &Path) -> Option<Watchdog> {
     let started = Watchdog::start(program, dir, &dir.join(LOCK));
     started

@@ -50,9 +50,9 @@ pub(super) const NO_ANSWER: &str = "does not answer: check its disk, or the prog
 /// the other, the first is sent while the next is read. The wait is limited, because a disk that takes longer
 /// for a block is the bottleneck anyway, or works better with several requests at a time.
 const TURN_PATIENCE: Duration = Duration::from_millis(10);
-/// Longest time for a filesystem to report its space, which it has in memory or asks its program for.
+/// The timeout for a filesystem to report its space. It answers from memory, or asks its own program.
 const SPACE_PATIENCE: Duration = Duration::from_secs(3);
-/// Longest time to read, write or delete a block on a busy disk. Clients turn to another server long before.
+/// The timeout to read, write or delete a block on a busy disk. Clients try another server much sooner.
 pub(super) const BLOCK_PATIENCE: Duration = Duration::from_secs(10);
 /// Longest time for one step of opening a directory: reading some ten thousand names from a cold disk, or
 /// creating 256 folders.
@@ -191,7 +191,7 @@ pub(super) fn is_full(error: &io::Error) -> bool {
     [Errno::NOSPC, Errno::DQUOT].iter().any(|e| error.raw_os_error() == Some(e.raw_os_error()))
 }
 
-/// True if this process ran out of a resource, which says nothing about the disk.
+/// True if this process ran out of a resource. Such an error says nothing about the disk.
 fn is_ours(error: &io::Error) -> bool {
     [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::INTR, Errno::AGAIN]
         .iter()
@@ -302,12 +302,12 @@ impl Directory {
         }
     }
 
-    /// True exactly once after the copies in this directory have stopped counting.
+    /// Returns true only once: at the first call after the copies in this directory have stopped counting.
     pub(super) fn is_newly_failed(&self) -> bool {
         !self.is_trusted() && !self.distrusted.swap(true, Relaxed)
     }
 
-    /// True while a call takes long.
+    /// True while some call to this directory is slow.
     pub(super) fn is_slow(&self) -> bool {
         self.crew.is_slow()
     }
@@ -487,8 +487,8 @@ impl Directory {
     }
 
     /// Waits for a write. Then the block is durable, and has replaced any other copy. A failed write leaves
-    /// nothing behind, except after a silence: what the disk made of that write is found when the directory
-    /// is taken back.
+    /// nothing behind, except after a silence: then the store finds the outcome of the write when it takes
+    /// the directory back.
     pub(super) fn end_write(&self, writing: Writing) -> io::Result<()> {
         let written = self.crew.wait(writing).map_err(|Silent| self.fall_silent())?;
         written.map_err(|(what, error)| {
@@ -565,7 +565,7 @@ impl Directory {
         }
     }
 
-    /// True if the head of this block's file is whole. Decides between two files with the same block id.
+    /// True if the head of this block's file is whole. The store uses this if two files have the same id.
     pub(super) fn head_is_whole(&self, block: &StoredBlock) -> bool {
         let (files, block) = (self.files.clone(), *block);
         let read = move || {

@@ -110,13 +110,13 @@ pub enum StoreError {
         /// Length of the block, in bytes.
         len: u32,
     },
-    /// No directory has room for the block besides its reserve.
+    /// No directory has room for the block without using its reserve.
     #[error("no directory of this data server has room for {len} bytes besides its reserve")]
     NoSpace {
         /// The length that was wanted, in bytes.
         len: u32,
     },
-    /// The store holds as many blocks as it may.
+    /// The store has reached its maximum number of blocks.
     #[error("this data server holds {0} blocks, the most it may hold (block_count_max)")]
     TooManyBlocks(usize),
     /// No directory takes writes: each has failed, is read-only or missing.
@@ -133,7 +133,7 @@ pub enum StoreError {
     Io {
         /// What was being done.
         what: &'static str,
-        /// To which file or directory.
+        /// The file or directory concerned.
         path: PathBuf,
         /// The error of the operating system.
         source: io::Error,
@@ -146,7 +146,7 @@ pub enum StoreError {
         /// What is wrong with it, and what to do.
         problem: String,
     },
-    /// The configured directories or copies are not possible.
+    /// The configured directories or the number of copies are not valid.
     #[error("data directories: {0}")]
     Config(String),
 }

@@ -14,7 +14,7 @@
 //! a block's file, numbers little-endian
 //!      0   8  magic "PMFSBLK\n"
 //!      8   4  version, 1
-//!     12   4  len: bytes of data, 1 to 4 MiB
+//!     12   4  len: bytes of data, from 1 byte to 4 MiB
 //!     16   8  session of the id
 //!     24   8  index of the id
 //!     32   4  checksum: crc32c of the data

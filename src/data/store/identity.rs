@@ -36,7 +36,7 @@ const MAGIC: [u8; 8] = *b"PMFSDATA";
 const VERSION: u32 = 1;
 const VERSION_MOVED: u32 = 2;
 const RECORD_AT: usize = 16;
-/// Longest identity file, in bytes: 16 members with paths of 4 KiB fit.
+/// The maximum length of an identity file, in bytes. It has room for 16 members with paths of 4 KiB.
 const LEN_MAX: usize = 128 << 10;
 /// Maximum number of earlier clusters that are remembered.
 const LIVES_MAX: usize = 16;
@@ -69,7 +69,7 @@ pub(super) struct Record {
 }
 
 impl Record {
-    /// The record after the move to `to`, into which the state of its cluster was restored.
+    /// Returns the record as it is after a move to the cluster `to`, which was restored from the current one.
     pub(super) fn moved(&self, to: ClusterId) -> Self {
         let mut formerly = self.formerly.clone();
         formerly.extend(self.cluster);

@@ -93,7 +93,7 @@ impl Index {
         self.corrupt.contains(&id)
     }
 
-    /// Marks all copies in a directory as bad until they are read again. Returns how many.
+    /// Marks all copies in a directory as bad until they are read again. Returns the number of marked copies.
     pub(super) fn distrust(&mut self, directory_index: usize) -> u64 {
         let bit: DirectorySet = 1 << directory_index;
         let mut count = 0;

@@ -17,7 +17,7 @@
 //! directories belong to), `index` (which blocks are stored), `recent_reads` (which blocks were read
 //! recently), this file (open, adopt, list), `space` (how much room there is), `put` (put, delete), `read`
 //! (get, verify, repair), `take_back` (a directory that was away), `shift` (moves between directories).
-//! What is asked of a disk: `crate::runtime::disk`.
+//! `crate::runtime::disk` defines the interface to a disk.
 //! Not here: sockets, which blocks should be stored, and when to scrub.
 
 mod checksums;
@@ -107,8 +107,8 @@ pub struct StoreConfig {
     pub create: bool,
     /// Gives up directories of the store that are missing, because they are lost for good.
     pub forget_missing: bool,
-    /// Maximum number of blocks that the store takes; bounds the index at this many times
-    /// [`INDEX_BYTES_PER_BLOCK`].
+    /// The maximum number of blocks in the store. This bounds the memory of the index, which takes
+    /// [`INDEX_BYTES_PER_BLOCK`] bytes for each block.
     pub block_count_max: usize,
     /// Threads for each directory.
     pub threads: usize,
@@ -216,7 +216,7 @@ pub struct BlockStore {
     counters: Counters,
 }
 
-/// Blocks that a put, delete or repair is working on: one at a time for each block.
+/// The blocks that a put, delete or repair is working on. Only one of these runs for a block at a time.
 #[derive(Debug, Default)]
 struct Busy {
     blocks: Mutex<HashSet<BlockId>>,
@@ -363,8 +363,7 @@ impl BlockStore {
         furthest.map_or_else(Vec::new, |record| record.formerly.iter().rev().copied().collect())
     }
 
-    /// Writes the cluster, known since registration, into the directories, durably. Does so once: later calls
-    /// change nothing.
+    /// Durably writes the cluster id from the registration into the directories. Later calls change nothing.
     ///
     /// # Errors
     /// The directories belong to another cluster, or no directory could be written.
@@ -401,8 +400,8 @@ impl BlockStore {
         })
     }
 
-    /// Writes the identities that `change` returns. One written directory is enough: the others have failed,
-    /// and are reported as failed.
+    /// Writes the identities that `change` returns. Succeeds if at least one directory has its identity
+    /// afterwards. A directory that cannot be written is reported as failed.
     fn change_records(
         &self,
         change: impl Fn(&Record, &Directory) -> Result<Option<Record>, StoreError>,

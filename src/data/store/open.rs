@@ -120,8 +120,8 @@ pub(super) fn open(disk: &Arc<dyn Disk>, config: &StoreConfig, who: &Identity) -
 
     let mut records: BTreeMap<usize, Record> =
         known.iter().map(|&(index, record)| (index, record.clone())).collect();
-    // A new directory first gets its own record; only then do the others learn of it. So a crash between two
-    // writes leaves no member that was never created.
+    // A new directory first gets its own record; only then do the others learn of it. So after a crash
+    // between two writes, no record lists a member that was never created.
     for &(index, exists) in &fresh {
         let directory = &directories[index];
         let path = &directory.path;
@@ -164,7 +164,7 @@ pub(super) fn open(disk: &Arc<dyn Disk>, config: &StoreConfig, who: &Identity) -
 const NOT_MOUNTED: &str = "empty, while a directory of this store is missing: probably a disk that is not mounted, so \
                            nothing is created there";
 
-/// The configured directories, each once. If a directory answers, its path is free of symlinks.
+/// Returns the configured directories, each once. Symlinks are resolved in the path of each that answers.
 fn distinct(disk: &Arc<dyn Disk>, config: &StoreConfig) -> Result<Vec<Directory>, StoreError> {
     let count = config.directories.len();
     if !(1..=DIRECTORY_COUNT_MAX).contains(&count) {
@@ -284,7 +284,8 @@ pub(super) fn lock(directory: &Directory) -> Result<Result<(), String>, StoreErr
 }
 
 /// The node and cluster on which all directories and the configuration agree, and the earlier clusters. If
-/// only some directories have moved to another cluster with their server, the one that moved furthest counts.
+/// only some directories have moved to another cluster with their server, the directory with the most moves
+/// decides.
 pub(super) fn agree(
     paths: &[PathBuf],
     known: &[(usize, &Record)],

@@ -11,7 +11,7 @@ use super::format::{HEAD_LEN, Head, page_table_len};
 use crate::runtime::disk::DiskFile;
 use crate::types::{PAGE_LEN, SECTOR_LEN};
 
-/// A longer read saves too little to pay for reading the table.
+/// The maximum length of a read by pages. A longer read saves too little to pay for reading the table.
 const READ_LEN_MAX: u32 = SECTOR_LEN / 2;
 /// Bytes of the page table for one sector.
 const ROW_LEN: usize = 4 * SECTOR_PAGES;

@@ -127,9 +127,10 @@ impl BlockStore {
         if copies == 0 { Err(failure.unwrap_or(StoreError::NoDirectory)) } else { Ok(copies) }
     }
 
-    /// Healthy directories with room for a block, best first: the one that was given the least in proportion
-    /// to its room. So all directories fill evenly, and a slightly emptier one does not take every write. A
-    /// directory with a slow call comes last, because it may be about to fall silent.
+    /// Returns the healthy directories with room for a block, best first. The best directory has been given
+    /// the fewest bytes in proportion to its room. So all directories fill evenly, and a slightly emptier one
+    /// does not take every write. A directory with a slow call comes last, because it may be about to fall
+    /// silent.
     fn candidates(&self, len: u32, except: DirectorySet, failure: &mut Option<StoreError>) -> Vec<usize> {
         let need = file_len(len as usize);
         let mut ranked: Vec<(bool, u128, usize)> = Vec::new();

@@ -78,8 +78,8 @@ impl BlockStore {
         Ok((head.block, bytes))
     }
 
-    /// How to read a whole block: the first time past the page cache, because most whole blocks are read
-    /// once; from the second time on through it.
+    /// Chooses how to read a whole block. The first read bypasses the page cache, because most whole blocks
+    /// are read only once. Later reads use the page cache.
     fn way(&self, id: BlockId) -> Way {
         if self.lately.lock().note(id) { Way::Cached } else { Way::Direct }
     }
@@ -163,7 +163,7 @@ impl BlockStore {
             "bad copy of a block");
     }
 
-    /// Repairs a block for a reader that already has its bytes. A failure is left to the scrub.
+    /// Repairs a block after a reader has got good bytes from it. If the repair fails, the scrub tries again.
     fn mend(&self, id: BlockId) {
         let _guard = self.busy.enter(id);
         let Some(entry) = self.index.lock().get(id) else { return };

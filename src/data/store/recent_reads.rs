@@ -8,8 +8,8 @@ use std::collections::HashSet;
 
 use crate::types::BlockId;
 
-/// At most this many ids are remembered. So many blocks of full length are 256 GiB, more than the page cache
-/// of most machines.
+/// At most this many ids are remembered. That many blocks of full length take 256 GiB, more than the page
+/// cache of most machines.
 const BLOCKS_MAX: usize = 64 << 10;
 
 /// The ids of recently read blocks.

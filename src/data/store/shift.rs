@@ -27,7 +27,7 @@ use crate::types::{BLOCK_LEN_MAX, BlockId, Storage, fitting};
 const MARKER: &str = "pohmelfs-data.drain";
 /// Longest path that Linux takes.
 const MARKER_LEN_MAX: usize = 4096;
-/// Directories whose fullness differs by more than a twenty-fifth are evened out, as servers are.
+/// Directories are evened out if their fullness differs by more than 1/25 (4 %), as servers are.
 const GAP_PARTS: u128 = 25;
 /// Maximum number of bytes that one shift moves before the free space is measured again.
 const STEP_MAX: u64 = 1 << 30;
@@ -213,7 +213,7 @@ impl BlockStore {
             Ok::<_, io::Error>(is_there.then(|| read().unwrap_or_default()))
         });
         if let Some(marker) = marker.map_err(|_| io::ErrorKind::TimedOut)?? {
-            // A successor that is no longer configured leaves a plain drain.
+            // If the successor is no longer configured, the drain goes on without a successor.
             let successor = self.directory_at(Path::new(OsStr::from_bytes(&marker))).ok();
             self.successors.lock().extend(successor.map(|successor| (index, successor)));
             self.leaving.fetch_or(1 << index, SeqCst);

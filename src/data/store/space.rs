@@ -1,4 +1,4 @@
-//! How much room a store has: for heartbeats, by which writers choose a server, and for the status.
+//! Computes the room in a store, for the status and for heartbeats. Writers choose a server by its room.
 //!
 //! Holds: all space reported as free can be written. A block lies whole in one directory, so small remainders
 //! in several directories are no room for another block; and each copy needs a directory of its own.
@@ -32,7 +32,8 @@ pub(super) struct Taken {
 
 impl Taken {
     /// Notes that writes of `ended` bytes have ended, and that `number` is the watchdog's newest check of the
-    /// space. A new check was made after the last call of this method, so it includes the bytes noted then.
+    /// space. If the check is new, it was made after the previous call of this method, so it includes the
+    /// bytes that this previous call noted.
     pub(super) fn note(&mut self, number: u64, ended: u64) {
         if self.number != Some(number) {
             (self.number, self.before) = (Some(number), self.last);
@@ -60,7 +61,7 @@ impl BlockStore {
     #[must_use]
     pub fn capacity(&self) -> Capacity {
         let mut filesystems: BTreeMap<u64, Filesystem> = BTreeMap::new();
-        // The copies in leaving directories have the first right to the free space.
+        // Subtract the copies in leaving directories from the free space, because they have to move there.
         let mut promised = 0;
         for (index, directory) in self.directories.iter().enumerate() {
             if self.is_leaving(index) {

@@ -32,7 +32,7 @@ impl BlockStore {
     pub fn look_after(&self, directory_index: usize) -> bool {
         let directory = &self.directories[directory_index];
         if directory.takes_writes() {
-            // `space` itself takes a directory that does not answer out of use.
+            // The result is not needed: if the directory does not answer, `space` takes it out of use.
             let _ = directory.space();
             return false;
         }
