@@ -90,7 +90,8 @@ pub fn choose_in<'m>(
     roomier(room, &partial, seed).map(|group| Choice { group, whole: false })
 }
 
-/// Groups of a class, drawn by `seed`; none if the class has so few that all can be looked at.
+/// Draws a sample of the groups of a class by `seed`. The sample is empty if the class has so few groups that
+/// the caller can check them all.
 fn sample(map: &ClusterMap, class: StorageClass, seed: u64) -> impl Iterator<Item = &Group> {
     let first = class.group_ids().start().0;
     let span = map.groups_of(class).next_back().map_or(0, |last| last.group.0.saturating_sub(first));

@@ -77,7 +77,7 @@ mod tests {
         }
     }
 
-    /// Stored shards are useless if the code ever computes other parity.
+    /// The parity bytes must never change, because stored shards would become useless.
     #[test]
     fn golden_shards() {
         let classes = (16..=u8::MAX).filter_map(|byte| StorageClass::try_from(byte).ok());

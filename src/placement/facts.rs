@@ -31,7 +31,7 @@ impl Space {
         self.free.saturating_add(self.stored).min(self.total)
     }
 
-    /// The part of all space that `len` bytes take, in millionths.
+    /// The fraction of the total space that `len` bytes take, in millionths.
     pub(super) fn share(self, len: u64) -> u64 {
         u64::try_from(u128::from(len) * u128::from(FULL) / u128::from(self.total.max(1))).unwrap_or(u64::MAX)
     }
@@ -90,7 +90,8 @@ impl Facts {
         let available = by_domain(map, self.takers.keys());
         let job = |group: &Group| {
             let (class, width) = (group.group.class(), map.width(group.group.class()));
-            // An empty group of another class shrinks while the cluster has too few servers for that class.
+            // An empty group of a class other than the default may lack members while the cluster has too few
+            // servers for that class.
             let may_be_short = class != StorageClass::DEFAULT
                 && self.takers.len() < width
                 && self.size(group.group).len == 0;
@@ -112,7 +113,7 @@ impl Facts {
         all().max().zip(all().min()).is_some_and(|(most, least)| most - least > GAP_MAX)
     }
 
-    /// The bytes of one replica or one shard of each block of `class`.
+    /// The total bytes of all blocks of `class`, counting one replica or one shard of each block.
     #[must_use]
     pub fn total_len(&self, class: StorageClass) -> u64 {
         self.sizes.range(class.group_ids()).map(|(_, size)| size.len).sum()

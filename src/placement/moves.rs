@@ -396,7 +396,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// True if the move puts no more stayers into one failure domain than there are now.
+    /// True if the failure domain of `to` has no more other stayers of the group than the domain of `from`.
     fn keeps_apart(&self, group: &Group, from: NodeId, to: NodeId) -> bool {
         self.neighbours(group, to, Some(from)) <= self.neighbours(group, from, Some(from))
     }

@@ -1,8 +1,9 @@
 //! The cluster map for clients that know no storage classes.
 //!
 //! Such a client reads a block from the members that the map lists under the block's group. To write, it
-//! chooses any entry, and then uses the group whose id is *in* that entry. Holds: every entry has the id of a
-//! group of the default class, so the client reads from all classes and writes only into that one.
+//! chooses any entry, and then uses the group id stored *in* that entry, not the entry's key. Holds: every
+//! entry stores the id of a group of the default class, so the client reads from all classes but writes only
+//! into the default class.
 
 use super::choose::choose;
 use crate::types::{ClusterMap, GroupId, NodeId, StorageClass};
