@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
-/// Head start over the next address, as recommended by RFC 8305. Within a cluster every answer takes less.
+/// Head start over the next address, as recommended by RFC 8305. Within a cluster, every answer comes sooner.
 const HEAD_START: Duration = Duration::from_millis(250);
 
 /// Connects to the first of `addresses` that answers. They are in order of preference. The caller sets the
@@ -42,8 +42,8 @@ pub async fn connect_any<T, F: Future<Output = io::Result<T>>>(
     }
 }
 
-/// Alternates between IPv6 and IPv4, beginning with the family of the first address: often no address of one
-/// family answers.
+/// Alternates between IPv6 and IPv4, beginning with the family of the first address: often one whole family
+/// is unreachable.
 fn in_turns(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let is_v6 = addresses.first().is_some_and(SocketAddr::is_ipv6);
     let (mut same, mut other): (Vec<_>, Vec<_>) = addresses.into_iter().partition(|a| a.is_ipv6() == is_v6);

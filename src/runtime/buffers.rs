@@ -19,16 +19,17 @@ use parking_lot::Mutex;
 
 use super::{Instant, now};
 
-/// Shortest buffer that is kept. For shorter ones the allocator is as fast.
+/// The minimum length of a buffer that is kept for reuse. For shorter buffers the allocator is just as fast.
 pub const BUFFER_KEPT_MIN: usize = 256 << 10;
 /// Maximum number of unused bytes that one process keeps: sixteen blocks, as many as four clients of a data
 /// server have in flight.
 pub const KEPT_MAX: usize = 64 << 20;
 /// A buffer that was unused for this long is freed when the next one is dropped.
 const IDLE_MAX: Duration = Duration::from_secs(10);
-/// A page. Writes past the page cache need memory aligned to the sectors of the disk, which are no larger.
+/// The size of a page. Direct I/O needs memory aligned to the disk's sectors, which are at most this large.
 const ALIGN: usize = 4096;
-/// A huge page on most processors. On others asking for huge pages has no effect and does no harm.
+/// The size of a huge page on most processors. On other processors, a request for huge pages has no effect
+/// and does no harm.
 const HUGE: usize = 2 << 20;
 /// Offset within a memory page at which a block is received if it is going to be stored. The block's file
 /// begins with a head of this length, so the pages of the file line up with the pages of memory.

@@ -16,7 +16,7 @@ use super::{Instant, now};
 const REMINDER_MIN: Duration = Duration::from_secs(60);
 /// Longest time between two reminders.
 const REMINDER_MAX: Duration = Duration::from_secs(3600);
-/// Maximum number of new reasons that are logged in quick succession. After that only one in
+/// Maximum number of new reasons that are logged in quick succession. After that, only one new reason per
 /// [`CHANGE_PERIOD`] is logged, because an operation may fail and succeed in turns, or name another file each
 /// time.
 const CHANGES_MAX: u32 = 8;

@@ -21,7 +21,7 @@ pub fn current_runtime() -> RuntimeId {
     Handle::current().id()
 }
 
-/// A runtime of the thread that drives it.
+/// A runtime whose tasks run only on the thread that drives it.
 #[derive(Debug)]
 pub struct Local(Runtime);
 

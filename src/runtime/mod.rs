@@ -1,11 +1,11 @@
-//! The only door to time, randomness and tasks. tokio does the work; in tests a simulation takes its place
+//! The only access to time, randomness and tasks. tokio does the work; in tests a simulation takes its place
 //! (`simulated`).
 //!
 //! Everything that waits, draws a random number or spawns a task comes through here. Holds: every task has a
 //! name, an owner and an end; a task that panics is logged with its name, and no other task ends with it.
 //! Also here: memory for blocks that is reused (`buffers`), the disks (`disk`), which repeated failures are
 //! logged (`failures`), and which of several addresses to connect to (`addresses`).
-//! Not here: sockets (`net`), and the threads of a storage, which belong to that storage.
+//! Not here: sockets (`net`), and the threads for disk work, which each store starts and owns itself.
 
 mod addresses;
 mod buffers;

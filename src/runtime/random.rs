@@ -61,7 +61,7 @@ pub fn random_secret() -> [u8; 32] {
     rng().random()
 }
 
-/// 128 random bits: enough for an identity that no server has to assign.
+/// 128 random bits: enough for a unique id without a server that assigns ids.
 #[must_use]
 pub fn random_u128() -> u128 {
     rng().random()

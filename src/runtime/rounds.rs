@@ -39,8 +39,8 @@ impl<T> Clone for Rounds<T> {
 }
 
 impl<T: Clone + Send + 'static> Rounds<T> {
-    /// Allows at most `max` shared rounds at a time. With one, a caller waits on average for half of an
-    /// earlier round before its own begins; with many, each round serves only few callers.
+    /// Allows at most `max` shared rounds at a time. If `max` is 1, a caller waits on average for half of an
+    /// earlier round before its own round begins. If `max` is large, each round serves only few callers.
     #[must_use]
     pub fn new(max: usize) -> Self {
         let state = RoundState { alone: false, running: 0, next: Vec::new() };

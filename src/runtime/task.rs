@@ -62,7 +62,7 @@ struct GroupState {
     running: Mutex<BTreeMap<u64, (&'static str, Option<AbortHandle>)>>,
 }
 
-/// Takes its task off the list of running tasks however the task ends: return, panic or abort.
+/// A guard that takes its task off the list of running tasks when the task returns, panics or is aborted.
 struct Listed {
     group: Arc<GroupState>,
     id: u64,
@@ -138,7 +138,8 @@ impl Tasks {
                 abort.abort();
             }
         }
-        // An aborted task ends at its next await. One that never awaits does not delay the stop any longer.
+        // An aborted task ends at its next await. The timeout keeps a task that never awaits from delaying
+        // the stop.
         if super::timeout(ABORT_TIMEOUT, self.group.tracker.wait()).await.is_err() {
             tracing::error!(left = self.running_count(), "tasks run on after their abort");
         }

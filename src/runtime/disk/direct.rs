@@ -31,7 +31,7 @@ const STAGE_LEN: usize = 1 << 20;
 /// Bytes read at a time. Many disks, above all networked ones, answer one request of several megabytes more
 /// slowly than several smaller ones; readers of other blocks keep the disk busy meanwhile.
 const READ_LEN: usize = 1 << 20;
-/// Shortest contents for direct I/O. For shorter ones, waiting for the disk costs more than the copy.
+/// The minimum length for direct I/O. For shorter contents, waiting for the disk costs more than the copy.
 pub(super) const LEN_MIN: usize = 256 << 10;
 
 thread_local! {

@@ -23,10 +23,10 @@ use rustix::io::Errno;
 pub enum CrashKeeps {
     /// Nothing.
     Nothing,
-    /// All, for now: the process died, but not the machine. A later crash may still lose them.
+    /// All changes survive, because only the process died. A later crash of the machine may still lose them.
     All,
-    /// A random choice, drawn from this seed: each change of a name or length whole or not at all, each write
-    /// whole, in part or not at all.
+    /// The seed decides which changes survive. A change of a name or length survives whole or not at all; a
+    /// write may also survive in part.
     Some(u64),
 }
 
@@ -60,7 +60,7 @@ pub(super) struct State {
     pub(super) dir_syncs: u64,
     pub(super) direct_reads: u64,
     pub(super) hold_dir_syncs: bool,
-    /// Calls on paths below these do not return.
+    /// Calls on paths below these directories hang.
     pub(super) hang_below: Vec<PathBuf>,
     /// Number of starts so far: of the machine, and of the process.
     pub(super) boots: u64,
@@ -235,7 +235,7 @@ impl MemoryDisk {
         self.state.lock().total = total;
     }
 
-    /// Sets whether users of this disk may start threads for it. They may until this is called.
+    /// Sets whether users of this disk may start threads for it. The default is true.
     pub fn set_threads(&self, threads: bool) {
         self.state.lock().no_threads = !threads;
     }

@@ -217,7 +217,7 @@ impl Disk for MemoryDisk {
         state.call(path)?;
         state.dir_syncs += 1;
         self.changed.notify_all();
-        // Renames from before the call are covered, however long the call takes.
+        // The sync covers the renames from before the call, however long the call takes.
         let dir = state.dir(path)?;
         let (durable, covered) = (dir.live.clone(), dir.synced + dir.pending.len());
         while state.hold_dir_syncs {

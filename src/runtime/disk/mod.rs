@@ -1,10 +1,10 @@
 //! The interface between the servers and their disks.
 //!
-//! The raft log, the state, the block store and the owners of small files beside them call it. [`RealDisk`]
-//! is the disk of the system; tests and the simulation use [`MemoryDisk`] instead, which can forget what was
-//! not synced. Holds: no call here retries or hides an error; each call documents what it promises about a
-//! crash; if [`Disk::has_threads`] is false, the users of the disk start no threads. Not here: the order of
-//! calls, which is up to the callers.
+//! The raft log, the state, the block store and the code that keeps small files next to them use it.
+//! [`RealDisk`] is the disk of the system; tests and the simulation use [`MemoryDisk`] instead, which can
+//! forget what was not synced. Holds: no call here retries or hides an error; each call documents what it
+//! promises about a crash; if [`Disk::has_threads`] is false, the users of the disk start no threads. Not
+//! here: the order of calls, which is up to the callers.
 //!
 //! Files: this one (the interface), `real`, `direct` (large writes and reads), `through` (small durable
 //! writes), `stream` (a file from start to end), `memory_disk` and `memory_files`; and `watchdog`, a process
@@ -230,7 +230,7 @@ pub trait Disk: Send + Sync + fmt::Debug + 'static {
     /// Any I/O error.
     fn space(&self, path: &Path) -> io::Result<DiskSpace>;
 
-    /// The path of an existing file without symlinks.
+    /// The path of an existing file, with all symlinks resolved.
     ///
     /// # Errors
     /// Any I/O error.
@@ -252,8 +252,8 @@ pub trait Disk: Send + Sync + fmt::Debug + 'static {
         true
     }
 
-    /// True if its files are files of the operating system, so that a library that opens files by itself
-    /// (sled) finds them.
+    /// True if the files of this disk are real files of the operating system, so that a library that opens
+    /// files by itself (sled) finds them.
     fn is_the_systems(&self) -> bool {
         false
     }

@@ -15,7 +15,7 @@ use rustix::fs::Advice;
 use super::through::Through;
 use super::{Disk, DiskEntry, DiskFile, DiskLock, DiskSpace, Way, direct};
 
-/// Here the kernel names the current boot.
+/// The file in which the kernel gives the id of the current boot.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 /// The disks of this machine.

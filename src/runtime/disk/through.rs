@@ -20,7 +20,7 @@ use rustix::io::Errno;
 
 use super::direct::{ALIGN, aligned};
 
-/// Longest write that uses this method. For longer ones the extra fsync hardly matters.
+/// The maximum length of a write that uses this method. For longer writes the extra fsync hardly matters.
 const LEN_MAX: usize = 256 << 10;
 
 /// Durable writes past the page cache to one file.

@@ -36,7 +36,8 @@ const PERIOD: Duration = Duration::from_millis(500);
 /// After this long without a line the directory counts as silent. That is six checks, because a busy machine
 /// may delay some of them.
 const SILENT_AFTER: Duration = Duration::from_secs(3);
-/// How often and how many times the process tries to take the lock: its last holder may be about to end.
+/// The pause between two attempts to take the lock, and the number of attempts. The process retries because
+/// the previous holder may be about to end.
 const LOCK_PERIOD: Duration = Duration::from_millis(50);
 const LOCK_TRIES: u32 = 60;
 /// Polling interval of a caller that waits for a line.
