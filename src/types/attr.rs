@@ -92,9 +92,9 @@ pub struct Attr {
 /// A timestamp to set (`utimensat(2)`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SetTime {
-    /// To the time of the command (`UTIME_NOW`): write permission is enough.
+    /// The time of the command (`UTIME_NOW`). If both times are set to it, write permission is enough.
     Now,
-    /// To a given time: the caller must own the file or be root.
+    /// A given time: the caller must own the file or be root.
     At(Timestamp),
 }
 

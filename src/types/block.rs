@@ -14,8 +14,8 @@ pub const SECTOR_LEN: u32 = 64 << 10;
 /// Length of a page, in bytes: 4 KiB. Large blocks also have a checksum for each page, for small reads.
 pub const PAGE_LEN: u32 = 4 << 10;
 
-/// Id of a block. Its writer draws it from the ids of its session, so that an upload needs no metadata server
-/// first. Never reused, because session ids are never reused.
+/// Id of a block. The writer numbers the blocks of its session itself, so an upload need not ask a metadata
+/// server first. Never reused, because session ids are never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct BlockId {
     /// The session that wrote it.

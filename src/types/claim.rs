@@ -1,7 +1,7 @@
 //! A claim: the cluster knows that one session may have unpublished writes to a file.
 //!
-//! Before another session reads or changes the file, it makes the writer publish these writes (decision
-//! 0028).
+//! Before another session reads or changes the file, that session makes the writer publish these writes
+//! (decision 0028).
 
 use serde::{Deserialize, Serialize};
 
@@ -21,9 +21,10 @@ pub struct Claim {
 impl Claim {
     /// Maximum number of claims in one message or command: one for each entry in a page of a directory.
     pub const BATCH_MAX: usize = 4096;
-    /// A grant is recalled like a claim on one of its inodes. This bit of the number tells the two apart.
+    /// A grant is recalled like a claim on one of its inodes. This bit is set in `number` for a grant, and
+    /// clear for a claim.
     pub const GRANT: u64 = 1 << 63;
-    /// In the recall of a grant, this stands for all its inodes.
+    /// The inode id that stands for all inodes of a grant in a recall.
     pub const ALL_INODES: InodeId = InodeId(0);
 
     /// The claim that represents a session's grant on one inode.

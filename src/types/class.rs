@@ -6,7 +6,7 @@
 //! 0x00  the cluster's default      0x0N  N replicas      0xKM  K data shards and M parity shards
 //! ```
 //!
-//! Holds: a group never changes its class, and the parts of a split have the class of their group.
+//! Holds: a group never changes its class, and the parts of a split group have the class of that group.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -20,7 +20,7 @@ const NUMBER_BITS: u32 = 24;
 const POSSIBLE: &str = "write `default`, 1 to 5 for replicas, or K+M for erasure coding with 2 to 8 data shards and \
                         1 to 4 parity shards, such as 4+2";
 
-/// How blocks are stored. Every value is valid, also one that was decoded.
+/// How blocks are stored. Every value of this type is valid, even a decoded one.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u8", into = "u8")]
 pub struct StorageClass(u8);
@@ -31,7 +31,7 @@ pub struct StorageClass(u8);
 pub struct Code {
     /// Shards that hold the bytes of the block.
     pub data_count: u8,
-    /// Further shards: this many may be lost.
+    /// Parity shards. This many shards of a block may be lost.
     pub parity_count: u8,
 }
 
@@ -45,8 +45,8 @@ impl StorageClass {
         if matches!(count, 1..=5) { Some(Self(count)) } else { None }
     }
 
-    /// Erasure coding. None unless there are 2 to 8 data shards and 1 to 4 parity shards: then a group still
-    /// has places for four leavers.
+    /// An erasure code. None unless there are 2 to 8 data shards and 1 to 4 parity shards. With these limits,
+    /// a group always has room for four leavers.
     #[must_use]
     pub const fn coded(data_count: u8, parity_count: u8) -> Option<Self> {
         match (data_count, parity_count) {

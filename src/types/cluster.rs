@@ -118,13 +118,13 @@ pub struct MetaNode {
     pub http: NodeAddress,
 }
 
-/// A set of data servers that hold the blocks of that group.
+/// A set of data servers that hold the replicas or shards of the same blocks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Group {
     /// Identity.
     pub group: GroupId,
     /// Its members: as many stayers as its class asks for, and after them the leavers of a move. In a coded
-    /// group, the place of a stayer is the number of the shard that it keeps.
+    /// group, a stayer's index in this list is the number of the shard that the stayer keeps.
     pub members: Vec<NodeId>,
 }
 
@@ -199,7 +199,7 @@ impl ClusterMap {
         self.groups.get(&group).into_iter().flat_map(|g| &g.members).filter_map(|id| self.data.get(id))
     }
 
-    /// The members of `group` that stay in it. The others leave once these have all its blocks.
+    /// The members of `group` that stay in it. The other members leave once the stayers have all its blocks.
     #[must_use]
     pub fn stayers<'g>(&self, group: &'g Group) -> &'g [NodeId] {
         &group.members[..group.members.len().min(self.width(group.group.class()))]
@@ -240,7 +240,7 @@ impl ClusterMap {
         block.shards().nth(self.groups.get(&block.group)?.members.iter().position(|member| *member == node)?)
     }
 
-    /// The data servers that are members of a group.
+    /// The data servers that are members of at least one group.
     #[must_use]
     pub fn grouped(&self) -> BTreeSet<NodeId> {
         self.groups.values().flat_map(|group| &group.members).copied().collect()

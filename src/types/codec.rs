@@ -8,8 +8,8 @@ use bincode::Options;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Longest encoded value, in bytes: the metadata of a frame, or a stored record. 16 MiB is more than a page
-/// of any listing takes.
+/// Longest encoded value, in bytes: the metadata of a frame, or a stored record. No page of a listing needs
+/// as much as 16 MiB.
 pub const ENCODED_LEN_MAX: u64 = 16 << 20;
 
 /// The bytes are not a value of the wanted type, or the value is too long to encode.

@@ -28,8 +28,8 @@ impl Cred {
     /// From format level 3 on, the cluster acts as if root had asked, and new inodes belong to `uid` and
     /// `gid`. Below that level it also checks the rights of `uid`, `gid` and the first 255 of `groups`.
     ///
-    /// The mark is a last group with the number 4294967295, which no group can have, so older programs ignore
-    /// it.
+    /// The credentials are marked by a last group with the number 4294967295. No real group can have this
+    /// number, so older programs ignore the mark.
     #[must_use]
     pub fn vouched(uid: u32, gid: u32, mut groups: Vec<u32>) -> Self {
         groups.truncate(Self::GROUPS_MAX - 1);
@@ -75,7 +75,7 @@ impl Access {
     /// Read.
     pub const READ: Self = Self(4);
 
-    /// Asks for both.
+    /// The union of both sets of permissions.
     #[must_use]
     pub const fn and(self, other: Self) -> Self {
         Self(self.0 | other.0)

@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 use super::{ClusterId, LogIndex, StateHash, Tally, Timestamp};
 
 /// Maximum number of bytes of packed records in one block of a dump, which is sent as a whole. The block
-/// comes from a snapshot, whose blocks end with the first record that reaches 256 KiB; no single record is
-/// nearly as long as the remaining 256 KiB.
+/// comes from a snapshot. A block of a snapshot ends with the record that brings it to 256 KiB, and every
+/// record is far shorter than the remaining 256 KiB.
 pub const DUMP_BLOCK_LEN_MAX: usize = 512 << 10;
 
 /// Which state a dump contains.
@@ -67,7 +67,7 @@ pub const fn first_inode(floor: u64) -> u64 {
     floor >> 8
 }
 
-/// The highest floor: inode ids have 48 bits, and about a trillion of them are left above it.
+/// The highest floor. Inode ids have 48 bits, so this floor leaves about a trillion of them for new inodes.
 pub const FLOOR_MAX: u64 = 0xff << 48;
 
 /// A floor that no other restore has: the seconds of the clock, followed by `dice`, 24 random bits. Each

@@ -19,7 +19,7 @@ pub enum OwnerUpdate {
         grant: u64,
         /// At most [`OwnerUpdate::TAKE_MAX`].
         inodes: Vec<InodeId>,
-        /// How many ids to reserve for new inodes, in place of the unused ones. 0 keeps the unused ones.
+        /// How many ids to reserve for new inodes. They replace the grant's unused ids; 0 keeps those ids.
         id_count: u16,
     },
     /// The next steps of the owner's log.

@@ -70,8 +70,8 @@ id! {
 }
 id! {
     /// Position of a dentry in the order of its directory: 63 bits, made from the name. 0 is "from the
-    /// start"; 1 and 2 are reserved for `.` and `..`. A listing that resumes at a cookie goes on after it,
-    /// whatever was inserted or removed meanwhile.
+    /// start"; 1 and 2 are reserved for `.` and `..`. A listing that resumes at a cookie continues with the
+    /// next entry, even if entries were inserted or removed meanwhile.
     Cookie(u64)
 }
 

@@ -1,7 +1,8 @@
 //! [`KeyInfo`]: what a key says about its holder.
 //!
-//! The authority of a cluster signs it into the certificate of a key, and `net` reads it from the certificate
-//! of each peer. Holds: nothing here is secret; the encoding never changes, because key files contain it.
+//! The authority of a cluster signs a `KeyInfo` as part of a key's certificate, and `net` reads it from the
+//! certificate of each peer. Holds: nothing here is secret; the encoding never changes, because key files
+//! contain it.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,7 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Timestamp;
 
-/// The random number of a key. A renewed key keeps it, so one revocation ends all its certificates.
+/// The random number of a key. A renewed key keeps its serial, so one revocation covers all certificates of
+/// the key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct KeySerial(pub u64);

@@ -28,7 +28,8 @@ pub struct Level(pub u16);
 impl Level {
     /// Every program knows this level, and every cluster begins with it.
     pub const FIRST: Self = Self(1);
-    /// From this level on, blocks of snapshots are packed, and segments of the raft log have room ahead.
+    /// From this level on, blocks of snapshots are packed, and segments of the raft log reserve space ahead
+    /// of their entries.
     pub const PACKED: Self = Self(2);
     /// From this level on, a session may claim the files that it writes.
     pub const CLAIMS: Self = Self(3);

@@ -13,7 +13,8 @@ use super::{
 pub struct Accessed {
     /// The inode.
     pub inode: InodeId,
-    /// The access time that the reader found. If the inode has another one by now, that one stays.
+    /// The access time that the reader found. If the inode's access time has changed since, it is not
+    /// overwritten.
     pub before: Timestamp,
     /// The time of the read.
     pub at: Timestamp,
@@ -36,8 +37,9 @@ pub struct MakeNode {
     pub rdev: u64,
     /// Symlink: its target. File: its first bytes, at most [`super::INLINE_LEN_MAX`]. Otherwise empty.
     pub content: Bytes,
-    /// True: an existing dentry is an error (`O_EXCL`, mkdir, mknod, symlink). False: if a regular file
-    /// exists, the answer describes it, and `content` is not written (open with `O_CREAT`).
+    /// True: an existing dentry is an error (`O_EXCL`, mkdir, mknod, symlink). False (open with `O_CREAT`):
+    /// if the name leads to anything but a directory, the answer describes that inode, and `content` is not
+    /// written.
     pub exclusive: bool,
 }
 
@@ -50,7 +52,7 @@ pub struct MakeUnnamed {
     pub mode: u32,
     /// Bits of `mode` that the caller's umask clears.
     pub umask: u32,
-    /// A `Link` of the same session may give it a dentry (no `O_EXCL`).
+    /// True if a `Link` of the same session may give the file a dentry (no `O_EXCL`).
     pub linkable: bool,
 }
 
@@ -240,7 +242,7 @@ pub struct SetLabel {
 }
 
 impl SetLabel {
-    /// Longest label, in bytes: a word or two before every status page.
+    /// Longest label, in bytes: enough for a word or two at the top of every status page.
     pub const LEN_MAX: usize = 64;
 }
 

@@ -9,7 +9,7 @@ use super::{BLOCK_LEN_MAX, BlockId, BlockRef, Cookie, InodeId, Layout, StorageCl
 pub struct Policy {
     /// Replicas of each block.
     pub replica_count: Option<u8>,
-    /// The write rule. An inherited rule counts only up to the number of replicas.
+    /// The write rule. An inherited value is capped at the number of replicas.
     pub durable_min: Option<u8>,
     /// Length of a full block, in bytes.
     pub block_len: Option<u32>,
@@ -20,9 +20,9 @@ pub struct Policy {
 /// Whether cold files are erasure-coded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Erasure {
-    /// They keep their replicas.
+    /// Cold files keep their replicas.
     Off,
-    /// They are coded.
+    /// Cold files are coded.
     On {
         /// The code.
         class: StorageClass,
@@ -96,7 +96,7 @@ pub struct PolicyOf {
     pub own: Policy,
     /// The values inherited from the directories above.
     pub inherited: Policy,
-    /// True if no directory but the root has a policy. That stays so while the map keeps its epoch.
+    /// True if no directory but the root has a policy. This fact holds until the epoch of the map changes.
     pub is_uniform: bool,
 }
 
@@ -111,7 +111,7 @@ impl PolicyOf {
 /// An order about the way files are stored. New variants go to the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FilesOrder {
-    /// Changes the own policy of a directory, if that is still `old`.
+    /// Changes the directory's own policy to `new`, if that policy is still `old`.
     Policy {
         /// The directory.
         dir: InodeId,
@@ -120,7 +120,7 @@ pub enum FilesOrder {
         /// Its own policy from now on.
         new: Policy,
     },
-    /// A dump begins. It needs the blocks that files have now, even after the files are rewritten.
+    /// A dump begins. The dump needs the blocks that files have now, even after the files are rewritten.
     Dumping,
 }
 
@@ -131,7 +131,7 @@ pub enum RewriteStep {
     Order(FilesOrder),
     /// Points ranges of files at a new block, unless their bytes have changed since the copy.
     Swap {
-        /// The block, which is durable, and whose session lives.
+        /// The new block. It is durable, and the session that wrote it is still open.
         block: BlockRef,
         /// At most [`RewriteStep::ITEMS_MAX`], in the order of files and offsets.
         pieces: Vec<SwapPiece>,

@@ -7,7 +7,7 @@
 /// A place that stores copies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Storage {
-    /// Copies that it has room for.
+    /// The number of copies that the place has room for.
     pub room: u64,
     /// Maximum number of copies of the same thing that this place may take.
     pub each_max: u64,

@@ -6,15 +6,16 @@
 //! ```
 //!
 //! A data server stores a shard like any block. Holds: id, length and checksum of each shard follow from the
-//! reference to its block, so the namespace knows no shards. Not here: their bytes (`placement/coding`).
+//! reference to its block, so the namespace stores nothing about shards. Not here: the bytes of shards
+//! (`placement/coding`).
 
 use super::{BlockId, BlockRef, Checksum, Code};
 
-/// The highest byte of the index in the id of a shard; the next byte is the shard's number. Sessions count
-/// their blocks upwards, and never get that far.
+/// Marks the id of a shard: this is the highest byte of its index, and the next byte is the shard's number.
+/// Sessions count their blocks upwards, and never reach such an index.
 const MARK: u8 = 0xec;
 const INDEX_MASK: u64 = (1 << 48) - 1;
-/// The code works on runs of this many bytes, each by itself.
+/// The erasure code works on runs of this many bytes. Each run is coded independently of the others.
 pub(crate) const RUN_LEN: u32 = 64;
 const SEAL_LEN: u32 = 4;
 
@@ -32,7 +33,7 @@ impl BlockId {
         (mark == MARK).then_some(number)
     }
 
-    /// The block that this shard belongs to. The id of a block stays as it is.
+    /// The id of the block that this shard belongs to. The id of a whole block is returned unchanged.
     #[must_use]
     pub fn whole(self) -> Self {
         self.shard_number().map_or(self, |_| Self { index: self.index & INDEX_MASK, ..self })
@@ -46,7 +47,7 @@ impl BlockRef {
         self.group.class().code().filter(|_| self.id.shard_number().is_none())
     }
 
-    /// The bytes that each stayer of its group stores for this block.
+    /// The number of bytes that each stayer of the block's group stores for this block.
     #[must_use]
     pub fn stored_len(&self) -> u32 {
         self.code().map_or(self.len, |_| self.piece_len() + SEAL_LEN)
@@ -79,8 +80,9 @@ impl BlockRef {
         })
     }
 
-    /// The last bytes of a shard, which give it the checksum that [`BlockRef::shards`] names. For any bytes
-    /// B, the CRC of B followed by (CRC of B) xor X is the CRC of X.
+    /// The last bytes of a shard, which give it the checksum that [`BlockRef::shards`] names. This works
+    /// because `crc(B + (crc(B) xor X)) == crc(X)` for any bytes B and any four bytes X, where `+` joins
+    /// bytes.
     pub(crate) fn seal(&self, number: u8, piece: &[u8]) -> [u8; SEAL_LEN as usize] {
         (Checksum::of(piece).0 ^ self.stamp(number)).to_le_bytes()
     }

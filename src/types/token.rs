@@ -15,16 +15,16 @@ use super::{BlockId, BlockRef, GroupId, InodeId, KeySerial, SessionId};
 /// What a token allows. New variants go to the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Scope {
-    /// To use this inode, which is not a directory, in requests.
+    /// Using this inode in requests. The inode is not a directory.
     File(InodeId),
-    /// To store and read blocks under the ids of this session.
+    /// Storing and reading blocks under the ids of this session.
     Session(SessionId),
-    /// To read a range of a block. The rest of the block may belong to other files.
+    /// Reading a range of a block. The rest of the block may belong to other files.
     Bytes {
         /// The block.
         block: BlockId,
-        /// Its group, which says how the block is coded. Under another code, a server would compute the range
-        /// from shards that hold other bytes.
+        /// The block's group, which says how the block is coded. If a request could name a group with another
+        /// code, a server would compute the range from shards that hold other bytes.
         group: GroupId,
         /// The first byte.
         from: u32,
@@ -99,7 +99,7 @@ pub struct Signing {
 }
 
 impl Signing {
-    /// The state after `current` has replaced the key of `old`.
+    /// The signing keys after `current` has replaced the current key of `old`.
     #[must_use]
     pub fn after(old: Option<&Self>, current: SigningKey) -> Self {
         let generation = old.map_or(1, |old| old.generation.wrapping_add(1));

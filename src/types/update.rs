@@ -343,7 +343,8 @@ pub enum Query {
         /// Its names in order, at most [`Query::WALK_MAX`].
         names: Vec<super::Name>,
     },
-    /// As [`Query::ReadDir`] with attributes, but with what a mount needs instead of servers.
+    /// As [`Query::ReadDir`] with attributes, but each entry has a [`Seen`] for a mount instead of data
+    /// servers.
     List {
         /// Which directory.
         inode: InodeId,
@@ -352,8 +353,9 @@ pub enum Query {
         /// Maximum number of entries to return (the server has its own limit as well).
         limit: u32,
     },
-    /// The sizes to which a file must be cut before it is cut to `size`: first to the largest, then to the
-    /// next smaller one, and so on. Each step then frees no more extents than one command can handle.
+    /// The intermediate sizes for truncating a file to `size`. The client truncates to the largest of them
+    /// first, then to the next smaller one, and so on. Each step then frees no more extents than one command
+    /// can handle.
     Cuts {
         /// Which file.
         inode: InodeId,
@@ -409,7 +411,7 @@ pub struct DirEntry {
     pub found: Option<Found>,
 }
 
-/// The inode under a name, with what a mount needs.
+/// The inode that a name leads to, with the facts that a mount needs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seen {
     /// Attributes.
@@ -516,9 +518,9 @@ pub enum QueryReply {
     Conflict(Option<HeldLock>),
     /// LockWaits: false if the lock was granted or the request was cancelled.
     Waits(bool),
-    /// Steps: an inode for each name, up to the first name that cannot be resolved; if this is the first
-    /// name, the answer is its error. Here: the inode where the path begins, followed by the same inodes, but
-    /// without errors.
+    /// Answer to `Steps`: an inode for each name, up to the first name that cannot be resolved. If the very
+    /// first name cannot be resolved, the query fails with that name's error. Answer to `Here`: the inode
+    /// where the path begins, followed by the same inodes; no name causes an error.
     Steps(Vec<Seen>),
     /// List.
     Listed {

@@ -1,5 +1,5 @@
-//! Upkeep: the background work that keeps every block on the right data servers. Here are the orders of
-//! operators for it, and the steps that the leader commits (decision 0027).
+//! Upkeep: the background work that keeps every block on the right data servers. This file has the operators'
+//! orders for the upkeep, and the steps that the leader commits (decision 0027).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -64,7 +64,7 @@ impl Job {
 /// How a data server is taken out.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Drain {
-    /// The server that gets the blocks, as far as it can take them.
+    /// The server that gets the blocks of the drained server, as many as it can take.
     pub successor: Option<NodeId>,
     /// If the server is down, the cluster does not wait for its return.
     pub gives_up: bool,
@@ -75,7 +75,7 @@ pub struct Drain {
 pub struct Orders {
     /// Data servers that are being taken out, at most [`Orders::DRAINS_MAX`].
     pub drains: BTreeMap<NodeId, Drain>,
-    /// Jobs that begin nothing new.
+    /// Paused jobs: they begin no new work.
     pub paused: BTreeSet<Job>,
     /// Maximum number of bytes per second that one data server fetches from others.
     pub rate_max: u64,
@@ -84,7 +84,8 @@ pub struct Orders {
 impl Orders {
     /// Maximum number of drains at a time: their record stays below 4 KiB.
     pub const DRAINS_MAX: usize = 128;
-    /// Lowest limit of the rate. A block takes some seconds then, so a higher limit takes effect soon.
+    /// The lowest allowed `rate_max`. At this rate a block takes only some seconds, so a raised limit takes
+    /// effect soon.
     pub const RATE_MIN: u64 = 1 << 20;
 }
 
@@ -100,7 +101,7 @@ impl Default for Orders {
 pub enum UpkeepStep {
     /// Groups get other members.
     Regroup {
-        /// The map on which this was decided. Under any other map the step is refused.
+        /// The epoch of the map on which the step was decided. The step is refused if the epoch has changed.
         epoch: Epoch,
         /// The groups with their new members.
         groups: Vec<Group>,

@@ -1,7 +1,8 @@
 //! Which inodes a request names by number, and what it does with each.
 //!
 //! For a confined key, the client sends the tokens of these inodes, and `namespace/bounds` judges each use.
-//! Holds: no match has a wildcard, so a new kind of request cannot pass unjudged.
+//! Holds: no `match` here has a wildcard arm, so a new kind of request does not compile until its uses are
+//! listed.
 
 use super::{Cred, InodeId, KeyInfo, KeyUsers, Name, Query, SetAttr, Update};
 
