@@ -1,10 +1,10 @@
 //! Access control lists (POSIX 1003.1e, as in Linux): their bytes, what they grant, and what new inodes
 //! inherit.
 //!
-//! `access` checks permissions with them, `ops/acl` sets them, `ops/make` lets new inodes inherit them. The
-//! mode of an inode holds the entries for owner, mask and others of its access list, so that a chmod changes
-//! them too. [`Extended`] holds the other entries; an inode whose mode says everything has none. A default
-//! list is stored as it was set, as an extended attribute of its directory.
+//! `access` checks permissions with the lists, `ops/acl` sets them, `ops/make` lets new inodes inherit them.
+//! The mode of an inode holds the entries for owner, mask and others of its access list, so that a chmod
+//! changes these entries too. [`Extended`] holds the other entries; an inode whose whole list fits into the
+//! mode has no `Extended`. A default list is stored as it was set, as an extended attribute of its directory.
 //!
 //! Not here: who may set a list.
 
@@ -22,7 +22,7 @@ pub(super) const DEFAULT: &[u8] = b"system.posix_acl_default";
 
 /// First field of the attribute's value. No other version exists.
 const VERSION: u32 = 2;
-/// The id in entries that need none.
+/// The id in entries that name no user or group.
 const NO_ID: u32 = u32::MAX;
 const OWNER: u16 = 0x01;
 const USER: u16 = 0x02;

@@ -6,7 +6,8 @@
 //! /photos/a   a file: only with a token from an answer that named it
 //! ```
 //!
-//! Holds: an inode that does not exist is never allowed, because its number may be given out a moment later.
+//! Holds: without a token, an inode that does not exist is never allowed, because its number may be given out
+//! a moment later.
 //! Not here: signatures (`types/token`), and the permissions that queries and updates check themselves.
 
 use std::collections::BTreeSet;
@@ -20,7 +21,8 @@ use crate::types::{
     ROOT_INODE, Scope, UpdateReply, Use,
 };
 
-/// Maximum number of directories that are read for one request: twice as many as fit into a path of Linux.
+/// Maximum number of directories that are read for one request: twice as many as the longest Linux path can
+/// name.
 const DEPTH_MAX: usize = 4096;
 
 /// Whether a key may use inodes.
@@ -50,8 +52,8 @@ pub fn judge(
     reached: &BTreeSet<InodeId>,
 ) -> Result<Verdict, ViewError> {
     let first_objection = || {
-        // A client learns the outcome of an update from an empty change of the root. That must work even
-        // if the key's directory is gone.
+        // To learn the outcome of an earlier update, a client sends an empty change of the root. That must
+        // work even if the key's directory is gone.
         if matches!(uses, [] | [(ROOT_INODE, Use::Walk([]))]) {
             return Ok(Verdict::Allowed);
         }
@@ -108,7 +110,7 @@ struct Bounds<'v> {
     way: Way,
     /// The key's directory.
     top: InodeId,
-    /// Parents that were read so far.
+    /// The number of parent directories that were read so far.
     climbed: usize,
 }
 

@@ -1,7 +1,8 @@
 //! The invariants of the whole namespace.
 //!
-//! Tests check them after every command, and operators over a frozen copy of the state. The check reads every
-//! record once. It keeps a summary of each inode, dentry and block in memory, some hundred bytes each.
+//! Tests check the invariants after every command; operators check them on a frozen copy of the state. The
+//! check reads every record once. It keeps a summary of each inode, dentry and block in memory, some hundred
+//! bytes each.
 //!
 //! What must hold:
 //! - Every dentry leads to an inode of the kind that it names, and stands where a lookup of its name finds

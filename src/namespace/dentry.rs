@@ -47,7 +47,7 @@ impl HashRule {
     }
 }
 
-/// The cookie `steps` places after `home`. The first cookie follows the last one.
+/// The cookie `steps` places after `home`. The count wraps around from the last cookie to the first.
 pub(super) fn behind(home: Cookie, steps: u32) -> Cookie {
     Cookie(COOKIE_MIN + (home.0 - COOKIE_MIN + u64::from(steps)) % COOKIE_COUNT)
 }

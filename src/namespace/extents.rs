@@ -113,13 +113,13 @@ pub(super) struct Edit<'r, 'v> {
 pub(super) struct Used(i128);
 
 impl Used {
-    /// The bytes that a file uses after the change, if it used `used` before.
+    /// The number of bytes that a file uses after this change; `used` is the number before it.
     pub(super) fn of(self, used: u64) -> u64 {
         let after = (i128::from(used) + self.0).clamp(0, i128::from(SIZE_MAX));
         u64::try_from(after).expect("clamped to what fits")
     }
 
-    /// The bytes that all files use after the change, if they used `used` before.
+    /// The number of bytes that all files use after this change; `used` is the number before it.
     pub(super) fn of_all(self, used: u128) -> u128 {
         used.saturating_add_signed(self.0)
     }
@@ -337,7 +337,7 @@ pub(super) fn admit(records: &Overlay<'_>, session: SessionId, block: &BlockRef,
     if good || !records.counts_blocks { Ok(()) } else { Err(FsError::BadExtent.into()) }
 }
 
-/// True if a block was reclaimed; known only while the session that wrote it is open.
+/// True if a block was reclaimed. This is recorded only while the session that wrote the block is open.
 pub(super) fn was_reclaimed(view: &dyn View, id: BlockId) -> Result<bool, ViewError> {
     Ok(view.get(&keys::reclaimed(id))?.is_some_and(|bits| bit_is_set(&bits, id)))
 }
@@ -377,7 +377,8 @@ fn empty_bitmap() -> Vec<u8> {
     bits
 }
 
-/// Index of the byte in the record, which begins with the version byte, and mask of the bit in this byte.
+/// Where the bit of `id` is: the index of its byte in the record (byte 0 is the version), and its mask in
+/// that byte.
 fn bit_of(id: BlockId) -> (usize, u8) {
     let index = usize::try_from(id.index % keys::BITMAP_BITS).expect("below 1024");
     (1 + index / 8, 1 << (index % 8))

@@ -241,7 +241,8 @@ fn values() -> Vec<Sample> {
     let bitmap = bench.view.get(&keys::reclaimed(gone[0])).unwrap().unwrap();
     all.push(("bitmap of reclaimed blocks".to_owned(), bitmap.to_vec()));
 
-    // The cookies of names: the hash computes each range of lengths in another way.
+    // The cookies of names. The hash uses a different algorithm for each range of lengths, so each range has
+    // a sample.
     let rule = HashRule::of(&superblock());
     for len in [1, 3, 8, 16, 17, 128, 129, 240, 241, 255] {
         let home = rule.home(&Name::new("n".repeat(len)).unwrap());

@@ -1,7 +1,7 @@
 //! Reads the parts of the namespace that the servers themselves need: the map, sessions, orphans, blocks.
 //!
 //! Called by the leader and the workers of `meta`. Pages are in order of ids; `after` is the last id of the
-//! page before it.
+//! previous page.
 
 use std::ops::ControlFlow;
 
@@ -77,11 +77,11 @@ pub struct OrphanInfo {
     pub inode: InodeId,
     /// When it lost its last dentry, or was made without one.
     pub at: Timestamp,
-    /// Only sessions with an id below this can hold it: they were open at that time.
+    /// Only sessions with an id below this can hold the orphan: later sessions were opened after `at`.
     pub sessions_below: SessionId,
     /// If set, only this session can hold it: the session made the inode without a dentry.
     pub holder: Option<SessionId>,
-    /// A command has begun to free it, so that nobody can use it any more.
+    /// True if a command has begun to free the orphan. Nobody can use it any more then.
     pub freeing: bool,
 }
 

@@ -1,9 +1,9 @@
 //! The key of a record, in the form that maps of records use.
 //!
-//! Views are asked with slices; maps that keep records in order hold them under a [`Key`]. All tables but one
-//! have keys of at most 17 bytes. The map stores such a key in place and compares it as three numbers, so
-//! that a search does not follow a pointer for each of the twenty keys that it compares. Holds: keys are
-//! equal, ordered and hashed as their bytes are.
+//! Views take keys as slices; maps that keep records in order hold them under a [`Key`]. Only extended
+//! attributes and retained blocks have keys of more than 17 bytes. A `Key` stores a short key inline and
+//! compares it as three numbers, so that a search does not follow a pointer for each of the twenty keys that
+//! it compares. Holds: keys are equal, ordered and hashed as their bytes are.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -12,8 +12,8 @@ use std::hash::{Hash, Hasher};
 use std::ops::Deref;
 use std::sync::Arc;
 
-/// A short key: its bytes, then zeros, and its length in the last byte. As numbers, such keys have the order
-/// of their bytes.
+/// A short key: its bytes, then zeros, and its length in the last byte. Comparing such keys as numbers gives
+/// the same order as comparing their bytes.
 type Short = [[u8; 8]; 3];
 /// Maximum length of a short key, in bytes.
 const SHORT_LEN_MAX: usize = 23;

@@ -70,8 +70,8 @@ pub(super) const ROUTE: u8 = 21;
 pub(super) const REVOKED: u8 = 24;
 pub(super) const GRANT: u8 = 25;
 
-/// Key length of a table whose keys end in a sequential number, so that records written together are
-/// adjacent. None for the other tables.
+/// The key length of a table whose keys end in a sequential number; none for the other tables. In such a
+/// table, records that are written together are adjacent.
 #[must_use]
 pub fn counting_key_len(tag: u8) -> Option<usize> {
     match tag {
@@ -215,7 +215,8 @@ pub(super) struct Range {
 }
 
 impl Range {
-    /// Every key that begins with `prefix`, which must have a byte other than 0xff (all keys have).
+    /// The range of all keys that begin with `prefix`. The prefix must have a byte other than 0xff, as every
+    /// key does.
     fn prefix(prefix: &[u8]) -> Self {
         let mut to = prefix.to_vec();
         while let Some(last) = to.last_mut() {

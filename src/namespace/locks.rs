@@ -57,7 +57,8 @@ pub(super) struct Waiting {
     pub(super) heeds_waiters: bool,
 }
 
-/// How many locks and waiting requests a session has on a file; under inode 0, on how many files it has any.
+/// The number of locks and waiting requests that a session has on a file. The record for inode 0 instead
+/// counts the files on which the session has any.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct LockCount {
     pub(super) count: u64,
@@ -250,8 +251,8 @@ impl Table {
     }
 
     /// The first waiting request that can be granted. Every change of a table calls this, and a table may
-    /// have a thousand waiting requests. Most of them conflict with the first one that waits, so that most
-    /// comparisons end there.
+    /// have a thousand waiting requests. That is still cheap: most requests conflict with the first waiting
+    /// request, so most searches for a conflict end there.
     pub(super) fn next(&self) -> Option<u64> {
         let holders: Vec<&StoredLock> = self.holders().collect();
         let mut earlier: Vec<&StoredLock> = Vec::new();
@@ -336,7 +337,7 @@ pub(super) fn files_of(view: &dyn View, session: SessionId, limit: usize) -> Res
     Ok(files)
 }
 
-/// The file, and the place among its locks, to which `key` belongs; none if it is not the key of a lock or a
+/// The file and the position in its lock table that `key` names; none if `key` is not the key of a lock or a
 /// waiting request.
 #[must_use]
 pub fn lock_place(key: &[u8]) -> Option<(InodeId, u64)> {
@@ -346,7 +347,7 @@ pub fn lock_place(key: &[u8]) -> Option<(InodeId, u64)> {
     Some((InodeId(keys::first(key)?), keys::second(key)?))
 }
 
-/// The place among the locks of a file at which a request waits; none if it does not wait.
+/// The position of a waiting request in the lock table of a file; none if the request does not wait.
 ///
 /// # Errors
 /// When the view cannot be read.
@@ -366,8 +367,8 @@ pub fn waiting_at(
     Ok(place)
 }
 
-/// True if a request still waits at the place that [`waiting_at`] found. It keeps this place until it is
-/// granted.
+/// True if a request still waits at the position that [`waiting_at`] found. A request keeps its position
+/// until it is granted.
 ///
 /// # Errors
 /// When the view cannot be read.
@@ -426,7 +427,8 @@ pub(super) fn deadlocks(
             return Ok(false);
         }
         for inode in files_of(view, other.0, SEARCHED_FILES)? {
-            // Owners that wait for each other mostly wait for the same files.
+            // Owners that wait for each other mostly wait for the same files, so each table is loaded only
+            // once.
             let table = match tables.entry(inode) {
                 Entry::Occupied(known) => known.into_mut(),
                 Entry::Vacant(unknown) => unknown.insert(Table::load(view, inode)?),

@@ -31,7 +31,7 @@ const RECORD_OVERHEAD: usize = 96;
 const CLUSTER_TABLES: [u8; 5] =
     [keys::SUPERBLOCK[0], keys::GROUP, keys::HEALTHY[0], keys::LEVEL[0], keys::ROUTE];
 
-/// All records of those `inodes` that `session` owns, as far as they fit into one answer.
+/// All records of the inodes in `inodes` that `session` owns, for as many inodes as fit into one answer.
 ///
 /// # Errors
 /// When the view cannot be read.
@@ -130,8 +130,8 @@ impl Owned {
         needed.inodes.into_iter().chain(targets).filter(|inode| self.has(*inode)).collect()
     }
 
-    /// An inode that has the same policy as `inode`, and that the cluster knows already. A directory that is
-    /// younger than the grant has no policy of its own, because a new policy ends the grant.
+    /// An inode that has the same policy as `inode`, and that the cluster knows already. A directory that was
+    /// made under the grant has no policy of its own, because setting a policy ends the grant.
     #[must_use]
     pub fn policy_source(&self, mut inode: InodeId) -> InodeId {
         while let Ok(Some(owned)) = inode_of(self, inode) {

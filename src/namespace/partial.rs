@@ -44,7 +44,7 @@ pub struct Partial {
     /// Bytes of all keys and values.
     len: usize,
     /// True if the absence of an inode may be kept, too. That is correct only for a single answer, because
-    /// the next new inode may get this id.
+    /// the next new inode may get the missing inode's id.
     keeps_missing: bool,
 }
 
@@ -76,8 +76,8 @@ fn weight(key: &[u8], value: Option<&Bytes>) -> usize {
 }
 
 impl Partial {
-    /// Makes a part from the records that came for one question, and from the groups that `other` knows:
-    /// enough to answer that question.
+    /// Makes a `Partial` that is just enough to answer one question: the records that came for that question,
+    /// and the records of the cluster that `other` knows.
     #[must_use]
     pub fn for_one_answer(records: Records, other: &Self) -> Self {
         let groups = other.cluster.iter().map(|(key, value)| (key.clone(), value.clone()));
@@ -107,8 +107,8 @@ impl Partial {
         let reader = Reader { owned, ..self.reader() };
         match super::query(&reader, cred, query) {
             Ok(answer) => Ok((answer, reader.footprint.into_inner())),
-            // An error without a missing record means that a record here cannot be read. Then the cluster is
-            // asked, too.
+            // If the query fails although no record is missing, a record here cannot be read. Report that
+            // record as missing too, so that the client asks the cluster.
             Err(_) => Err(reader.lacking.get().unwrap_or(Lacking::Inode)),
         }
     }
@@ -160,8 +160,8 @@ impl Partial {
         self.records.is_empty()
     }
 
-    /// Adds records as they were at `as_of`, unless a newer one is here. `keeps` says how much may be kept
-    /// for each inode.
+    /// Adds records as they were at `as_of`, except where a newer copy of a record is here. `keeps` says how
+    /// much may be kept for each inode.
     pub fn learn(&mut self, records: Records, as_of: LogIndex, keeps: impl Fn(InodeId) -> Keeps) {
         for (key, value) in records.single {
             let Some(inode) = subject(&key) else {

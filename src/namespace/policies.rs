@@ -1,9 +1,10 @@
 //! Finds the policy that applies to a file or directory.
 //!
 //! A directory inherits each value from the nearest directory above that sets it. A file follows the
-//! directory in its field `parent`. That field is [`NO_DIR`] in files from before level 3, and after a change
-//! of the names of a file with several names; the rewriter then finds a directory that adopts the file.
-//! Holds: a file that has names follows only a directory that contains one of them.
+//! directory in its field `parent`. That field is [`NO_DIR`] in files from before level 3. It also becomes
+//! `NO_DIR` when a file has several names and one of them moves or is removed. The rewriter then finds a
+//! directory that adopts the file. Holds: a file that has names follows only a directory that contains one of
+//! them.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -58,12 +59,12 @@ pub(super) fn walk_up(
     Err(corrupt(format!("directory {dir} is not below the root")))
 }
 
-/// How many servers a block of `class` may lose.
+/// How many of its servers a block of `class` can lose and still be read.
 pub(super) fn losses_max(class: StorageClass, cluster: Layout) -> usize {
     usize::from(class.width().unwrap_or(cluster.replica_count)).saturating_sub(class.needed())
 }
 
-/// Ranks a policy: how many servers its files may lose at any age, and how many before they are cold.
+/// Ranks a policy by how many servers its files can lose: first at any age, then before they are cold.
 pub(super) fn safety(policy: Policy, cluster: Layout) -> (usize, usize) {
     let warm = losses_max(policy.class(), cluster);
     match policy.erasure {

@@ -118,7 +118,7 @@ fn answer(view: &dyn View, cred: &Cred, query: &Query) -> Step<QueryReply> {
     }
 }
 
-/// The sizes at which a client may cut a truncate to `size` into steps: the end of every
+/// The intermediate sizes with which a client can split a truncate to `size` into steps: the end of every
 /// [`Query::CUT_EXTENTS`]th extent after `size`. Ranges reserved beyond the end of the file belong to the
 /// last step.
 fn cuts(view: &dyn View, id: InodeId, size: u64, file_len: u64) -> Result<QueryReply, ViewError> {
@@ -208,7 +208,8 @@ fn totals(view: &dyn View) -> Step<FsTotals> {
     let superblock = superblock(view)?;
     let nodes: Vec<DataNode> =
         nodes::data_nodes(view)?.into_iter().filter(|n| n.state == NodeState::Up).collect();
-    // While a data server is away, new blocks have one replica fewer.
+    // If fewer data servers are up than the layout has replicas, new blocks get fewer replicas, but at least
+    // as many as the write rule asks.
     let layout = &superblock.layout;
     let (least, most) = (usize::from(layout.durable_min.max(1)), usize::from(layout.replica_count.max(1)));
     let replicas = nodes.len().max(least).min(most);

@@ -81,7 +81,7 @@ records! {
     Orders = "orders";
 }
 
-/// Identity and counters of the namespace. Written once for each run of commands.
+/// Identity and counters of the namespace. Written at most once for each run of commands.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Superblock {
     pub(super) cluster: ClusterId,
@@ -200,7 +200,7 @@ pub(super) struct Inode {
     pub(super) freeing: bool,
     /// For a file with a claim: its session and its number.
     pub(super) claim: Option<(SessionId, u64)>,
-    /// The session and the number of a grant. It covers the inode unless it has ended.
+    /// The session and the number of a grant. The grant covers the inode unless the grant has ended.
     pub(super) grant: Option<(SessionId, u64)>,
 }
 
@@ -414,8 +414,8 @@ pub(super) struct Slot {
 }
 
 impl Slot {
-    /// Maximum number of slots between a name and its home. Among 2^63 slots, chance never fills so many in a
-    /// row.
+    /// Maximum number of slots between a name and its home. Among 2^63 slots, random hashes never fill so
+    /// many adjacent slots.
     pub(super) const CHAIN_MAX: u32 = 1 << 16;
 }
 
@@ -474,7 +474,7 @@ impl Block {
 pub(super) struct Orphan {
     /// When it lost its last dentry, or was made without one.
     pub(super) at: Timestamp,
-    /// Sessions that were open at that time have ids below this.
+    /// All sessions that were open at the time `at` have ids below this.
     pub(super) sessions_below: SessionId,
     pub(super) freeing: bool,
     /// Set if the inode was made without a dentry.
@@ -548,7 +548,7 @@ impl Healthy {
         Bytes::from(out)
     }
 
-    /// The group that `rank` selects; every rank selects one if there is any.
+    /// The group that `rank` selects. Every rank selects a group, unless the record is empty.
     pub(super) fn pick(record: &[u8], rank: u64) -> Result<Option<GroupId>, ViewError> {
         let bad = |reason| Err(ViewError { reason: format!("healthy groups record: {reason}") });
         match record.split_first() {

@@ -32,8 +32,8 @@ use crate::types::{
     Timestamp,
 };
 
-/// Maximum number of restores that a cluster remembers. A data server that was away during more of them is
-/// not taken back.
+/// Maximum number of restores that a cluster remembers. A data server that has missed more restores is not
+/// taken back.
 pub(super) const LIVES_MAX: usize = 16;
 
 /// A restore that has ended.
@@ -100,7 +100,7 @@ pub(super) fn obstacles(view: &dyn View, inode_count: u64) -> Result<Option<Stri
         // Any other record would stay, and would not fit the state of the dump.
         let after_root = [&keys::inode(ROOT_INODE)[..], &[0]].concat();
         let own = [(after_root, vec![keys::META_NODE]), (vec![keys::META_NODE + 1], keys::HEALTHY.to_vec())];
-        // The format level may stay: it belongs to the programs, not to what they store.
+        // The format level may stay: it describes the servers' programs, not the stored data.
         let behind = [
             ([keys::HEALTHY, &[0]].concat(), keys::LEVEL.to_vec()),
             ([keys::LEVEL, &[0]].concat(), keys::SIGNING.to_vec()),
@@ -154,15 +154,15 @@ pub fn dump_record(key: &[u8], value: &Bytes) -> Result<DumpRecord, ViewError> {
 
 /// What a restore does with a record of a dump.
 pub(super) enum Fate {
-    /// Takes parts of it into the superblock of the cluster.
+    /// Takes parts of the dump's superblock into the superblock of the cluster.
     Superblock(Box<Superblock>),
-    /// Stores it.
+    /// Stores the inode.
     Inode(InodeId, Box<Inode>),
-    /// Stores it, with the state Down.
+    /// Stores the data server, with the state Down.
     DataNode(DataNode),
-    /// Stores it, and adds this restore at the end.
+    /// Stores the lineage, and adds this restore at the end.
     Lineage(Lineage),
-    /// Compares it: the cluster must work at this level or above, and keeps its own level.
+    /// Only compares the level: the cluster must work at this level or above, and keeps its own level.
     Level(Level),
     /// Stores the record as it is.
     Kept,
@@ -171,8 +171,8 @@ pub(super) enum Fate {
 }
 
 impl Fate {
-    /// Validates a record and decides how to restore it. The code that reads its table can decode an accepted
-    /// record.
+    /// Validates a record and decides how to restore it. If the record is accepted, the code that reads its
+    /// table can decode it.
     pub(super) fn of(key: &[u8], value: &Bytes) -> Result<Self, ViewError> {
         let wrong_key = || corrupt(format!("key {key:02x?} is of no table that this program knows"));
         let one = || keys::first(key).filter(|_| key.len() == 9).ok_or_else(wrong_key);

@@ -21,13 +21,13 @@ const RETAINED_MS: u64 = 8 * 24 * 3_600_000;
 /// Maximum number of open sessions that a dump notes. Each costs up to 65 scans in `apply`.
 const SESSIONS_MAX: usize = 1024;
 
-/// When the last two dumps began, and which blocks existed at the last one. Two dumps are kept because the
-/// last one may have failed.
+/// When the last two dumps began, and which blocks existed at the last dump. Two times are kept because the
+/// last dump may have failed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Dumps {
     pub(super) last: Timestamp,
     pub(super) before: Timestamp,
-    /// The sessions before this one had ended at the last dump, or are in `next_indexes`.
+    /// Every session with a lower id had ended when the last dump began, or is in `next_indexes`.
     pub(super) next_session: SessionId,
     /// For each session that was open at the last dump, the index after its last published block.
     pub(super) next_indexes: BTreeMap<SessionId, u64>,
@@ -103,8 +103,8 @@ fn next_index(view: &dyn View, session: SessionId) -> Result<u64, ViewError> {
     Ok(low)
 }
 
-/// Gives `block` the reference for dumps, or renews that reference. Files may go on using a part of the
-/// block, and may be removed later.
+/// Gives `block` the reference for dumps, or renews that reference. The block needs it even if files still
+/// use a part of the block, because these files may be removed later.
 pub(super) fn retain(records: &Overlay<'_>, block: &BlockRef, at: Timestamp) -> Result<(), ViewError> {
     match read(records, &keys::retained_at(block.id))? {
         Some(RetainedAt(earlier)) => records.delete(&keys::retained(earlier, block.id))?,
@@ -152,7 +152,7 @@ pub fn retains_blocks(view: &dyn View) -> Result<bool, ViewError> {
     Ok(!oldest(view, Timestamp(i64::MAX), 1)?.is_empty())
 }
 
-/// The step that frees retained blocks; none unless some retained block is needed by no dump at `now`.
+/// The step that frees retained blocks; none if the dumps still need all of them at `now`.
 ///
 /// # Errors
 /// When the view cannot be read.

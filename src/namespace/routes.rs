@@ -7,8 +7,8 @@
 //!                              2 -> Group(1)          the new tag of group 1; 3 and 4 are new groups
 //! ```
 //!
-//! `ops/publish` turns groups into tags; `query` and `inspect` turn tags into groups. Holds: no tag leaves
-//! this folder; a split does not affect blocks that are published after it.
+//! `ops/publish` turns groups into tags; `query` and `inspect` turn tags into groups. Holds: code outside
+//! this folder never sees a tag; a split does not affect blocks that are published after it.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -24,9 +24,9 @@ use crate::types::{BlockId, BlockRef, Extent, ExtentSource, GroupId};
 /// Where the blocks with one tag are.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Route {
-    /// Divided between these higher tags. The first one leads to the group that was split.
+    /// The blocks are divided between these higher tags. The first tag leads to the group that was split.
     Parts(Vec<GroupId>),
-    /// In this group.
+    /// The blocks are in this group.
     Group(GroupId),
 }
 

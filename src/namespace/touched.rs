@@ -2,8 +2,8 @@
 //!
 //! Before the leader proposes an update, it recalls from other clients the records that the update touches
 //! (`meta::recalls`). The client that sends the update answers nothing from these records until the reply has
-//! arrived (`client::records`). Holds: if an update changes records of an inode, this names the inode or one
-//! of its names, unless the update itself makes the inode.
+//! arrived (`client::records`). Holds: if an update changes records of an inode, [`Touched`] lists the inode
+//! or one of its names, unless the update itself makes the inode.
 
 use super::lookup::hash_rule;
 use super::txn::Stop;

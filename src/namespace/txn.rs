@@ -48,8 +48,8 @@ struct Held {
     now: Option<Bytes>,
 }
 
-/// The records that a run has read or written, on top of the view. The overlay is itself a view: of the state
-/// that the run has reached.
+/// The records that a run has read or written, on top of the view. The overlay is itself a view, and shows
+/// the state that the run has reached.
 pub(super) struct Overlay<'v> {
     view: &'v dyn View,
     // In a RefCell, because reads fill this cache. A scan borrows it, so the callback of a scan must not use
@@ -133,8 +133,8 @@ impl Overlay<'_> {
         self.set(key, Some(value))
     }
 
-    /// Like `put`, but does not read the old value: for keys that the view cannot hold, because ids are never
-    /// reused.
+    /// Like `put`, but does not read the old value. Use it for a key with a new id: ids are never reused, so
+    /// the view cannot hold that key.
     pub(super) fn put_fresh(&self, key: &[u8], record: &impl Record) {
         self.put_bytes_fresh(key, record.encode());
     }
@@ -242,8 +242,8 @@ impl<'v> Txn<'v> {
             .chain(records)
             .filter(|(_, old, new)| old != new)
             .map(|(key, old, new)| Change { key, old, new });
-        // Allocated once: the set is kept until the view has stored it, and a vector that grew may take twice
-        // the memory.
+        // Allocate the vector only once: the change set is kept until the view has stored it, and a vector
+        // that grew step by step may take twice the memory.
         let mut changes = Vec::with_capacity(room);
         changes.extend(changed);
         changes.shrink_to_fit();

@@ -14,7 +14,8 @@ pub(crate) fn note(txn: &mut Txn<'_>, caller: &Caller<'_>, reads: &[Accessed]) -
     if reads.len() > Update::ACCESSED_MAX {
         return Err(FsError::Invalid.into());
     }
-    // The last change may have the time of this command, and the read came after that change.
+    // Allow one nanosecond more than the command's time: the inode's last change may have exactly that time,
+    // and the access time must be later than that change.
     let latest = Timestamp(caller.at.0.saturating_add(1));
     for Accessed { inode, before, at } in reads {
         let at = latest.min(*at);

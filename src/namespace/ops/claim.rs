@@ -65,7 +65,7 @@ pub(crate) fn make(
     Ok(reply)
 }
 
-/// Ends those of `claims` that have not ended yet.
+/// Ends each claim in `claims` that has not ended yet.
 pub(crate) fn end(txn: &mut Txn<'_>, claims: &[Claim]) -> Step<UpdateReply> {
     for Claim { session, number, inode } in claims {
         if txn.any_inode(*inode)?.is_some_and(|inode| inode.claim == Some((*session, *number))) {

@@ -10,7 +10,8 @@ use crate::types::{
     UpdateReply, Version,
 };
 
-/// Founds the cluster. EEXIST if it is founded already, so that the next leader may try again.
+/// Founds the cluster. Fails with EEXIST if the cluster is founded already, so a repeat by the next leader is
+/// harmless.
 pub(crate) fn found(
     txn: &mut Txn<'_>,
     at: Timestamp,

@@ -14,7 +14,7 @@ use crate::types::{
     SessionId, Update, UpdateReply, codec,
 };
 
-/// A directory with more names is not taken: its owner would have to fetch all of them.
+/// The maximum number of names in a directory that is taken, because the owner has to fetch all of them.
 const NAMES_MAX: u64 = 32_768;
 
 /// Carries out an ordinary update.

@@ -14,7 +14,8 @@ pub(crate) fn label(view: &dyn View) -> Result<String, ViewError> {
 
 /// Sets the label, which only root may do. An empty label removes it.
 pub(crate) fn set(txn: &mut Txn<'_>, caller: &Caller<'_>, set: &SetLabel) -> Step<UpdateReply> {
-    // Below this level no leader proposes the command, because a program that does not know it would stop.
+    // Below the level of `SetLabel`, no leader proposes this command, because an older program would stop on
+    // it.
     if level::level(&txn.records)?.0 < Update::SetLabel(set.clone()).level() {
         return Err(FsError::Unsupported.into());
     }

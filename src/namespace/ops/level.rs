@@ -55,7 +55,8 @@ pub(crate) fn raise(txn: &mut Txn<'_>, at: Timestamp, to: Level) -> Step<UpdateR
     if from < to {
         txn.records.put_bytes(keys::LEVEL, encode(to, at))?;
     }
-    // Dumps are not recorded below this level, so record the upgrade as if it were a dump.
+    // Below this level the cluster does not record dumps, so a recent dump may be unknown. Record the upgrade
+    // as if it were a dump.
     if from < Level::POLICIES && to >= Level::POLICIES {
         retained::note_dump(txn, at)?;
     }

@@ -11,7 +11,8 @@ pub(crate) fn lock(txn: &mut Txn<'_>, caller: &Caller<'_>, lock: &Lock) -> Step<
     let wanted = locks::wanted(caller.session, lock)?;
     let locker = wanted.locker();
     let mut table = Table::load(&txn.records, lock.inode)?;
-    // Leave room for two more records: a lock inside another one splits that one in three.
+    // Leave room for two more records: a new lock in the middle of an old lock splits the range into three
+    // locks.
     if table.len() + 2 > LOCKS_MAX || !table.has_room(&txn.records, caller.session)? {
         return Err(FsError::TooManyLocks.into());
     }

@@ -156,7 +156,8 @@ mod tests {
     }
 
     /// The kernel has checked a vouched caller, so the namespace does not check again. Older programs do not
-    /// know the mark, and all servers must reach the same state, so it counts from format level 3 on.
+    /// know the mark of a vouched caller, and all servers must reach the same state, so the mark counts only
+    /// from format level 3 on.
     #[test]
     fn from_level_3_on_a_vouched_caller_may_make_what_the_kernel_says() {
         let mut bench = Bench::new();

@@ -1,6 +1,6 @@
-//! The cluster map: servers and groups. Every change that matters to clients raises the epoch by one. Space
-//! is in the map too, but changes all the time and does not raise the epoch: clients choose groups by the
-//! space in the map that they hold, which may be older.
+//! The cluster map: servers and groups. Every change that matters to clients raises the epoch by one. The
+//! space of servers is in the map too, but it changes all the time and does not raise the epoch. So clients
+//! choose groups by figures that may be out of date.
 
 use std::ops::ControlFlow;
 
@@ -173,7 +173,7 @@ pub(crate) fn put_groups(txn: &mut Txn<'_>, groups: &[Group]) -> Step<UpdateRepl
         if !(1..=Group::MEMBERS_MAX).contains(&group.members.len()) {
             return Err(FsError::Invalid.into());
         }
-        // A split has taken this id as a tag, after the leader chose it for a new group.
+        // Refuse the id if a split has taken it as a tag since the leader chose it for a new group.
         if txn.records.get(&keys::route(group.group))?.is_some()
             && txn.records.get(&keys::group(group.group))?.is_none()
         {

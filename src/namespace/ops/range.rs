@@ -20,7 +20,8 @@ pub(crate) fn range(txn: &mut Txn<'_>, caller: &Caller<'_>, range: &RangeChange)
     require_file(&inode)?;
     let end = offset.checked_add(len).filter(|end| *end <= SIZE_MAX).ok_or(FsError::TooBig)?;
     match mode {
-        // As in Linux, no range at the end of the file can be collapsed (truncate does that) or inserted.
+        // As in Linux, a collapse must end before the end of the file (otherwise it is a truncate), and an
+        // insert must begin before the end.
         FallocateMode::Collapse if end >= inode.size => return Err(FsError::Invalid.into()),
         FallocateMode::Insert if offset >= inode.size => return Err(FsError::Invalid.into()),
         _ => {}

@@ -1,7 +1,7 @@
 //! Move a dentry.
 //!
-//! The checks come in the order of Linux (`do_renameat2`, then `vfs_rename`), because programs see it in
-//! errno.
+//! The checks come in the order of Linux (`do_renameat2`, then `vfs_rename`), because the order decides which
+//! errno a program gets.
 
 use super::super::access;
 use super::super::command::Caller;

@@ -6,8 +6,8 @@
 //! ```
 //!
 //! Holds: a step takes effect only once, so the sender may repeat steps, even after a crash; parts are taken
-//! in order and summed; the restore ends only if the sum is that of the dump; no id is given out that the
-//! dumped cluster gave out, before or after the dump.
+//! in order and summed; the restore ends only if the sum is that of the dump; the restored cluster reuses no
+//! id that the dumped cluster gave out, whether before or after the dump.
 //! Not here: what becomes of each record (`namespace/restore.rs`).
 
 use super::super::records::{Healthy, Restoring, Superblock, read};
@@ -103,7 +103,7 @@ fn part(
         fates.push(fate);
     }
     restoring.next = number.saturating_add(1);
-    // A copy, because the key shares the memory of the whole part.
+    // Copy the key, because a slice would keep the whole part in memory.
     restoring.last_key = bytes::Bytes::copy_from_slice(&restoring.last_key);
     for ((key, value), fate) in records.into_iter().zip(fates) {
         match fate {
@@ -115,7 +115,7 @@ fn part(
                 txn.records.put(&key, &DataNode { state, since, ..node })?;
             }
             Fate::Lineage(lineage) => txn.records.put(&key, &lineage)?,
-            // A copy, because the value shares the memory of the whole part.
+            // Copy the value, because a slice would keep the whole part in memory.
             Fate::Kept => txn.records.put_bytes(&key, bytes::Bytes::copy_from_slice(&value))?,
         }
     }

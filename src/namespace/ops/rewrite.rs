@@ -21,7 +21,7 @@ use crate::types::{
     RewriteStep, SwapPiece, Timestamp, UpdateReply,
 };
 
-/// Counts the clones from or into some files. Files share counters, so that the table stays small.
+/// Counts the clones from or into a file. Several files share one counter, so that the table stays small.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CloneCount(pub(crate) u64);
 
@@ -146,7 +146,7 @@ pub(crate) fn clone_count(view: &dyn View, file: InodeId) -> Result<u64, ViewErr
     Ok(read::<CloneCount>(view, &keys::clone_count(file))?.unwrap_or_default().0)
 }
 
-/// Voids the swaps that were planned for these files, which share blocks from now on.
+/// Voids the swaps that were planned for these files, because the files share blocks from now on.
 pub(super) fn note_clone(txn: &Txn<'_>, files: [InodeId; 2]) -> Result<(), ViewError> {
     if level::is_reached(txn, Level::POLICIES)? {
         for file in files {

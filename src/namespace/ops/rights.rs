@@ -1,6 +1,6 @@
 //! Revoked keys, the signing keys of tokens, and the key that opened a session.
 //!
-//! Holds: a revocation is never taken back, and survives dump and restore. Signing keys do not.
+//! Holds: a revocation is never taken back, and survives dump and restore. Signing keys are not restored.
 
 use std::ops::ControlFlow;
 

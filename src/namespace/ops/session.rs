@@ -31,8 +31,8 @@ const PRUNE_BATCH: u64 = 16;
 const PRUNE_SINGLY_MAX: u64 = 4 * PRUNE_BATCH;
 /// Maximum number of replies that a session can have: the unanswered ones, and those that are not pruned yet.
 pub(crate) const KEPT_MAX: u64 = REPLIES_MAX + PRUNE_BATCH;
-/// Shortest ttl, in milliseconds. Keep-alives at a quarter of this interval are no burden, even from
-/// thousands of sessions.
+/// Shortest ttl, in milliseconds. Four keep-alives in this time are no burden, even from each of thousands of
+/// sessions.
 const TTL_MS_MIN: u32 = 1_000;
 /// Longest ttl, in milliseconds: the handles of a dead client can keep orphans alive for this long.
 const TTL_MS_MAX: u32 = 600_000;
@@ -65,8 +65,8 @@ pub(crate) fn end(txn: &mut Txn<'_>, session: SessionId) -> Step<UpdateReply> {
     Ok(UpdateReply::Done)
 }
 
-/// Checks a request before it is done: returns the remembered reply, none if the request is new, or why it is
-/// refused.
+/// Checks a request before it runs. Returns the remembered reply, or none if the request is new. An error
+/// says why the request is refused.
 pub(crate) fn admit(
     txn: &mut Txn<'_>,
     session: SessionId,
@@ -99,8 +99,8 @@ pub(crate) fn admit(
 
 /// The lowest request id that the session has not announced as answered, for a `request` that has no reply.
 ///
-/// A comparison of `request` with the result is exact, but the result may be higher than the stored state
-/// shows.
+/// Whether `request` is below the result is the same on every voter. The result itself is not: it may be
+/// higher than the stored state shows.
 fn announced(
     txn: &mut Txn<'_>,
     session: SessionId,

@@ -12,7 +12,8 @@ pub(crate) fn unlink(txn: &mut Txn<'_>, caller: &Caller<'_>, unlink: &Unlink) ->
     Ok(UpdateReply::Removed(Some(remove(txn, caller, unlink)?)))
 }
 
-/// Removes names until one cannot be removed. The client learns the reason by sending that name alone.
+/// Removes names in order, and stops at the first name that cannot be removed. The client learns the reason
+/// by sending that name alone.
 pub(crate) fn many(txn: &mut Txn<'_>, caller: &Caller<'_>, unlinks: &[Unlink]) -> Step<UpdateReply> {
     if unlinks.len() > Update::UNLINKS_MAX {
         return Err(FsError::Invalid.into());

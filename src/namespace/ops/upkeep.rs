@@ -62,8 +62,8 @@ fn split(txn: &mut Txn<'_>, group: GroupId, part_count: u8) -> Step<()> {
     let highest = groups.iter().map(|group| group.group).rfind(|id| ids.contains(id)).unwrap_or(group).0;
     let last =
         highest.checked_add(part_count.into()).filter(|last| *last <= ids.end().0).ok_or(FsError::NoSpace)?;
-    // The lowest new id becomes the new tag of the split group, and the other ids become groups. So no tag
-    // takes the id after the highest group.
+    // The lowest new id becomes the new tag of the split group, and the other ids become groups. So the
+    // highest id in use is always a group's, and the ids after it are free for new groups.
     let parts: Vec<GroupId> = (highest + 1..=last).map(GroupId).collect();
     let tag = Routes::new(&txn.records).newest_tag(group)?;
     txn.records.put(&keys::route(parts[0]), &Route::Group(group))?;

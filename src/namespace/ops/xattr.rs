@@ -24,7 +24,7 @@ use crate::types::{
 /// list of names fits into the 64 KiB that `listxattr(2)` can return.
 pub(crate) const XATTR_COUNT_MAX: u16 = 255;
 
-/// The attribute with the capabilities that a program has whichever user runs it (`setcap(8)`).
+/// The attribute that gives a program capabilities, no matter which user runs the program (`setcap(8)`).
 const CAPABILITY: &[u8] = b"security.capability";
 
 /// The first byte of each stored value.

@@ -19,8 +19,8 @@ use crate::types::{BlockId, ExtentSource, InodeId, Timestamp};
 
 /// Extents that are counted in one call.
 const PAGE: usize = 256;
-/// Maximum number of extents of a window: twice as many as writes of 4 KiB can make. A window with more is
-/// judged in parts.
+/// Maximum number of extents of a window: twice as many as writes of 4 KiB can make. A window with more
+/// extents is judged in parts.
 const WINDOW_EXTENTS_MAX: usize = 2048;
 
 /// The file's use of a block that has several references.
@@ -28,7 +28,7 @@ const WINDOW_EXTENTS_MAX: usize = 2048;
 struct Uses {
     refs: u64,
     live: u64,
-    /// Start and end of each extent in the block, until all references are found.
+    /// Start and end of each extent in the block. They are kept only until all references are found.
     ranges: Vec<(u32, u32)>,
     /// All references come from this file, and no two of them name the same bytes.
     is_private: bool,
@@ -37,11 +37,11 @@ struct Uses {
 /// The result of the first look at an inode.
 #[derive(Debug)]
 pub enum Looked {
-    /// It has nothing that could be rewritten.
+    /// The inode has nothing that could be rewritten.
     Nothing,
-    /// Its policy is unknown until a directory adopts it.
+    /// The file's policy is unknown until a directory adopts the file.
     Unadopted,
-    /// Its extents are worth a scan.
+    /// The file's extents are worth a scan.
     File(FileScan),
 }
 
@@ -89,7 +89,7 @@ impl FileScan {
         }))
     }
 
-    /// When the file needs another scan, although it has not changed.
+    /// When the file needs another scan even if it does not change.
     #[must_use]
     pub fn cold_at(&self) -> Option<Timestamp> {
         self.target.cold_at

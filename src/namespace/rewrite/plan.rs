@@ -6,7 +6,7 @@ use super::super::{View, ViewError, retained};
 use super::rules::Reason;
 use crate::types::{BlockId, BlockRef, Extent, InodeId, RewriteStep, StorageClass, SwapPiece};
 
-/// A range of a file in a new block. Ranges of clones overlap there.
+/// A range of a file in a new block. The parts of files that are clones of each other overlap in the block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Part {
     /// The file.
@@ -34,8 +34,8 @@ pub struct Rewrite {
 }
 
 impl Rewrite {
-    /// The plan with the present groups of its old blocks; none if a clone has made the plan useless. Call
-    /// this once, right before the copy.
+    /// Updates the plan with the groups that hold its old blocks now; none if a clone has made the plan
+    /// useless. Call this once, right before the copy.
     ///
     /// # Errors
     /// When the view cannot be read.

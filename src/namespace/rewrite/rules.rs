@@ -9,8 +9,8 @@ use crate::types::{BlockRef, Erasure, Extent, ExtentSource, Layout, Policy, Stor
 
 /// Folding must save at least this many extents.
 const SAVED_MIN: u64 = 8;
-/// Maximum number of bytes that folding copies for each saved extent. Longer extents are read nearly as fast
-/// as blocks.
+/// Maximum number of bytes that folding copies for each extent that it saves. Longer extents need no folding,
+/// because they are read nearly as fast as whole blocks.
 const COPIED_PER_SAVED_MAX: u64 = 128 << 10;
 /// A window with at least this many inline bytes moves them into a block, even if holes lie between them.
 const INLINE_MIN: u64 = 64 << 10;
@@ -20,11 +20,11 @@ const CODED_LEN_MIN: u64 = 64 << 10;
 /// Why bytes are rewritten; the most urgent reason first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reason {
-    /// Their block has another class than the policy asks for.
+    /// Their block's class differs from the class in the policy.
     Class,
     /// More than a quarter of their block is dead. So blocks take at most 4/3 of the bytes in use.
     Dead,
-    /// Their block has another length than the policy asks for.
+    /// Their block's length differs from the length in the policy.
     Length,
     /// They lie in many small extents.
     Fragments,
@@ -35,8 +35,8 @@ pub enum Reason {
 pub(super) struct Target {
     /// The class of rewritten blocks.
     pub(super) class: StorageClass,
-    /// Blocks of this class are accepted too, so that a write to a cold file does not decode the rest of the
-    /// file.
+    /// Blocks of this class are accepted too. A write makes a cold file warm again, and that must not convert
+    /// its coded blocks back to replicas.
     also: StorageClass,
     pub(super) block_len: u32,
     /// An operator has chosen the length of blocks.

@@ -25,7 +25,7 @@ pub struct Changed {
     pub has_policies: bool,
     /// Files whose extents, directory or mtime have changed.
     pub files: BTreeSet<InodeId>,
-    /// Files that have lost their directory, or whose names have changed while they had none.
+    /// Files that have lost their `parent` directory, or whose names have changed while they had no `parent`.
     pub relinked: BTreeSet<InodeId>,
     /// The old and the new parent of directories that have moved.
     pub moves: BTreeSet<(InodeId, InodeId)>,
@@ -90,7 +90,7 @@ pub fn have_same_policy(view: &dyn View, from: InodeId, to: InodeId) -> Result<b
     Ok(policies.of_dir(from)?.zip(policies.of_dir(to)?).is_some_and(|(from, to)| from == to))
 }
 
-/// True for a file with a name that may have blocks, or many inline bytes.
+/// True for a file that has a name and may have blocks or many inline bytes.
 pub(super) fn has_data(inode: &Inode) -> bool {
     let inline_max = if inode.home.is_some() { 0 } else { INLINE_LEN_MAX as u64 };
     inode.kind == FileKind::File && inode.nlink > 0 && inode.used > inline_max
@@ -111,8 +111,9 @@ pub fn files_after(view: &dyn View, after: InodeId) -> Result<(Vec<InodeId>, Opt
     Ok((files, (count == PAGE).then_some(last)))
 }
 
-/// Looks in one page of dentries for files that follow no directory, or a less safe one. Returns the step
-/// that adopts these files, and the dentry after which the next page begins.
+/// Looks in one page of dentries for files that follow no directory, or a directory with a less safe policy
+/// than the dentry's. Returns the step that adopts these files, and the dentry after which the next page
+/// begins.
 ///
 /// # Errors
 /// When the view cannot be read.

@@ -1,8 +1,8 @@
 //! Blocks that clones share, or into which several small files were packed.
 //!
 //! No record leads from a block to its files, so a crawl of all files gathers the references. Holds: bytes
-//! that files share are copied once, and stay shared. Files that share no bytes get no common coded block,
-//! because whoever may read a part of such a block may read all of it.
+//! that files share are copied once, and stay shared. Files that share no bytes are never put into the same
+//! coded block, because a client that may read a part of a coded block may read all of it.
 
 use std::collections::BTreeMap;
 
@@ -41,7 +41,8 @@ impl SharedBlocks {
         Self { open: BTreeMap::new(), room, from, rest: None }
     }
 
-    /// Notes a reference. With the last reference to a block, returns the blocks that should replace it.
+    /// Notes a reference. If it is the last missing reference to a block, returns the rewrites that should
+    /// replace the block.
     pub fn add(&mut self, found: SharedUse) -> Vec<Rewrite> {
         self.gather(found).and_then(replacements).unwrap_or_default()
     }
