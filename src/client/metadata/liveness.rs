@@ -22,8 +22,8 @@ use super::servers::{MetaServer, MetaServers};
 /// times the delay of a busy disk.
 const LATE: Duration = Duration::from_millis(300);
 
-/// The answer of `call` to `asked`, or an error if `asked` gives no sign of life. `suspected` is called when
-/// a server is newly found to be silent.
+/// Awaits `call`, a request to the server `asked`. Fails early if that server gives no sign of life.
+/// `suspected` is called when a server is newly found to be silent.
 ///
 /// # Errors
 /// As `call`, and [`RpcError::TimedOut`], after which the call may have taken effect.

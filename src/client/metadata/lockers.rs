@@ -52,12 +52,13 @@ impl Ranges {
 struct Locker {
     /// Locks that were reported to the owner.
     held: Ranges,
-    /// The part of `held` that was reported since the last turn began.
+    /// The part of `held` that was reported since `turn` was last locked.
     told_since: Ranges,
     /// Requests that have not ended, by number. While a caller waits for the answer, the value is the
     /// requested range.
     requests: BTreeMap<u64, Option<LockRange>>,
-    /// Held while a lock of this owner is given back: a lock requested meanwhile would be released with it.
+    /// This mutex is held while a lock of this owner is given back. New requests wait for it, because a lock
+    /// that was granted meanwhile would be released too.
     turn: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -156,9 +157,9 @@ impl Asked {
         self.locker(|locker| locker.requests.insert(self.number, None));
     }
 
-    /// For a lock that was granted after its caller had left: the ranges to release, which are those that the
-    /// owner does not hold by another request. `None` while the owner requests some of these bytes again,
-    /// because the lock on them will belong to the new request. The caller must hold the [`Asked::turn`].
+    /// The ranges to release of a lock that was granted after its caller had left: those that the owner does
+    /// not hold by another request. `None` while the owner requests some of these bytes again, because the
+    /// lock on them will belong to the new request. The caller must hold the [`Asked::turn`].
     pub(in crate::client) fn stray(&self) -> Option<Vec<LockRange>> {
         self.locker(|locker| {
             let is_asked_for = locker.requests.values().flatten().any(|range| range.overlaps(self.range));
@@ -166,8 +167,8 @@ impl Asked {
         })
     }
 
-    /// The lock was given up. Locks granted since the last turn began stay known: the cluster may have
-    /// granted them after the unlock.
+    /// Notes that the range was unlocked. Locks that were granted since the last [`Asked::turn`] began still
+    /// count as held: the cluster may have granted them after the unlock.
     pub(in crate::client) fn given_up(&self) {
         self.locker(|locker| {
             locker.held.remove(self.range);

@@ -35,7 +35,7 @@ use super::servers::{LogEnd, Majority, MetaServer, MetaServers};
 const PAUSE: u32 = 4;
 const PAUSE_MAX: u32 = 64;
 
-/// A query, before it is decided how to ask it.
+/// A query, before the client has decided how to send it.
 pub(in crate::client) struct Question<'c> {
     pub(in crate::client) cred: &'c Cred,
     pub(in crate::client) query: Query,
@@ -119,7 +119,7 @@ impl Beside {
             let names = majority.witnesses.iter().map(|(node, _)| *node).collect();
             (majority, Reading::Beside(names))
         };
-        // A request that is too long gets a proper refusal from the exact query.
+        // If the request is too long to encode, give up here: the exact query that follows reports the error.
         let Ok(meta) = codec::encode(&question.request(reading)) else {
             return Tried::default();
         };
@@ -174,7 +174,7 @@ impl Beside {
         if self.skipped.load(Ordering::Relaxed) == 0 {
             return false;
         }
-        // If two queries race for the last count, only one skips the majority read.
+        // If two queries race to lower the count from 1 to 0, only the winner skips the majority read.
         self.skipped.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok()
     }
 

@@ -80,7 +80,8 @@ enum Step {
 /// `strangers` counts the latest attempts in a row that reached a server of another cluster or another
 /// service. `jitter` is a random number from 0 to 1023.
 fn next(error: &RpcError, attempts: u32, strangers: u32, server_count: u32, jitter: u32) -> Step {
-    // A stranger at one address is no reason to give up: the other addresses may still be right.
+    // A server of another cluster or service at one address is no reason to give up: the other addresses may
+    // still be right.
     let may_be_known_elsewhere = error.is_by_stranger() && strangers < server_count;
     if error.retry() == RetryClass::Never && !may_be_known_elsewhere {
         return Step::GiveUp;
@@ -174,8 +175,8 @@ pub(in crate::client) async fn exchange(
                     if attempts < server_count {
                         unless_silent(servers, &server, &suspected, call).await
                     } else {
-                        // Under overload even a sign of life takes long: later attempts may use their whole
-                        // timeout.
+                        // Later rounds do not probe the server, because under overload even a sign of life
+                        // takes long. These attempts may use their whole timeout.
                         call.await
                     }
                 };
@@ -216,8 +217,8 @@ pub(in crate::client) async fn exchange(
         };
         if runtime::now() + pause >= deadline {
             servers.tried_in_vain(began.elapsed());
-            // If one server refused the key and the last one is down, report the refusal: it is the more
-            // useful error.
+            // If one server refused the key and the server of the last attempt is down, report the refusal:
+            // it is the more useful error.
             let is_down = matches!(error, RpcError::Unreachable { .. });
             return Err(failure(bad_key.filter(|_| is_down).unwrap_or(error)));
         }

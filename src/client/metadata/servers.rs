@@ -21,10 +21,10 @@ use crate::wire::{Class, Hello, Role, RpcError};
 use super::super::options::{ClientOptions, Spread};
 use super::super::tokens::Tokens;
 
-/// Maximum number of requests for the end of its log that are in flight to one server.
+/// Maximum number of requests in flight that ask one server for the end of its log.
 const ACCEPTED_ROUNDS_MAX: usize = 2;
 /// Longest wait for the end of a log, which the server has in memory. A live server answers within this time
-/// even when it is busy, and a reader hardly notices this wait for a silent server.
+/// even when it is busy. If the server is silent, a reader hardly notices the delay.
 const ACCEPTED_PATIENCE: Duration = Duration::from_millis(200);
 
 /// The connections to one server that all tasks of one runtime share. The thread that waits for an answer
@@ -66,7 +66,7 @@ pub(super) struct LogEnd {
     pub(super) leader: Option<NodeId>,
 }
 
-/// Timeout of a call while all servers are away: enough for one attempt at a server that has just come back.
+/// Timeout of a call while no server answers: enough for one attempt at a server that has just come back.
 const PATIENCE_IN_VAIN: Duration = Duration::from_secs(1);
 
 /// How long after an update a client sends its queries to the leader: a few round trips, after which the
@@ -262,7 +262,7 @@ pub(in crate::client) struct MetaServers {
     updated: AtomicU64,
     /// The longest time that a call may take.
     call_timeout: Duration,
-    /// True after a call has found no server for most of `call_timeout`.
+    /// True after a call has spent most of `call_timeout` without reaching a server.
     in_vain: AtomicBool,
     began: Instant,
 }
@@ -309,9 +309,9 @@ impl MetaServers {
         }
     }
 
-    /// The timeout of a call that begins now. After one call has found no server for most of its time, later
-    /// calls wait only briefly, until a server answers again. Otherwise a program that makes its calls one
-    /// after the other would wait the full timeout for each.
+    /// The timeout of a call that begins now. Once a call has spent most of its timeout without reaching a
+    /// server, later calls wait only briefly, until a server answers again. Otherwise a program that makes
+    /// its calls one after the other would wait the full timeout for each.
     pub(in crate::client) fn patience(&self) -> Duration {
         if !self.in_vain.load(Ordering::Relaxed) {
             return self.call_timeout;
@@ -430,13 +430,13 @@ impl MetaServers {
         (witnesses.len() == others).then_some(Majority { asked, witnesses })
     }
 
-    /// With `Spread::Pin`, moves the client on from the server at which a call began, unless another call has
-    /// already done so.
+    /// With `Spread::Pin`, switches the client from the server at `start` to the next server, unless another
+    /// call has already done so.
     pub(super) fn leave(&self, start: usize) {
         if self.spread == Spread::Pin {
             self.note_leader(None);
             let next = start.wrapping_add(1);
-            // If the exchange fails, another call has already moved the client.
+            // If `compare_exchange` fails, another call has already switched the client.
             let _ = self.turn.compare_exchange(start, next, Ordering::Relaxed, Ordering::Relaxed);
         }
     }

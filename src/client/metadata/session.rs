@@ -25,7 +25,7 @@ use super::lockers::Lockers;
 /// Maximum number of updates in flight, including dropped ones that are being settled.
 pub(super) const IN_FLIGHT_MAX: usize = 1024;
 /// Maximum number of ids from the lowest unanswered one to the newest. The namespace remembers 4096 replies
-/// of a session; the rest is room for requests on their way.
+/// of a session; the difference leaves room for requests in flight.
 const WINDOW_MAX: u64 = 4096 - IN_FLIGHT_MAX as u64;
 
 /// Which requests were answered.
@@ -54,7 +54,7 @@ impl Window {
         id
     }
 
-    /// True if the lowest unanswered id moved.
+    /// Marks `id` as answered. Returns true if the lowest unanswered id moved.
     fn finish(&mut self, id: u64) -> bool {
         let slot = id.checked_sub(self.base).and_then(|i| usize::try_from(i).ok());
         if let Some(answered) = slot.and_then(|i| self.answered.get_mut(i)) {
@@ -69,9 +69,9 @@ impl Window {
     }
 }
 
-/// How many of the latest denied inodes a session remembers: 1 MiB. An open follows its lookup within
-/// moments. An inode that was denied earlier is either gone by then, or is opened through an old descriptor
-/// (`O_PATH`).
+/// How many denied inodes ([`Denied`]) a session remembers: the latest ones, in 1 MiB. That is enough,
+/// because an open follows its lookup within moments. An inode that was denied earlier is either gone by
+/// then, or is opened through an old descriptor (`O_PATH`).
 const DENIED_MAX: usize = 1 << 15;
 
 /// Inodes for which the session has told the cluster "I do not hold it". That answer is final.
@@ -101,7 +101,7 @@ struct Handles {
     denied: Denied,
     /// Number of handles by inode.
     held: HashMap<InodeId, u32>,
-    /// Creates on their way. The session holds the new inode from the start, but learns its number only from
+    /// Creates in flight. The session holds the new inode from the start, but learns the inode's id only from
     /// the answer.
     making: BTreeSet<u64>,
     next_making: u64,
@@ -122,17 +122,17 @@ pub(in crate::client) struct Session {
     handles: Mutex<Handles>,
     lockers: Lockers,
     gone: AtomicBool,
-    /// When the client sent the last request whose answer said that the session lives.
+    /// The send time of the latest request whose answer confirmed that the session is alive.
     confirmed: Mutex<Option<Instant>>,
     /// True if the client had an older session.
     renewed: bool,
     /// Older sessions in which files were still open when this session began. The handles of these files keep
-    /// them alive.
+    /// those sessions in memory.
     before: Vec<Weak<Session>>,
 }
 
 impl Session {
-    /// A session as the cluster granted it, to a client whose previous session was `last`.
+    /// Makes the session that the cluster has granted. `last` is the client's previous session.
     pub(in crate::client) fn new(id: SessionId, ttl: Duration, last: Option<&Arc<Self>>) -> Self {
         let mut before: Vec<_> = last.iter().flat_map(|last| &last.before).cloned().collect();
         before.retain(|session| session.strong_count() > 0);
@@ -195,8 +195,8 @@ impl Session {
         let mut handles = self.handles.lock();
         let count = handles.held.entry(inode).or_insert(0);
         *count += 1;
-        // In a renewed session, an inode that is opened may have become an orphan earlier. The cluster does
-        // not ask this session about such an inode, and may free it.
+        // If the client had an older session, the inode may have become an orphan before this session began.
+        // The cluster does not ask this session about such an inode, and may free it.
         let late = *count == 1 && (self.renewed || handles.denied.inodes.contains(&inode));
         drop(handles);
         Handle { session: self.clone(), inode, late }
@@ -226,8 +226,8 @@ impl Session {
     /// flight may have made this inode. So the answer stays "yes" until the end of all creates that began
     /// before the first question.
     pub(in crate::client) fn may_hold(&self, inode: InodeId) -> bool {
-        // A file that is only read needs no session, so its handle stays in the session that opened it.
-        // Creates in older sessions end soon.
+        // A file that is only read needs no live session, so its handle stays in the session that opened it.
+        // Any create in an older session counts as holding the inode; such creates end soon.
         let held_before = |handles: &Handles| handles.held.contains_key(&inode) || !handles.making.is_empty();
         if self.older().any(|session| held_before(&session.handles.lock())) {
             return true;
@@ -268,8 +268,9 @@ impl Session {
         self.lockers.any_holds(inode)
     }
 
-    /// Waits for room, then returns the next request id and the lowest unanswered id. `in_order`: also waits
-    /// until no update that was given up can take effect any more, not even from a copy that a server kept.
+    /// Waits for room, then returns the next request id and the lowest unanswered id. With `in_order`, also
+    /// waits until all given-up updates are settled. None of them can take effect after that, even if a
+    /// server has kept a copy.
     pub(super) async fn take(&self, in_order: bool) -> (RequestId, RequestId) {
         let permit = self.slots.acquire().await;
         loop {

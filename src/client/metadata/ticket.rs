@@ -30,11 +30,11 @@ enum Outcome {
     Answered,
 }
 
-/// What is sent in place of an update that was given up, under the same request id. The answer proves that
-/// the update either took effect earlier or never will.
+/// The update that is sent in place of a given-up update, under the same request id. The answer proves that
+/// the given-up update either took effect earlier or never will.
 fn instead_of(given_up: Update) -> Update {
     match given_up {
-        // These are still sent in full: a lock that stayed would block other owners.
+        // These updates are sent unchanged, because a lock that is not released would block other owners.
         Update::Unlock(_) | Update::CancelLock(_) | Update::CloseSession => given_up,
         // The root always exists; an empty change leaves even its times alone, and every caller may make it.
         _ => Update::SetAttrs(SetAttrs { inode: ROOT_INODE, set: SetAttr::default(), by_handle: false }),
@@ -71,7 +71,7 @@ impl Ticket {
         update: Update,
         settle: &mpsc::UnboundedSender<Self>,
     ) -> Self {
-        // The end of a session ends everything else in it, so this update need not wait.
+        // Closing a session also ends its given-up updates, so `CloseSession` need not wait for them.
         let in_order = !matches!(update, Update::CloseSession);
         let (id, lowest_unanswered) = session.take(in_order).await;
         let request = MetaRequest::Update(UpdateRequest {
@@ -110,11 +110,12 @@ impl Ticket {
         true
     }
 
-    /// What an answer means for the caller of the update.
+    /// Translates the server's answer into the result for the caller of the update.
     pub(in crate::client) fn meaning(&self, result: UpdateResult) -> UpdateResult {
         match (result, self.refusal) {
-            // The attributes of the root are the reply to the update without effect. No update that can be
-            // allowed first and refused later has this reply, so the original update has not taken effect.
+            // The attributes of the root are the reply to the update without effect. An update that a server
+            // may refuse after an earlier attempt was accepted never has this reply. So the original update
+            // has not taken effect.
             (Ok(UpdateReply::Attr(attr)), Some(why)) if attr.inode == ROOT_INODE => Err(why),
             (other, _) => other,
         }
@@ -128,7 +129,7 @@ impl Ticket {
         }
     }
 
-    /// Takes in an answer about the records that the update touched.
+    /// Passes the result of the update, and the records that came with it, to the kept records.
     pub(in crate::client) fn learn(&mut self, result: &UpdateResult, then: Option<RecordsReply>) {
         match (self.updating.take(), result, then) {
             (Some(updating), Ok(_), Some(brought)) => updating.done(brought),
