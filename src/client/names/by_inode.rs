@@ -139,8 +139,9 @@ impl Client {
         self.change_attr(Update::SetAttrs(SetAttrs { inode, set, by_handle })).await
     }
 
-    /// Sets the access times of at most [`Update::ACCESSED_MAX`] inodes. Reads of the library set none.
-    /// This client gives back those of the inodes that it owns; those of other owners are skipped.
+    /// Sets the access times of at most [`Update::ACCESSED_MAX`] inodes. The library's own reads set no
+    /// access times. If this client owns some of the inodes, it releases them first. Inodes that other
+    /// clients own are skipped.
     ///
     /// # Errors
     /// When no server answers, or the cluster works below format level 3.
@@ -149,8 +150,8 @@ impl Client {
         self.core.update(&self.cred, Update::Accessed(reads)).await.map(drop)
     }
 
-    /// Creates a node, and returns true. With `exclusive` false, an existing regular file is returned, with
-    /// false.
+    /// Creates a node, and returns its attributes and true. If `exclusive` is false and the file exists,
+    /// returns the attributes of that file and false.
     ///
     /// # Errors
     /// [`ClientError::Fs`] with the errors of `open(2)`, `mkdir(2)`, `mknod(2)` and `symlink(2)`.
@@ -179,8 +180,8 @@ impl Client {
         Ok(self.make(make).await?.0)
     }
 
-    /// Creates an empty regular file. If it exists, the call fails if `exclusive`, else it returns the
-    /// existing file and false.
+    /// Creates an empty regular file. If the file exists, the call fails with `exclusive`; without
+    /// `exclusive`, it returns the existing file and false.
     ///
     /// # Errors
     /// Those of [`Client::make`].
@@ -427,8 +428,8 @@ impl Client {
     /// the first name that does not exist; it is an error only if that is the first name of all. Also returns
     /// the log index up to which the answer shows every update, if it is known.
     ///
-    /// With `since`, the answer only needs to show the updates up to this index, which costs less. For a
-    /// caller that continues from an earlier answer with that index.
+    /// With `since`, the answer only needs to show the updates up to this index, which costs less. A caller
+    /// that continues from an earlier answer passes the index of that answer.
     ///
     /// # Errors
     /// Those of [`Client::lookup`] for the first name.
@@ -466,8 +467,8 @@ impl Client {
             }
         }
         match ask(Query::GetAttr { inode: start }).await? {
-            // This answer does not say whether the inode has extended attributes, so `bare` is false: when
-            // the kernel asks for one, the question must go to the cluster.
+            // This answer does not say whether the inode has extended attributes, so `bare` is false. When
+            // the kernel asks for an extended attribute, the client must then ask the cluster.
             (QueryReply::Found(found), as_of) => {
                 Ok((vec![Seen { attr: found.attr, bare: false, open: false }], as_of))
             }

@@ -20,8 +20,8 @@ use super::super::{Client, ClientError};
 
 /// Maximum number of symlinks that are followed in one path, as in Linux.
 pub const SYMLINKS_MAX: u32 = 40;
-/// Maximum number of steps left to go while a path is resolved, including those from symlinks. Limits loops
-/// of symlinks with long targets.
+/// Maximum number of pending steps while a path is resolved, including the steps from symlinks. This bounds
+/// loops of symlinks with long targets.
 const STEPS_MAX: usize = 64 << 10;
 
 /// Where a path leads.
@@ -50,7 +50,7 @@ enum Step {
     Up,
 }
 
-/// The steps of a path, and whether its end says that it means a directory.
+/// The steps of a path, and whether the path ends in `/`, `.` or `..` and so must lead to a directory.
 fn steps(path: &[u8]) -> Result<(Vec<Step>, bool), ClientError> {
     let mut steps = Vec::new();
     for part in path.split(|&b| b == b'/') {

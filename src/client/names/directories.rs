@@ -1,8 +1,8 @@
 //! Whole directories: listing them page by page, and removing a tree.
 //!
-//! Holds: a listing contains every entry that existed all the time, whatever is created and removed meanwhile
-//! (cookies ensure that); removing a tree keeps a bounded number of requests in flight, however wide or deep
-//! it is.
+//! Holds: a listing contains every entry that existed from its start to its end, even if other entries are
+//! created and removed meanwhile (cookies ensure that); removing a tree keeps a bounded number of requests in
+//! flight, however wide or deep the tree is.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -22,7 +22,7 @@ const PAGE: u32 = 1024;
 const DIRS_IN_FLIGHT: usize = 16;
 /// Steps in flight in each of these directories. A step removes many names in one update.
 const STEPS_IN_FLIGHT: usize = 4;
-/// Unlinks in flight for one step. The names that the step's update has left are removed one by one.
+/// Unlinks in flight for one step. Names that the step's update did not remove get an unlink each.
 const REMOVALS_IN_FLIGHT: usize = 16;
 
 /// The entries of a directory, fetched page by page.
@@ -253,8 +253,8 @@ impl Client {
         all
     }
 
-    /// Removes the names in one update. The names that this update leaves are sent one by one, so that each
-    /// gets its own error.
+    /// Removes the names in one update. Names that this update does not remove are then sent one by one, so
+    /// that each gets its own error.
     async fn remove_step(&self, mut step: Vec<Unlink>, removal: &Removal<impl Fn()>) -> Outcome {
         let done = match self.unlink_many(&step, &removal.is_one_by_one).await {
             Ok(done) => done.min(step.len()),
@@ -290,7 +290,7 @@ impl Client {
                 is_one_by_one.store(true, Ordering::Relaxed);
                 Ok(0)
             }
-            // The refusal may concern only one of the directories.
+            // The refusal may concern only one of the directories, so let the caller try each name by itself.
             Err(e) if e.fs().is_some() || e.is_about_key() => Ok(0),
             Err(e) => Err(e),
         }

@@ -28,7 +28,7 @@ use super::by_inode::wrong;
 pub struct Lease {
     /// When the question was sent.
     pub asked: Instant,
-    /// Until then no update by another client that changes the answer is acknowledged.
+    /// Until this moment, the cluster acknowledges no update by another client that changes the answer.
     pub until: Instant,
 }
 
@@ -92,9 +92,8 @@ impl Core {
 }
 
 impl Client {
-    /// A page of a directory with attributes, like [`Client::readdir_page`], and what else a mount needs to
-    /// know; true if it is the last page. The answer stays true for up to `span`, unless this client changes
-    /// it.
+    /// A page of a directory, like [`Client::readdir_page`], with a [`Seen`] for each entry; true if it is
+    /// the last page. The answer stays true for up to `span`, unless this client changes it.
     ///
     /// # Errors
     /// Those of [`Client::readdir_page`].

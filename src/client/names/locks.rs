@@ -41,9 +41,9 @@ struct Request {
 
 type Answer = Result<(), ClientError>;
 
-/// Sends an update that releases a lock or a place in the queue, until a server has answered or the session
-/// is gone. If the function gave up during an outage, the lock would stay without an owner until the session
-/// ends.
+/// Sends an update that releases a lock or a place in the queue, and repeats it until a server has answered
+/// or the session is gone. If the function gave up during an outage, the lock would stay without an owner
+/// until the session ends.
 async fn in_the_end(
     core: &Core,
     session: &Arc<Session>,
@@ -237,9 +237,9 @@ impl Client {
             let session = self.core.session(self.core.deadline()).await?;
             let asked = session.lockers().ask(lock.inode, lock.owner, lock.range);
             tokio::select! {
-                // If the lock is granted already, the call succeeds even if a signal has arrived.
+                // Poll the turn first: a lock that is granted at once is taken even if a signal has arrived.
                 biased;
-                // Wait for earlier requests of this owner; the turn itself is not needed.
+                // Wait until no lock of this owner is being given back. The guard itself is not needed.
                 turn = asked.turn() => drop(turn),
                 () = &mut interrupted => return Err(FsError::Interrupted.into()),
             }
@@ -248,7 +248,7 @@ impl Client {
             let mut waiter = Waiter::start(request);
             tokio::select! {
                 biased;
-                // If the other branch is first, the answer is awaited again below.
+                // If the interruption comes first, the answer is awaited again below.
                 answer = waiter.answer() => match answer {
                     // The lock, or the place in the queue, was lost with the session: request it again.
                     Err(ClientError::SessionExpired { .. }) => continue,
@@ -289,7 +289,7 @@ impl Client {
     }
 
     /// Sends an unlock that is completed even if the caller is dropped. The caller may be a process that is
-    /// being killed; otherwise its lock would stay as long as this client lives.
+    /// being killed, and a cancelled unlock would leave its lock in place for as long as this client lives.
     async fn release(&self, session: Arc<Session>, unlock: Unlock) -> Result<(), ClientError> {
         let (core, cred) = (self.core.clone(), self.cred.clone());
         let Unlock { inode, owner, range } = unlock;
