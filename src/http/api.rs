@@ -31,7 +31,7 @@ use crate::wire::status::{
 const IN_FLIGHT_MAX: usize = 32;
 /// How long a request may wait for its turn before the answer is 503 (busy).
 const TURN_TIMEOUT: Duration = Duration::from_secs(2);
-/// Longest time for one answer. Sources use shorter timeouts for requests of their own.
+/// Longest time for one answer. A `StatusSource` uses shorter timeouts for the requests that it sends itself.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest path of the filesystem (`PATH_MAX` of Linux).
 const PATH_LEN_MAX: usize = 4096;
@@ -90,8 +90,8 @@ pub(super) fn router(
         .with_state(app)
 }
 
-/// Wraps each handler: checks lengths, waits for a turn, limits the time, sets common headers, counts
-/// requests.
+/// Wraps each handler: checks lengths, waits until few enough requests are in flight, limits the time, sets
+/// common headers, counts requests.
 async fn bounded(State(app): Shared, request: Request, next: Next) -> Response {
     let path = known_path(request.uri().path());
     let mut response = turn(&app, request, next).await;

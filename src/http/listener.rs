@@ -2,8 +2,8 @@
 //!
 //! Holds: at most [`CONNECTION_COUNT_MAX`] connections, none older than [`CONNECTION_LIFE`]. A client that
 //! opens many connections and sends nothing can delay other HTTP clients for that time at most. A server with
-//! a key also speaks TLS on the same port. When such a server is full, it makes room by closing the oldest
-//! connections of that client.
+//! a key also speaks TLS on the same port. When such a server is full, it closes the oldest connection of the
+//! address that has the most connections.
 
 use std::io;
 use std::net::SocketAddr;
@@ -97,7 +97,7 @@ impl axum::serve::Listener for Bounded {
     }
 }
 
-/// Tells whether the bytes of a connection are hidden from the network.
+/// Tells whether a connection is hidden from the network: it uses TLS, or comes from a loopback address.
 #[derive(Clone)]
 pub(super) struct Privacy(Arc<AtomicBool>);
 
@@ -130,7 +130,7 @@ async fn open(stream: TcpStream, key: Option<Key>, privacy: Privacy) -> io::Resu
 
 /// A connection that fails after [`CONNECTION_LIFE`].
 pub(super) struct Connection {
-    /// The handshake runs in the task of the connection, so that it delays no other.
+    /// The handshake runs in the task of the connection, so that it delays no other connection.
     stream: MaybeDone<BoxFuture<'static, io::Result<Stream>>>,
     privacy: Privacy,
     end: BoxFuture<'static, ()>,
@@ -150,8 +150,8 @@ impl Connection {
         match self.end.poll_unpin(cx) {
             Poll::Pending => Ok(()),
             Poll::Ready(()) => {
-                // A finished future must not be polled again. The new one is ready too, so later reads and
-                // writes fail as well.
+                // A finished future must not be polled again, so replace it. The new future is ready too, so
+                // later reads and writes fail as well.
                 self.end = futures::future::ready(()).boxed();
                 Err(io::Error::new(io::ErrorKind::TimedOut, "the connection was open for too long"))
             }

@@ -1,8 +1,8 @@
 //! Status over HTTP: health, readiness, status of server and cluster, lookup, reports, metrics, two pages.
 //!
-//! `cli` starts one [`HttpServer`] for each metadata or data server, which it reads only through
-//! [`StatusSource`]. All requests are read-only. Holds: the number of connections and requests, and their
-//! length and time, are bounded; no HTTP request can disturb the main service of the server.
+//! `cli` starts one [`HttpServer`] for each metadata or data server. The HTTP server reads that server only
+//! through [`StatusSource`]. All requests are read-only. Holds: the number of connections and requests, and
+//! their length and time, are bounded; no HTTP request can disturb the main service of the server.
 //! Not here: what the figures mean (`wire::status`).
 
 mod answer;

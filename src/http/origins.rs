@@ -1,8 +1,9 @@
 //! Decides which web pages may read the answers of this server.
 //!
-//! The page of one server asks another one when its own dies, so pages of the cluster's servers may read
-//! across origins. Holds: no other page may. A foreign page cannot get around that by letting its own host
-//! name resolve to this server: files are listed only under IP addresses and names that the cluster knows.
+//! A status page asks another server when its own server dies, so pages of the cluster's servers may read
+//! across origins. Holds: no other page may read the answers. A foreign page cannot get around that by
+//! letting its own host name resolve to this server: files are listed only under IP addresses and names that
+//! the cluster knows.
 
 use std::net::IpAddr;
 use std::time::Duration;

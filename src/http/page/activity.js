@@ -1,4 +1,4 @@
-// What /activity says: the clients, and the background work of each server.
+// Shows the answer of /activity: the clients, and the background work of each server.
 
 function showClients({ clients, more, servers }) {
   const uncounted = servers.filter((server) => !server.rates);

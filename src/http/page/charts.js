@@ -1,8 +1,8 @@
 // The charts of /history. A line is broken where no server has kept the history.
 
-// Seconds that a chart covers, and between two of its points.
+// In seconds: the time that a chart covers (`span`), and the time between two of its points (`step`).
 const RANGES = { hour: { span: 3600, step: 10 }, day: { span: 86400, step: 240 } };
-// A young history is stretched over the chart, but to no fewer steps than this.
+// A short history is stretched to fill the chart, but the chart covers at least this many steps.
 const STEPS_MIN = 30;
 const PLOT = { left: 68, top: 12, bottom: 120 };
 
@@ -20,7 +20,8 @@ const CHARTS = [
     series: Object.fromEntries(["query", "update", "read", "write"].map((kind) => [kind, (p) => p.latency[kind]])) },
   { title: "Throughput", format: speed, round: roundBinary,
     series: { read: (p) => p.rates.read_bytes, "written, all replicas": (p) => p.rates.write_bytes } },
-  // Next to a line of the free space, the growth of a young filesystem could not be seen.
+  // The free space is shown as text, not as a line: on its scale, a young filesystem's growth would be
+  // invisible.
   { title: "Space", format: bytes, round: roundBinary, series: { used: (p) => p.used }, aside: (p) => `${bytes(p.free)} free` },
 ];
 

@@ -1,5 +1,5 @@
 "use strict";
-// Elements, and figures as text. What servers say is inserted as text, never as markup.
+// Builds elements, and formats figures as text. Strings from servers are inserted as text, never as markup.
 
 const $ = (id) => document.getElementById(id);
 
@@ -10,8 +10,8 @@ function el(tag, className, ...children) {
   return element;
 }
 
-// Gives `parent` these children, but touches only what differs: a selection, the focus and a click that has
-// begun survive an update. Event handlers are not carried over.
+// Gives `parent` these children, but changes only the nodes that differ. So a selection, the focus and a
+// click in progress survive an update. Event handlers are not carried over.
 function update(parent, ...children) {
   const before = [...parent.childNodes];
   children.forEach((child, i) => {

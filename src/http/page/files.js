@@ -1,7 +1,8 @@
-// What /files and /usage say: directories, the blocks of a file, who uses space, which files lack replicas.
-// Paths are kept as servers write them: `%`, control characters and bytes that are no text are `%NN`.
+// Shows the answers of /files and /usage: directories, the blocks of a file, the use of space, and files that
+// lack replicas. Paths are kept as servers write them: `%`, control characters and bytes that are not text
+// appear as `%NN`.
 
-// In a filesystem with more inodes, a tree is walked only when somebody asks for it.
+// In a filesystem with more inodes than this, a tree is walked only when the user asks for it.
 const WALK_UNASKED_MAX = 50000;
 
 const inUrl = (path) => path.replace(/[^%/]+/gu, encodeURIComponent);

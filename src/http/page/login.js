@@ -20,7 +20,7 @@ function askWithLogin(target) {
   return token ? ask(target, home, REPORT_PATIENCE, { Authorization: `Bearer ${token}` }) : ask(target);
 }
 
-// The elements that help a person past `error`; none if it is not about the login.
+// The elements that help the user to resolve `error`; none if the error is not about the login.
 function loginView(error, again) {
   if (error.code === NEEDS_TLS) {
     const advice = "Your browser trusts the server once it has `authority.crt` from the directory of the keys.";

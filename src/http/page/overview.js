@@ -1,4 +1,4 @@
-// What /cluster says: alerts with advice, totals, servers, missing replicas.
+// Shows the answer of /cluster: alerts with advice, totals, servers, missing replicas.
 
 const answers = (server) => server.state === "up" || server.state === "draining";
 const sumOf = (servers, key) => servers.reduce((sum, server) => sum + (server[key] ?? 0), 0);

@@ -1,17 +1,20 @@
 // Asks the server that sent the page, and other servers of the same cluster while that one does not answer.
 
-// A dead server refuses at once. One that hangs, or whose machine is gone, gets this many milliseconds.
+// Timeout of a status request in milliseconds, for a server that hangs or whose machine is gone. A dead
+// server refuses the connection at once.
 const STATUS_PATIENCE = 4000;
-// Longer than a server works on any request.
+// Timeout of other requests in milliseconds: longer than a server works on any request.
 const REPORT_PATIENCE = 12000;
-// Most other servers that are asked at a time: enough for all metadata servers and some data servers.
+// The maximum number of other servers that are asked at a time: enough for all metadata servers and some data
+// servers.
 const OTHERS_MAX = 10;
 
 const home = { name: document.body.dataset.server, base: "" };
 let current = home;
 // The last status of the cluster.
 let cluster = null;
-// Requests on their way. They end when the page gives up a server, so that no view waits with old figures.
+// Requests in flight. They are aborted when the page switches to another server, so that no view waits for
+// them and shows old figures meanwhile.
 const pending = new Set();
 
 async function ask(target, server = current, patience = REPORT_PATIENCE, headers = {}) {
@@ -47,7 +50,7 @@ async function statusFrom(server) {
   return [server, status];
 }
 
-// Sets `cluster`, and `current` to the server that told it.
+// Sets `cluster` to a new status, and `current` to the server that sent this status.
 async function refreshStatus() {
   try {
     [, cluster] = await statusFrom(current);
