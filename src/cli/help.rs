@@ -7,7 +7,7 @@ use std::ffi::OsString;
 use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, Command, Parser};
 
-/// Commands that take their servers from elsewhere than `--cluster`, or need none.
+/// Commands that need no servers, or do not take them from `--cluster`.
 const WITHOUT_CLUSTER: &[&str] = &[
     "try",
     "init",
@@ -28,7 +28,7 @@ const WITH_LOG: &[&str] = &["serve", "meta", "data"];
 const EXAMPLES_MAX: usize = 4;
 const COLUMNS: usize = 80;
 
-/// Parses a command line. Help is an error, as with clap.
+/// Parses a command line. As in clap, a request for help is returned as an error.
 pub(super) fn parse<T: Parser>(words: &[OsString]) -> Result<T, clap::Error> {
     let parsed = T::try_parse_from(words);
     // For `fs ls` and `fs du`, `-h` means sizes with units, as in coreutils. It means help only if it is the
@@ -77,7 +77,7 @@ fn first_sentence(arg: Arg) -> Arg {
     }
 }
 
-/// The first examples. An example that is too wide loses its explanation.
+/// The first examples of the long help. If an example is too wide, its explanation is left out.
 fn first_examples(long: &str) -> String {
     let lines = long.lines().skip_while(|line| *line != "Examples:").take_while(|line| !line.is_empty());
     let fitted = lines.take(1 + EXAMPLES_MAX).map(|line| match line.trim_start().split_once("  ") {

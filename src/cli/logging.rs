@@ -107,8 +107,8 @@ impl Write for Line {
     }
 }
 
-/// Libraries that log more than an operator wants to read. openraft, for one, warns at each heartbeat to a
-/// server that is down; `net` and the status report that once.
+/// A filter for libraries that log more than an operator wants to read. For example, openraft warns at each
+/// heartbeat to a server that is down; `net` and the status report that once.
 const QUIET: &str = "openraft=error,sled=warn,hyper=warn,raft_log=warn";
 
 /// Starts logging to standard error, at `level` unless `--log` says otherwise. A panic becomes a line of the
@@ -120,7 +120,7 @@ pub(super) fn start(global: &Global, level: &str) -> Result<(), String> {
     start_to(global, level, None)
 }
 
-/// As [`start`], to the end of a file if one is given.
+/// As [`start`], but appends the log to `file` if one is given.
 ///
 /// # Errors
 /// When the filter cannot be read, or the file cannot be opened.

@@ -47,7 +47,8 @@ fn write_pages(command: &clap::Command, dir: &Path) -> std::io::Result<()> {
     let page = clap_mangen::Man::new(command.clone()).source(concat!("pohmelfs ", env!("CARGO_PKG_VERSION")));
     let mut roff = Vec::new();
     page.render(&mut roff)?;
-    // The generator calls the text after the options EXTRA, and would justify the examples.
+    // The generator gives the text after the options the heading EXTRA, and would justify the lines of the
+    // examples. Rename the heading, and turn filling off.
     let roff = String::from_utf8_lossy(&roff)
         .replace(".SH EXTRA\nExamples:\n", ".SH EXAMPLES\n.nf\n")
         .replace(".SH EXTRA", ".SH NOTES");

@@ -284,7 +284,7 @@ pub fn main() -> ExitCode {
 fn run(cli: Cli) -> Result<ExitCode, Failure> {
     let Cli { global, command } = cli;
     match command {
-        // A server that ignored the flag would run without a key.
+        // Refuse `--key`: a server that silently ignored the flag would run without a key.
         Command::Serve(_) | Command::Meta(_) | Command::Data(_) if global.key_file.is_some() => {
             Err(Failure::usage("a server takes its key from its configuration: give --set key_file=FILE"))
         }

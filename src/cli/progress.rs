@@ -23,7 +23,7 @@ static LINES: LazyLock<MultiProgress> =
 
 /// Runs a command and shows its bars.
 pub(super) async fn showing<T>(command: impl Future<Output = T>) -> T {
-    // Use a separate task, because some commands read files without ever waiting.
+    // Use a separate task, because some commands read files without ever yielding.
     let _reveal = runtime::spawn("show progress", async {
         runtime::sleep(QUIET).await;
         LINES.set_draw_target(ProgressDrawTarget::stderr());
@@ -80,7 +80,7 @@ pub(super) fn timed(length: Duration) -> ProgressBar {
     bar(Some(total), "{spinner} {msg:32} {planned_left:>13}")
 }
 
-/// Shows `what` and the time so far while `work` runs. For work of which a server reports only the end.
+/// Shows `what` and the time so far while `work` runs. Use it when a server reports only the end of the work.
 pub(super) async fn waiting<T>(what: &'static str, work: impl Future<Output = T>) -> T {
     let _line = bar(None, "{spinner} {prefix}  {elapsed} so far").with_prefix(what);
     work.await
@@ -112,7 +112,7 @@ fn with_key(style: ProgressStyle, key: &'static str, text: fn(&ProgressState) ->
     })
 }
 
-/// Empty while there is no rate to go by: before the first step, and in a long stall.
+/// The time left, as text. Empty while no rate is known: before the first step, and in a long stall.
 fn time_left(done: u64, total: u64, estimate: Duration) -> String {
     match estimate.as_secs().saturating_add(1) {
         _ if done >= total => "finishing".to_owned(),

@@ -282,8 +282,8 @@ fn meta_table(status: &ClusterStatus, width: Option<u16>) -> String {
     table(&header, rows, &expendable, width)
 }
 
-/// Number of blocks that a data server still has to fetch: `?` before it has compared its blocks, with a `+`
-/// while it compares.
+/// The number of blocks that a data server still has to fetch. The cell is `?` before the server has compared
+/// its blocks, and the number has a `+` while the server compares.
 fn lacks(server: &DataNodeStatus) -> Cell {
     number(match server.compared {
         None => "?".to_owned(),

@@ -88,11 +88,11 @@ pub(super) fn print(text: &str) -> Result<(), Failure> {
     out.end()
 }
 
-/// How a command ends after its output. `code` is the command's result, so it stays the exit code even if
-/// standard output was closed early.
+/// The outcome of a command after it has printed its output. `code` is the command's result, so it stays the
+/// exit code even if standard output was closed early.
 ///
 /// # Errors
-/// Standard output cannot be written, for another reason than that it was closed.
+/// Standard output cannot be written, although it was not closed.
 pub(super) fn end(said: Result<(), Failure>, code: ExitCode) -> Result<ExitCode, Failure> {
     match said {
         Err(failure) if failure.code > 0 => Err(failure),
@@ -205,8 +205,8 @@ pub(super) fn time(at: Timestamp) -> String {
     local(at).format("%F %T %z").to_string()
 }
 
-/// True if standard output is a file or a device. A bar would then disturb neither the output on the screen
-/// nor a pager.
+/// True if standard output is a file, or a device other than a terminal. A bar would then disturb neither the
+/// output on the screen nor a pager.
 pub(super) fn is_output_unseen() -> bool {
     use rustix::fs::{FileType, fstat};
     let kind = fstat(io::stdout()).map(|stat| FileType::from_raw_mode(stat.st_mode));

@@ -1,4 +1,4 @@
-//! `pohmelfs top`: which client and which server does what, live.
+//! `pohmelfs top`: shows the activity of each client and server, live.
 //!
 //! Holds: a frame fits its terminal; a pipe gets plain frames, one after the other; no old figures stay on
 //! the screen when the cluster stops answering. The command sets no mode of the terminal, so any signal may
@@ -22,11 +22,12 @@ use crate::wire::message::{MetaRequest, Topic, kind};
 use crate::wire::status::{Activity, ClusterStatus, StatusError, report_in};
 use crate::wire::traffic::{ClientStatus, Rates};
 
-/// Padded to the widest figures, so that the columns stay in place from update to update.
+/// The headings of the rates, padded to the widest figures, so that the columns stay in place between
+/// updates.
 const RATES: [&str; 4] = ["queries/s", "updates/s", "    read/s", "   write/s"];
-/// Columns that the figures of a client take at most; its name gets the rest.
+/// The maximum width of a client's figures, in columns. The client's name gets the rest of the line.
 const FIGURES_WIDTH: usize = 52;
-/// Columns that a name keeps in the narrowest terminal.
+/// The minimum width of a name, in columns, however narrow the terminal is.
 const NAME_WIDTH_MIN: usize = 20;
 /// The table of servers is left out if it would leave fewer lines than this for clients.
 const CLIENT_LINES_MIN: usize = 5;
@@ -145,7 +146,7 @@ fn frame(cluster: &ClusterStatus, activity: &Activity, width: Option<u16>, heigh
         [Cell::new(name)].into_iter().chain(figures(server.rates)).collect()
     });
     let servers = table(&[&["server     "], &RATES[..]].concat(), servers);
-    // Besides the clients: an empty line, their header, a note, and the cursor.
+    // Four lines are needed besides the clients: an empty line, the header, a note, and the cursor's line.
     let room = |used: usize| height.saturating_sub(used + 4);
     if room(lines.len() + servers.len()) >= CLIENT_LINES_MIN {
         lines.extend(servers);
@@ -203,7 +204,7 @@ fn cut(line: &str, width: usize) -> String {
 fn figures(rates: Option<Rates>) -> [Cell; 4] {
     #[expect(clippy::cast_possible_truncation, reason = "fractions of a byte do not matter")]
     let bytes = |rate: f32| match HumanBytes(rate as u64).to_string() {
-        // From 1000 to 1023 of a unit, the decimals would not fit.
+        // From 1000 to 1023 of a unit, the decimals would not fit, so they are cut out.
         text if text.len() > RATES[2].len() => text[..4].to_owned() + &text[7..],
         text => text,
     };

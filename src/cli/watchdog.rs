@@ -27,8 +27,8 @@ pub(super) fn run(args: &WatchdogArgs) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// A signal to all processes of a service, or of a terminal, asks the server to stop. The server uses the
-/// directory until its own end, so this process ignores the signal and ends after the server.
+/// Ignores the signals that ask a server to stop: a service manager or a terminal sends them to all its
+/// processes. The server uses the directory until the server ends, so the watchdog must end after the server.
 fn hear_no_signals() -> std::io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
     let _inside = runtime.enter();

@@ -2,8 +2,8 @@
 //!
 //! Calls go to all metadata servers in turn, so most creates arrive at a follower, and followers answer most
 //! lookups. Each caller works in a directory of its own, as programs usually do; with `--shared` all work in
-//! one. Lookups are measured first, on 10,000 names in all: after the creates, the servers write to their
-//! databases for as long again, which would slow the lookups down.
+//! one. Lookups are measured first, on 10,000 names in all. After the creates, the servers write to their
+//! databases for as long as the creates took, which would slow the lookups down.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ const WARM_UP: Duration = Duration::from_millis(500);
 /// Pause before the lookups, in which the servers write the new names from memory to their databases.
 const REST: Duration = Duration::from_secs(4);
 
-/// Names for the lookups, shared out among all measurements.
+/// The total number of names for the lookups. They are divided among the measurements.
 const NAMES: u64 = 10_000;
 
 /// Names that are created at the same time.
@@ -216,7 +216,7 @@ async fn creates(place: Place, time: Duration) -> Result<Samples, ClientError> {
     }
 }
 
-/// Looks up random names among the `each` that exist.
+/// Looks up random names among the `each` names that exist in `place`.
 async fn lookups(place: Place, each: u64, time: Duration) -> Result<Samples, ClientError> {
     let (window, mut samples) = (Window::of(time), Samples::default());
     loop {
@@ -234,7 +234,7 @@ async fn lookups(place: Place, each: u64, time: Duration) -> Result<Samples, Cli
 }
 
 fn name(caller: usize, number: u64) -> Name {
-    // Digits and a letter are a name in any case.
+    // A letter, digits and a hyphen always form a valid name.
     Name::new(format!("f{caller}-{number}")).unwrap_or_else(|e| unreachable!("digits are no name: {e}"))
 }
 

@@ -15,8 +15,8 @@ pub(super) enum Harm {
     Unreadable,
 }
 
-/// The paths of the files with any of `blocks`, each with the harm of its worst block. At most `max` for each
-/// harm.
+/// The paths of the files that use any of `blocks`, each with the harm of its worst block. Returns at most
+/// `max` paths for each kind of harm.
 pub(super) async fn find(
     client: &Client,
     blocks: &BTreeMap<BlockId, Harm>,

@@ -36,7 +36,7 @@ const PAGE: u32 = 2048;
 const VERIFY_DEEP: usize = 16;
 /// Requests to data servers at the same time.
 const VERIFY_IN_FLIGHT: usize = 8;
-/// How often a page with problems is checked again because groups have moved.
+/// Maximum number of times that a page with problems is checked again because groups have moved.
 const REPEATS_MAX: u32 = 3;
 /// Maximum number of problems that the report lists. The count includes all problems.
 const LISTED_MAX: usize = 1000;
@@ -428,7 +428,7 @@ async fn verify(
     }
 }
 
-/// Those of `blocks` that an extent still refers to.
+/// The blocks in `blocks` that an extent still refers to.
 async fn still_referenced(client: &Client, mut blocks: Vec<BlockId>) -> Result<Vec<BlockId>, ClientError> {
     blocks.sort_unstable();
     blocks.dedup();

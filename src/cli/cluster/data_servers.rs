@@ -17,7 +17,7 @@ use crate::types::{Drain, Job, NodeId};
 use crate::wire::status::{ClusterStatus, DataNodeStatus};
 use crate::wire::upkeep::{Order, Ordered};
 
-/// Pause between two looks at a drain.
+/// Pause between two checks of a drain's progress.
 pub(super) const LOOK: Duration = Duration::from_millis(300);
 /// Shortest time between two lines about the progress of a drain.
 pub(super) const TELL: Duration = Duration::from_secs(2);
@@ -84,7 +84,8 @@ pub(super) async fn take_out(
                     let end = format!("data server {} is removed, and its machine can be wiped", server.name);
                     return tell(&ordered, &end, json);
                 }
-                // The leader's part of the status may be newer than the list of servers.
+                // The leader's part of the status may be newer than the list of servers, so a finished drain
+                // may look called off for a moment.
                 let is_unordered =
                     status.upkeep.as_ref().is_some_and(|upkeep| !upkeep.draining.contains(&node.0));
                 unordered_count = if is_unordered { unordered_count + 1 } else { 0 };
@@ -120,7 +121,7 @@ pub(super) fn note_background() {
 /// One line about the progress of a drain.
 fn describe(status: &ClusterStatus, node: NodeId) -> Option<String> {
     let (server, upkeep) = (find(status, node)?, status.upkeep.as_ref()?);
-    // The groups of a lost server count as a repair.
+    // If the server is down, the leader reports the moves of its groups as repair, not as drain.
     let repair = upkeep.of(Job::Repair.name()).filter(|work| server.state == "down" && work.state != "idle");
     let work = repair.or(upkeep.of(Job::Drain.name()))?;
     Some(format!("{}: {} blocks, {}", server.name, server.block_count, progress(work)))

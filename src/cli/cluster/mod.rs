@@ -34,7 +34,7 @@ pub use operator::{Operator, Outcome};
 pub(super) use orders::{WorkersArgs, workers};
 pub(super) use policy::{PolicyArgs, policy};
 
-/// How often the list of members is read until it shows the change.
+/// Maximum number of times that the list of members is read while it does not show the change.
 const LOOKS_MAX: usize = 30;
 /// Longest wait of `replace` for a new metadata server, without `--timeout`.
 const CATCH_UP_MAX: Duration = Duration::from_secs(600);

@@ -119,7 +119,8 @@ impl Operator {
         let request = MembersRequest::Replace { old, new };
         let role = status.meta.iter().find(|m| m.node == old).map(|m| m.role.as_str());
         if !matches!(role, Some("voter" | "leaving")) {
-            // The answering server may not know the last change yet. The leader does, and checks `old` first.
+            // The answering server may not know the last change yet. So ask the leader, which checks `old`
+            // first.
             match self.change(&request).await? {
                 Err(Refusal::Unknown { node }) if node == new => {}
                 Err(Refusal::Behind { .. } | Refusal::Joining { .. }) => {}
@@ -133,7 +134,8 @@ impl Operator {
         self.wait_for(&request, new, wait).await
     }
 
-    /// Makes `to` the leader, or else the voter with the longest log. Also returns the request that was sent.
+    /// Makes `to` the leader; without `to`, the voter with the longest log. Also returns the request that was
+    /// sent.
     ///
     /// # Errors
     /// No leader is known, or the outcome is unknown.
@@ -146,8 +148,8 @@ impl Operator {
                 "no metadata leader is known: start metadata servers until a majority runs",
             ));
         };
-        // The answering server may not know the last election yet. The server that it named as leader, now
-        // first in the list, knows whether it still leads.
+        // The answering server may not know the last election yet. So ask the server that it named as leader,
+        // which is now first in the list and knows whether it still leads.
         let told = status::ask(&self.channels[..1]).await;
         let from = told.ok().and_then(|status| status.leader).unwrap_or(leader);
         let request = MembersRequest::TransferLeader { from, to };
@@ -277,7 +279,7 @@ impl Operator {
     }
 }
 
-/// A new server's progress: a bar on a terminal, otherwise a line after a change.
+/// Shows a new server's progress: as a bar on a terminal, otherwise as a line after a change.
 #[derive(Default)]
 struct Progress {
     said: Option<(Instant, Option<u64>)>,

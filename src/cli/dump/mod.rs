@@ -39,7 +39,7 @@ const COPY_TIMEOUT: Duration = Duration::from_secs(600);
 const BLOCK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Blocks requested at the same time: about 2 MiB in flight.
 const IN_FLIGHT: usize = 8;
-/// How often each server is tried.
+/// How many times each server is tried.
 const ROUNDS: usize = 2;
 
 #[derive(Clone, Debug, Args)]
@@ -84,7 +84,8 @@ enum Failed {
 
 impl From<io::Error> for Failed {
     fn from(e: io::Error) -> Self {
-        // Unlike in other commands, a closed pipe is an error here: its reader has only a part of the dump.
+        // Unlike in other commands, a closed pipe is an error here, because the reader got only a part of the
+        // dump.
         Self::Everywhere(Failure::new(format!(
             "the dump cannot be written: {e}; what was written so far is not usable: solve that problem, and run the command again"
         )))

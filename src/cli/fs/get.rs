@@ -117,8 +117,8 @@ async fn copy(client: &Client, args: &GetArgs) -> Result<ExitCode, Failure> {
     failures.end()
 }
 
-/// A confined key needs a token for each file. The token from the listing may be gone if the tree is large,
-/// and a lookup earns a new one.
+/// Copies a file from a listing. A confined key needs a token for each file. In a large tree the client may
+/// have dropped the token from the listing; a lookup then fetches a new token.
 async fn get_listed(
     client: &Client,
     entry: &Entry,
@@ -161,7 +161,7 @@ struct Temporary(PathBuf);
 
 impl Drop for Temporary {
     fn drop(&mut self) {
-        // If the removal fails, the temporary name shows a person what kind of file was left behind.
+        // If the removal fails, the file's temporary name still tells the user that it is a leftover.
         if let Err(e) = std::fs::remove_file(&self.0)
             && e.kind() != io::ErrorKind::NotFound
         {

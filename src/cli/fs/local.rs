@@ -21,7 +21,8 @@ use rustix::fs::Advice;
 use crate::client::{BlockReader, BlockWriter};
 use crate::runtime::{self, Buffer};
 
-/// The kernel decides when smaller writes reach the disk. For larger writes, the disk starts at once.
+/// A write of at least this length is sent to the disk at once. The kernel decides when shorter writes go
+/// there.
 const BEGIN_MIN: usize = 256 << 10;
 
 /// A local file that is read or written from its start.
@@ -85,7 +86,7 @@ impl BlockWriter for LocalFile {
     }
 }
 
-/// Writes `bytes` at the offset `at`, and lets the disk start with them.
+/// Writes `bytes` at the offset `at`, and asks the kernel to start writing them to the disk.
 fn write(file: &File, bytes: &[u8], at: u64) -> io::Result<()> {
     file.write_all_at(bytes, at)?;
     if bytes.len() >= BEGIN_MIN {

@@ -22,7 +22,7 @@ use crate::types::{Attr, FileKind};
 
 /// Spaces between two columns of names.
 const GAP: usize = 2;
-/// A smaller directory is listed too quickly for a progress bar.
+/// A directory with fewer names is listed too quickly to need a progress bar.
 const LARGE_DIR: u64 = 500;
 
 #[derive(Clone, Debug, Args)]
@@ -199,7 +199,8 @@ impl Listing<'_> {
             } else {
                 [attr.uid, attr.gid].map(|id| format!("{id:>5}"))
             };
-            // As many words for a directory as for a file, so that awk finds the same fields in every line.
+            // The size of a directory has as many words as the size of a file, so that awk finds the same
+            // fields in every line.
             let size = match attr.kind {
                 FileKind::Dir if self.args.format.bytes => "-".to_owned(),
                 FileKind::Dir => format!("{} item{}", attr.size, if attr.size == 1 { "" } else { "s" }),

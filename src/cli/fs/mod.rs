@@ -209,7 +209,8 @@ async fn dispatch(client: &Client, command: &FsCommand) -> Result<ExitCode, Fail
 async fn remove_tree(client: &Client, path: &Path) -> Result<(), ClientError> {
     let mut count = 0;
     if progress::is_watched() {
-        // `spot` refuses the root, so that the whole cluster is not counted in vain.
+        // `spot` refuses the root. Call it first, so that a removal of `/` fails before the whole cluster is
+        // counted.
         client.spot(path).await?;
         // Skip a directory that cannot be listed: the removal reports it later.
         let failed = |e: ClientError| if e.fs().is_some() { Ok(()) } else { Err(e) };
@@ -261,7 +262,8 @@ async fn require_dir(client: &Client, path: &Path) -> Result<(), Failure> {
     }
 }
 
-/// Takes an I/O error, such as a broken pipe, out of the error that adds its path.
+/// Converts an error into a failure. An I/O error, such as a broken pipe, loses the wrapper that adds its
+/// path.
 fn unwrap_io(e: ClientError) -> Failure {
     match e {
         ClientError::At { source, .. } if matches!(*source, ClientError::Io(_)) => (*source).into(),
@@ -324,7 +326,8 @@ struct CopyBars {
 }
 
 impl CopyBars {
-    /// Files are small below this average length: making a file takes about as long as copying so many bytes.
+    /// Files count as small below this average length, because creating a file takes about as long as copying
+    /// this many bytes.
     const SMALL_LEN: u64 = 64 << 10;
 
     fn of(lengths: impl Iterator<Item = u64>) -> Self {

@@ -10,7 +10,7 @@ use uzers::{Groups, Users, UsersCache};
 use super::super::text;
 use crate::types::Attr;
 
-// Flags of the commands that print sizes. Their `-h` is that of coreutils.
+// Flags of the commands that print sizes. As in coreutils, `-h` means sizes with units.
 #[derive(Clone, Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(super) struct Format {

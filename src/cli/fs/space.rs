@@ -1,4 +1,4 @@
-//! `du` and `df`: who uses how much space, and how much is left.
+//! `du` and `df`: how much space directories and users take, and how much is left.
 //!
 //! Holds: within one argument of `du`, a file with several names and a block of several files count once,
 //! under the first path in the order of names.

@@ -43,8 +43,8 @@ pub(super) fn bar_beside_output() -> ProgressBar {
     if text::is_output_unseen() { progress::things(None, "names found") } else { ProgressBar::hidden() }
 }
 
-/// `root` and everything below it, each directory before its contents. `failed` gets the error of a directory
-/// that cannot be listed, and decides whether the walk goes on.
+/// Lists `root` and everything below it, each directory before its contents. `failed` gets the error of a
+/// directory that cannot be listed, and decides whether the walk goes on.
 pub(super) async fn walk(
     client: &Client,
     root: &Path,

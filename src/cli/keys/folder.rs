@@ -70,13 +70,13 @@ pub(in crate::cli) struct Folder {
 }
 
 impl Folder {
-    /// Makes what is missing of: the directory, the authority, an admin's key, and a key for each host.
-    /// Returns the files of the hosts.
+    /// Makes the directory, the authority, an admin's key, and a key for each host, unless they exist
+    /// already. Returns the key files of the hosts.
     pub(in crate::cli) fn init(path: &Path, hosts: &[Host]) -> Result<Vec<PathBuf>, Failure> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(at(path))?;
         let lock = lock(path)?;
-        // A list without an authority means that the authority was moved away. A new one would not fit the
-        // listed keys, so `read` reports the missing file.
+        // A list without an authority means that the authority was moved away. A new authority would not fit
+        // the listed keys, so none is made, and `read` reports the missing file.
         if !path.join(AUTHORITY).exists() && !path.join(LIST).exists() {
             save_authority(path, &Authority::new()?)?;
         }
@@ -157,7 +157,7 @@ impl Folder {
         self.issue(self.entries.len() - 1)
     }
 
-    /// Writes the file of a key, valid from now on.
+    /// Writes the file of a key with a new certificate, whose days of validity count from now.
     pub(super) fn issue(&mut self, index: usize) -> Result<PathBuf, Failure> {
         let in_days = |days: i64| Timestamp::from_parts(runtime::wall_clock().secs() + days * DAY_SECS, 0);
         let Entry { key, hosts, days, .. } = &mut self.entries[index];

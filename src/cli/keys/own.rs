@@ -44,8 +44,8 @@ impl Global {
             forbid_core_files()?;
             return Ok(Some(Key::load(file)?));
         }
-        // Ignore errors: most machines have no such file, and `servers` reports mistakes in the file where
-        // they matter.
+        // Ignore errors: most machines have no configuration file, and `servers` reports mistakes in the file
+        // to the commands that need it.
         let source = Source { file: Some(MACHINE_FILE.into()), ..Source::default() };
         let Ok(machine) = Machine::load(&source) else { return Ok(None) };
         let (own, asked) = (machine.cluster(), self.servers()?);

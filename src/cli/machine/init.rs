@@ -1,6 +1,6 @@
 //! `pohmelfs init`: writes the files of a new cluster, or sets this machine up as one of its hosts.
 //!
-//! Holds: the same command can be given again; a cluster has no keys only if the command asks for that.
+//! Holds: the same command can be run again; a cluster gets keys unless the command asks for none.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -115,7 +115,7 @@ fn write_all(hosts: &[Host], machines: &[Machine], args: &InitArgs) -> Result<St
     ))
 }
 
-/// The place of this machine among the hosts.
+/// The index of this machine in `hosts`.
 async fn own_index(hosts: &[Host], this: Option<&Host>) -> Result<usize, Failure> {
     if let Some(this) = this {
         let index = hosts.iter().position(|host| host == this);

@@ -1,7 +1,8 @@
 //! A server as a child process of `serve` or `try`.
 //!
 //! Holds: a server stops when its parent ends, even by `kill -9`. The server gets the signals of a terminal
-//! only through its parent, because a second signal would end the server before it hands over.
+//! only through its parent. Otherwise it would get each signal twice, and the second would end the server
+//! before it hands over.
 
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -15,9 +16,9 @@ use crate::cli::{Failure, Global, health, logging};
 use crate::config::{Part, Server};
 use crate::{http, runtime};
 
-/// Time between two looks at the servers. Nobody notices such a delay.
+/// Time between two checks of the server processes. Nobody notices such a delay.
 pub(super) const LOOK_GAP: Duration = Duration::from_millis(100);
-/// Longer than a server waits for its own tasks when it stops.
+/// Longest wait for a server to stop: longer than the server waits for its own tasks.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Longest wait for the answer to `/readyz`.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);

@@ -73,7 +73,7 @@ pub(in crate::cli) fn run(global: &Global, args: &ServiceArgs) -> Result<ExitCod
     })
 }
 
-/// When a server is started.
+/// When a server was last started, or is started next.
 #[derive(Clone)]
 struct Schedule {
     /// While the server runs, the time of its last start. Otherwise the time of its next start.

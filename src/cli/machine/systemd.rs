@@ -20,7 +20,8 @@ const KEY_FILE: &str = "/etc/pohmelfs/server.key";
 const USER: &str = "pohmelfs";
 /// A server that answers and is not ready after this time probably waits for other machines.
 const READY_WAIT: Duration = Duration::from_secs(2);
-/// A server answers before it opens its disks, so this is enough for a very busy machine.
+/// Longest wait for a server's first answer. A server answers before it opens its disks, so this is enough
+/// even on a very busy machine.
 const ANSWER_WAIT: Duration = Duration::from_secs(20);
 
 /// Fails unless this process can start the service.

@@ -1,7 +1,7 @@
 //! `pohmelfs try`: a whole cluster on this machine, until it is stopped.
 //!
-//! Holds: the addresses are printed only when files can be written. A server that ends stays away until
-//! SIGUSR1, so that a person can watch the cluster without it.
+//! Holds: the addresses are printed only when files can be written. A server that ends is not started again
+//! until SIGUSR1, so that the user can watch the cluster without that server.
 
 use std::fs;
 use std::io::IsTerminal;
@@ -156,8 +156,8 @@ impl Trial {
         servers.filter(|server| server.part == Part::Meta).map(|server| server.address.clone()).collect()
     }
 
-    /// Gives the top directory of a new cluster to the caller, who need not be root, and waits until blocks
-    /// can be stored. Returns the number of replicas.
+    /// Makes the caller, who need not be root, the owner of a new cluster's root directory, and waits until
+    /// blocks can be stored. Returns the number of replicas.
     async fn prepare(&self) -> Result<u8, Failure> {
         let options = ClientOptions {
             label: "pohmelfs try".to_owned(),

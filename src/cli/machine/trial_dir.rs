@@ -8,7 +8,8 @@
 //! try.pid                                          locked while the cluster runs
 //! ```
 //!
-//! Holds: only a directory that was made here as a temporary one is deleted, and never the files of a mount.
+//! Holds: the directory is deleted only if it was made here as a temporary one. Files on a mount are never
+//! deleted.
 
 use std::fs::{self, File, TryLockError};
 use std::io::Write;
@@ -24,7 +25,8 @@ use crate::{net, runtime};
 /// Ports are drawn below the range that Linux gives to outgoing connections, so that the drawn ports are
 /// still free at the next start.
 const PORTS: std::ops::Range<u64> = 10_000..32_000;
-/// Even if a tenth of all ports is in use, one of so many draws succeeds.
+/// Maximum number of random draws of ports. Even if a tenth of all ports is in use, one of these draws
+/// succeeds.
 const DRAWS_MAX: usize = 100;
 /// The name of the key that all servers share.
 const SERVERS: &str = "servers";
@@ -132,7 +134,8 @@ impl TrialDir {
         let is_here = |dir: &Path| {
             dir.parent().is_some_and(|above| above.canonicalize().is_ok_and(|above| above == here))
         };
-        // A copy of the directory would otherwise change the files of the original.
+        // Refuse directories elsewhere: a cluster started from a copy would otherwise change the original's
+        // files.
         if let Some(outside) = server.directories.iter().find(|dir| !is_here(dir)) {
             return Err(Failure::usage(format!(
                 "{} names {}, which is elsewhere: if the directory was moved or copied, correct the paths in its .toml files",
@@ -180,7 +183,7 @@ impl TrialDir {
     /// Deletes a temporary directory.
     pub(super) fn close(self) -> Result<(), Failure> {
         if !self.is_temporary {
-            // Another process may get this id later.
+            // Empty `try.pid`, because another process may get this process id later.
             return self.lock.set_len(0).map_err(cannot("empty try.pid in", &self.path));
         }
         // Removing the mount point fails while something is mounted there.

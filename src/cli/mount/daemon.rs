@@ -19,7 +19,7 @@ use super::{Failure, MountArgs};
 pub(super) struct Outcome {
     /// Why nothing is mounted. `None`: the mount succeeded, and the directory answers.
     pub(super) failure: Option<String>,
-    /// The directory of another mount, if that mount's program serves this mount too.
+    /// The directory of another mount, if that mount's program also serves the new mount.
     pub(super) shares_with: Option<String>,
     /// Warnings for the person who mounts.
     pub(super) warnings: Vec<String>,
@@ -58,7 +58,7 @@ pub(super) fn start(args: &MountArgs, log_file: Option<PathBuf>) -> Result<ExitC
         return Err(Failure::new(format!("the mount ended without a message: see {}", log_file.display())));
     };
     if let Some(why) = outcome.failure {
-        // Wait for the child, so that nothing of it is left after this process.
+        // Wait for the child, so that it does not outlive this process.
         let _ = child.wait();
         return Err(Failure::new(why));
     }

@@ -171,7 +171,7 @@ async fn serve(dir: &Path, tell: bool, options: MountOptions) -> Result<ExitCode
     let mut starting = Box::pin(Service::start(dir, options));
     // Dropping an unfinished start leaves nothing mounted.
     let mut service = tokio::select! {
-        // A mount that has just started is unmounted below, and that is no failure.
+        // Prefer a finished start to a signal: such a mount is unmounted below, and that is no failure.
         biased;
         started = &mut starting => started.map_err(Failure::new)?,
         _ = term.recv() => return Err(Failure::new("a signal stopped the mount: nothing is mounted")),
@@ -195,9 +195,9 @@ async fn serve(dir: &Path, tell: bool, options: MountOptions) -> Result<ExitCode
             () = service.gone() => tracing::info!(dir = %dir.display(), "unmounted"),
             _ = term.recv() => {
                 tracing::info!(signal = "SIGTERM", "asked to stop");
-                // A service manager stops the processes of one directory, but this program may serve other
-                // directories, which stay mounted. In the foreground, the service manager waits for this
-                // process to end.
+                // A service manager sends SIGTERM to stop the mount on one directory, but this program may
+                // serve other directories too, and those stay mounted. That holds only in the background: in
+                // the foreground, the service manager waits for this process to end.
                 if tell && !std::mem::replace(&mut is_asked, true) && service.let_go().await {
                     tracing::info!("this program serves the other directories until they are unmounted; a second SIGTERM unmounts them");
                     continue;

@@ -18,7 +18,7 @@ pub(super) const MEMORY: usize = 256 << 20;
 /// experiments.
 const MILLISECONDS_MAX: Duration = Duration::from_secs(600);
 
-/// With less memory there would be no room for a block.
+/// The lowest memory limit. With less memory there would be no room for a block.
 const MEMORY_MIN: usize = 32 << 20;
 
 /// The options given with `-o`.
@@ -222,7 +222,7 @@ mod tests {
                 .unwrap();
         assert!(!given.fuse.read_only && given.fuse.exec && !given.fuse.suid && !given.fuse.dev);
         assert!(given.fuse.follow_symlinks && !given.fuse.sync && given.remount);
-        // mount(8) may pass these on; all are accepted, and have no effect.
+        // mount(8) may pass these on, so all are accepted. Only `dirsync` has an effect.
         assert!(parse("atime,user_id=0,max_read=1048576,norelatime,diratime,nolazytime,dirsync,iversion,nofail,x-systemd.requires=x", false).is_ok());
     }
 

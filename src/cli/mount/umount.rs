@@ -50,8 +50,8 @@ pub(crate) async fn run(args: &UmountArgs) -> Result<ExitCode, Failure> {
         let unmounted = runtime::blocking("umount", move || {
             if force {
                 // First abort waiting requests, then detach the directory even if it is in use. The kernel
-                // aborts the requests of all directories of the filesystem, so this is done only for the last
-                // one.
+                // aborts the requests of all directories on which the filesystem is mounted, so abort only
+                // when this is the last of them.
                 if is_last {
                     let _ = rustix::mount::unmount(&dir, UnmountFlags::FORCE);
                 }
