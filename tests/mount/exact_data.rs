@@ -133,7 +133,7 @@ async fn writers_that_take_turns_at_every_write_do_without_claims() {
         expected.push(count);
         assert_eq!(contents(&files[1 - side]), expected);
     }
-    // With a claim for each write, there are 50. Even the slowest write without a claim saves every second one.
+    // With a claim for each write, there are 50. Even on a slow machine, every second write has no claim.
     let recalls = mounts.each_ref().map(|mount| stats(&cluster, mount).claim_recalls);
     assert!(recalls.iter().all(|count| (1..=30).contains(count)), "{recalls:?}");
 }

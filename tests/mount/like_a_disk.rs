@@ -108,7 +108,7 @@ fn describe(dir: &Path, of_cluster: bool) -> Vec<String> {
     paths.iter().map(line).collect()
 }
 
-/// The calls in one directory. Each round has a new one, because mounts do not take what they have just shared.
+/// The calls in one directory. Each round has a new one: mounts do not take what they have just shared.
 struct Round {
     /// The directory on each mount, and on the local disk.
     roots: [PathBuf; 3],
