@@ -15,13 +15,14 @@ use crate::types::BLOCK_LEN_MAX;
 
 const UNIT: usize = 4096;
 
-/// Units in a budget of `bytes`, but at least one block: with less, no block could ever be transferred.
+/// Returns the number of units in a budget of `bytes`. The budget has room for at least one block, because a
+/// smaller budget could never transfer a block.
 pub(in crate::client) fn units(bytes: usize) -> usize {
     bytes.max(BLOCK_LEN_MAX as usize).div_ceil(UNIT).min(Semaphore::MAX_PERMITS)
 }
 
-/// Budget for the bytes of a block, returned when dropped. (`None` only if the semaphore were closed, which
-/// never happens.)
+/// Budget for the bytes of a block, returned when dropped. `None` would mean that the semaphore is closed,
+/// which never happens.
 pub(in crate::client) type Permit = Option<OwnedSemaphorePermit>;
 
 /// Waits until the budget has room for `len` bytes (at most a block).

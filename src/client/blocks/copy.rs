@@ -13,7 +13,7 @@ use crate::types::{BlockRef, ExtentSource};
 
 /// Ranges of a block with at most this many bytes between them are read by one request.
 const GAP_MAX: u32 = 32 << 10;
-/// Reads at a time; most are short.
+/// The maximum number of simultaneous reads. Most reads are short.
 const READS_IN_FLIGHT: usize = 8;
 
 /// One read of an old block.

@@ -25,8 +25,8 @@ use super::super::tokens::Tokens;
 /// How long a server that failed or stayed silent is avoided: longer than a restart takes, and short enough
 /// to notice soon that it is back.
 const AVOID: Duration = Duration::from_secs(5);
-/// Longest time of a call that transfers a block: 4 MiB at about 10 kbit/s. The caller gives up much earlier
-/// if no bytes move.
+/// The maximum duration of a call that transfers a block: enough for 4 MiB at about 10 kbit/s. The caller
+/// gives up much earlier if no bytes move.
 pub(super) const MOVING_MAX: Duration = Duration::from_secs(3600);
 /// On a slow link bytes move at least this often. After a longer gap the transfer has stopped.
 pub(super) const MOVING_GAP: Duration = Duration::from_millis(500);
@@ -73,7 +73,7 @@ pub(in crate::client) struct DataServer {
     failures: Failures,
     /// Failures to store a block.
     pub(super) refusals: Failures,
-    /// Bytes that were requested from it and have not arrived yet.
+    /// Bytes that were requested from this server and have not arrived yet.
     awaited_len: AtomicU64,
 }
 
@@ -170,7 +170,7 @@ impl DataServer {
 pub(super) struct Awaited {
     pub(super) server: Arc<DataServer>,
     len: u64,
-    /// The bytes should have arrived when the connection has received this many in total.
+    /// The requested bytes should have arrived once the connection has received this many bytes in total.
     due: u64,
 }
 
@@ -210,11 +210,11 @@ pub(super) struct Leaving {
 /// The progress of a block's upload when [`Leaving::is_coming`] was last called.
 #[derive(Debug, Default)]
 struct Way {
-    /// The block has left this machine when the socket has taken this many bytes: all that were queued at the
-    /// first call. Bytes queued later do not count. Otherwise repeated sends to a hanging server would make
-    /// the earlier blocks look as if they were still moving.
+    /// The block has left this machine once the socket has taken this many bytes. The number covers all bytes
+    /// that were queued at the first call of `is_coming`, and no later ones. Otherwise repeated sends to a
+    /// hanging server would make the earlier blocks look as if they were still moving.
     due: Option<u64>,
-    /// At the last call the block had not left yet.
+    /// True if the block had not left this machine at the last call of `is_coming`.
     is_here: bool,
 }
 
@@ -226,7 +226,8 @@ impl Leaving {
 
     /// True if the block is late because the network is slow, not the server. Call this after each `pause`.
     pub(super) fn is_coming(&mut self, pause: Duration) -> bool {
-        // The first bytes do not count: even a server that hangs takes some of them.
+        // Ignore the first quarter of a pause after the send: even a server that hangs accepts the first
+        // bytes.
         let moment = self.began.elapsed().saturating_sub(pause / 4).min(pause * 3 / 4);
         let channel = &self.server.channel;
         let (pushed, taken) = channel.sending_progress();

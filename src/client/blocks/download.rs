@@ -21,7 +21,8 @@ use crate::wire::message::{DataReply, DataRequest};
 use super::super::connection::Core;
 use super::data_servers::{Answer, Awaited, DataServer, MOVING_GAP, MOVING_MAX, Work};
 
-/// Hedge delay when the usual time of the first replica is unknown: after it a second replica is asked too.
+/// The hedge delay (the wait before a second replica is asked too) if the usual time of the first replica is
+/// unknown.
 const HEDGE_UNKNOWN: Duration = Duration::from_millis(500);
 /// Bounds of the hedge delay, which is four times the usual time if that is known. With a shorter delay,
 /// noise would double the load; with a longer one, readers would wait needlessly.
@@ -37,7 +38,7 @@ pub(in crate::client) struct Unread {
     pub(in crate::client) tried: Vec<(NodeId, NodeAddress, String)>,
     /// True if another attempt may succeed, because some server did not answer at all.
     pub(super) transient: bool,
-    /// The attempt took longer than usual, because bytes were arriving.
+    /// True if the attempt took longer than usual because it kept waiting while bytes were arriving.
     pub(super) is_slow: bool,
     /// At least one replica exists but is damaged.
     is_damaged: bool,
@@ -54,8 +55,8 @@ fn overtake_after(usual: Option<Duration>) -> Duration {
     usual.map_or(ATTEMPT_TIMEOUT, |usual| (usual * 4).max(HEDGE_MAX))
 }
 
-/// The order in which replicas are asked, lowest first. `draw` (0 to 1023) distributes readers over servers
-/// that are equally fast.
+/// The rank of a replica; replicas with a lower rank are asked first. `draw` (0 to 1023) distributes readers
+/// over servers that are equally fast.
 fn rank(state: NodeState, avoided: bool, usual: Option<Duration>, draw: u64) -> (u8, u64) {
     let class = match state {
         NodeState::Up | NodeState::Draining if !avoided => 0,
@@ -132,8 +133,8 @@ impl Core {
         let parts = block.cut(offset, len).map(|(offset, len)| self.read_block(block, offset, len, deadline));
         let bytes = Bytes::from(futures::future::try_join_all(parts).await?.concat());
         if len == block.len && Checksum::of(&bytes) != block.checksum {
-            // Some piece is wrong. Now one member after the other is asked for the whole block, so that an
-            // error can name the server.
+            // Some piece is wrong. Ask one member after the other for the whole block, so that an error can
+            // name the faulty server.
             return self.read_replica(block, offset, len, deadline).await;
         }
         Ok(bytes)
@@ -168,7 +169,7 @@ impl Core {
         let mut silent: Vec<Awaited> = Vec::new();
         // `pause` is the time until the next progress check, `patience` the time until the read fails.
         // Patience shrinks by one pause at each check, not by the clock. So a process that was suspended
-        // takes the answers that have arrived meanwhile, instead of timing out.
+        // reads the answers that have arrived meanwhile, instead of timing out.
         let (mut pause, mut patience) = (Duration::ZERO, Duration::ZERO);
         // Time since the last replica was asked.
         let mut waited = Duration::ZERO;

@@ -20,7 +20,7 @@ use super::super::connection::Core;
 use super::super::{Client, ClientError};
 use super::budget;
 
-/// Maximum number of extents per query: those of 4 GB in full blocks.
+/// The maximum number of extents per query. With full blocks, they cover 4 GB.
 const PAGE: u32 = 1000;
 /// Pause before another attempt to read a block whose servers did not answer.
 const AGAIN_PAUSE: Duration = Duration::from_millis(200);
@@ -28,7 +28,7 @@ const AGAIN_PAUSE: Duration = Duration::from_millis(200);
 /// Where the bytes of a piece are.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::client) enum Source {
-    /// Zeros.
+    /// Nowhere: the piece reads as zeros.
     Zeros,
     /// These bytes, which came with the extents.
     Here(Bytes),
@@ -88,7 +88,7 @@ pub(in crate::client) struct PlanPage {
 }
 
 impl Core {
-    /// Plans a read of `offset..end`, up to the end of the file; one page.
+    /// Plans a read of `offset..end`, but not beyond the end of the file. Returns the first page of the plan.
     ///
     /// # Errors
     /// Those of the query.
@@ -223,8 +223,8 @@ impl Core {
     }
 
     /// Reads `len` bytes from `offset` on, fewer at the end of the file, and returns them with the attributes
-    /// at that moment. The bytes that one page of the plan covers all belong to one moment: if one of their
-    /// blocks is overwritten meanwhile, the whole page is read again.
+    /// at that moment. The bytes that one page of the plan covers all show the file at the same moment: if
+    /// one of their blocks is overwritten meanwhile, the whole page is read again.
     ///
     /// # Errors
     /// Those of the query and of [`Core::read_piece`].

@@ -24,7 +24,7 @@ pub(in crate::client) struct KnownPolicies {
 
 #[derive(Default)]
 struct Known {
-    /// The policy of all files, if there is only one.
+    /// The policy of all files, if they all have the same policy.
     uniform: Option<(Epoch, Policy)>,
     single: BTreeMap<InodeId, (Epoch, Instant, Policy)>,
 }

@@ -1,7 +1,7 @@
 //! Stores new blocks as the policy of their file says.
 //!
-//! Holds: while no directory has a policy, a client asks once for each epoch of the map. A block in another
-//! class than its policy names is no error: the rewriter converts it.
+//! Holds: while no directory has a policy, a client asks once for each epoch of the map. A block may be
+//! stored in a different class than its policy names; the rewriter converts it later.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use crate::wire::message::{MetaReply, MetaRequest};
 
 /// Longest wait for a policy if an older one is known: uploads go on while the metadata servers are away.
 const REFRESH_MAX: Duration = Duration::from_secs(1);
-/// Pause while too few servers are up for a write rule.
+/// The pause between two attempts while too few servers are up to meet the write rule.
 const AGAIN_PAUSE: Duration = Duration::from_millis(100);
 
 impl Client {

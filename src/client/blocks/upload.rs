@@ -27,9 +27,10 @@ use super::super::error::ClientError;
 use super::super::metadata::session::Session;
 use super::data_servers::{Answer, DataServer, Leaving, MOVING_MAX, Work};
 
-/// Shortest time that the remaining members get once the write rule is met.
+/// The minimum time to wait for the remaining members once the write rule is met.
 const STRAGGLER_MIN: Duration = Duration::from_millis(250);
-/// Time for the write rule to be met before another group is tried; longer where writes usually take long.
+/// How long an upload waits for the write rule to be met before it tries another group. The wait is longer if
+/// writes usually take long.
 const GROUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longest wait for the write rule after the bytes have stopped moving on a slow link. (On such a link, the
 /// usual time of an upload measures the link, not the servers.)
@@ -42,7 +43,7 @@ const FAILED_PAUSE: Duration = Duration::from_millis(5);
 const NO_GROUP_PAUSE: Duration = Duration::from_millis(100);
 
 /// The block id that was used with each group. Further attempts to store the same bytes reuse it. With new
-/// ids, a server that accepted each attempt would keep one copy for each, until the session ends.
+/// ids, a server that accepted every attempt would keep one copy per attempt until the session ends.
 #[derive(Clone, Debug, Default)]
 pub(in crate::client) struct BlockIds(Arc<Mutex<HashMap<GroupId, BlockId>>>);
 
@@ -115,7 +116,8 @@ impl Core {
         self.upload_in(session, bytes, ids, StorageClass::DEFAULT, None, deadline).await
     }
 
-    /// [`Core::upload`] into a group of `class`. Without `write_rule`, that of the cluster holds.
+    /// Like [`Core::upload`], into a group of `class`. If `write_rule` is `None`, the cluster's write rule
+    /// applies.
     ///
     /// # Errors
     /// Those of [`Core::upload`]. Only an upload into the default class waits for servers that are away or
@@ -302,7 +304,7 @@ async fn store(
         match result {
             Ok(Answer { reply: DataReply::Stored, .. }) => {
                 server.took(Work::Put, began.elapsed());
-                // `took` has logged already that the server answers again.
+                // Only end the series of failures: `took` has already logged that the server answers again.
                 server.refusals.ended();
                 attempt.durable_count += 1;
                 if attempt.durable_count == durable_min {
