@@ -1,4 +1,5 @@
-//! Talks to the leader about claims: recalls those of other clients, and gives back those of this one.
+//! Talks to the leader about claims: recalls the claims of other clients, and gives back this client's own
+//! claims.
 //!
 //! Holds: any request here may fail without harm. A client that needs a file repeats its recall until the
 //! claim has ended.
@@ -115,7 +116,7 @@ async fn answer_recalls(core: &Core) {
     let mut recalls = pin!(stream::repeat(()).then(|()| core.recalled_claims()));
     let (mut running, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
     loop {
-        // Both branches keep their futures when they are dropped.
+        // No event is lost: both streams keep their futures when a branch is dropped.
         tokio::select! {
             Some(claims) = recalls.next() => {
                 let new = claims.into_iter().filter(|claim| busy.insert(*claim));

@@ -27,7 +27,7 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(5);
 pub(super) trait Claimant: Send + Sync {
     /// Publishes the writes, and drops the claim with this number. May keep the claim if publishing fails.
     fn give_back(self: Arc<Self>, number: u64) -> BoxFuture<'static, ()>;
-    /// Drops the claim if all writes are published and the last one is old.
+    /// Drops the claim if all writes are published and the last write is old.
     fn drop_idle_claim(&self);
 }
 
@@ -114,7 +114,7 @@ pub(super) struct HeldClaim {
 }
 
 impl HeldClaim {
-    /// Names the file that gives this claim back.
+    /// Records which open file gives this claim back on a recall.
     pub(super) fn belongs_to(&self, claimant: Weak<dyn Claimant>) {
         self.claims.table.lock().held.insert(self.number, Some(claimant));
     }
