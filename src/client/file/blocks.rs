@@ -23,9 +23,9 @@ impl File {
         self.0.block_len.load(Relaxed)
     }
 
-    /// Fetches the block length from the file's policy when the dirty bytes first exceed the shortest length
-    /// that any policy allows. The file has `held` dirty bytes, and a write adds `more`. Below that limit no
-    /// block can be full, so the length does not matter yet.
+    /// Fetches the block length from the file's policy when the dirty bytes first exceed the shortest block
+    /// length that any policy allows. Until then no block can be full, so the length does not matter. `held`
+    /// is the number of dirty bytes of the file, and `more` is the number that a write adds.
     pub(super) async fn follow_policy(&self, held: usize, more: usize) {
         if (held..held + more).contains(&(Policy::BLOCK_LEN_MIN as usize)) {
             self.0.block_len.store(Box::pin(self.core().block_len_of(self.inode())).await, Relaxed);

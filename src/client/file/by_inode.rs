@@ -14,8 +14,8 @@ use crate::wire::Applied;
 use super::super::metadata::session::Handle;
 use super::super::{Client, ClientError, File, OpenOptions};
 
-/// An inode that continues to exist while this value does, even without a name: an open directory, an
-/// `O_PATH` handle.
+/// Keeps an inode alive, even after its last name is removed. Used for an open directory or an `O_PATH`
+/// handle.
 #[derive(Debug)]
 pub struct Held {
     attr: Attr,
@@ -147,9 +147,9 @@ impl Client {
         }
     }
 
-    /// Creates a regular file and opens it in one update, whatever its mode permits. For callers that do not
-    /// know of a file with this name. If there is one, it is opened after a check of its permissions, and
-    /// truncated if `options` say so; with `options.create_new` it is an error.
+    /// Creates a regular file and opens it in one update, whatever its mode permits. Use this when the name
+    /// probably does not exist. If the file exists, the call checks its permissions, opens it, and truncates
+    /// it if `options` say so; with `options.create_new` the call fails instead.
     ///
     /// # Errors
     /// Those of `open(2)` with `O_CREAT`.

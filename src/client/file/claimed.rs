@@ -1,9 +1,9 @@
 //! Writes that every other client sees at once, although they are not published yet.
 //!
-//! The mount writes this way. Before its first write, the file is claimed; a client that meets the claim
-//! makes the writer publish first. Holds: such a write returns under a claim whose session surely lives, or
-//! after it is published. A claim begins and ends only while the state of the file is locked. (Decision
-//! 0028.) Not here: the table of claims, and messages about them (`claims`).
+//! The mount writes this way. Before its first write, the file is claimed; a client that finds the claim
+//! makes the writer publish first. Holds: such a write returns only while the file has a claim whose session
+//! is certainly alive, or after the write is published. A claim begins and ends only while the state of the
+//! file is locked. (Decision 0028.) Not here: the table of claims, and messages about them (`claims`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,9 +24,10 @@ use crate::wire::Applied;
 const TURN: Duration = Duration::from_millis(50);
 /// A writer is busy while its writes follow each other within this time.
 const BUSY_GAP: Duration = Duration::from_millis(2);
-/// A claim that is recalled after at most this many writes did not pay: it costs two commands of its own.
+/// A claim counts as wasted if it is recalled after at most this many writes, because the claim itself costs
+/// two commands.
 const WASTED_WRITES_MAX: u64 = 2;
-/// After a claim that did not pay, this many small writes are published one by one, without a claim.
+/// After a wasted claim, this many small writes are published one by one, without a claim.
 const UNCLAIMED_WRITES: u32 = 32;
 /// A claim without unpublished writes ends this long after the last write. Until then, a program that writes
 /// and syncs in turns needs no new claim.
@@ -118,7 +119,8 @@ impl File {
             other => other,
         };
         state.writer = None;
-        // A slow write has probably waited for a busy writer. Only a claim gets a turn of the same length.
+        // A slow write has probably waited for another client's turn as a busy writer. Claim the file for the
+        // next write, because only a claim gives this client an equally long turn.
         state.unclaimed_writes = if began.elapsed() < TURN / 2 { state.unclaimed_writes - 1 } else { 0 };
         published.map(drop)
     }

@@ -40,16 +40,17 @@ const PART_MAX: usize = 1 << 20;
 /// clients have published.
 pub struct FileCursor {
     file: File,
-    /// Never advances, so that a repeated flush does not hide a loss.
+    /// The losses known when the cursor was made. Each flush gets a copy, so that a repeated flush reports a
+    /// loss again.
     told: Told,
     reader: Arc<Reader>,
     position: u64,
     /// Bytes of the file from `position` on.
     buffered: VecDeque<Bytes>,
-    /// Length of the next read; doubles while the caller reads on.
+    /// The length of the next read. It doubles while the caller reads sequentially.
     read_len: usize,
     reading: Call<Vec<Bytes>>,
-    /// A write that was accepted, with its offset, until the file has taken it.
+    /// The offset and bytes of a write that the cursor has accepted but the file has not taken yet.
     accepted: Option<(u64, Bytes)>,
     writing: Call<()>,
     flushing: Call<()>,
@@ -96,7 +97,8 @@ impl File {
         FileCursor {
             reader: Arc::new(Reader::new(self.clone())),
             told: self.told(),
-            // A write that failed is tried again, which must not succeed without the lock.
+            // Tie the file to its current locks: the cursor retries a failed write, and the retry must not
+            // succeed after a lock was lost.
             file: self.on_lock(self.1.or_else(|| Some(self.locks_lost()))),
             position: 0,
             buffered: VecDeque::new(),
@@ -112,7 +114,8 @@ impl File {
 }
 
 impl FileCursor {
-    /// The file, for its attributes and other calls. Flush the cursor first if they should see its writes.
+    /// The underlying file, for its attributes and other calls. Flush the cursor first if these calls should
+    /// see the cursor's writes.
     #[must_use]
     pub fn file(&self) -> &File {
         &self.file
@@ -138,7 +141,7 @@ impl FileCursor {
         pieces.boxed()
     }
 
-    /// Finishes what earlier calls have begun: a flush, a write, a seek.
+    /// Finishes the flush, write or seek that an earlier call has begun.
     fn poll_earlier(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.flushing.0.is_some() {
             ready!(self.poll_flushed(cx))?;
@@ -194,7 +197,7 @@ impl FileCursor {
         Poll::Ready(Ok(()))
     }
 
-    /// Sets the position, and forgets what was read for the old one.
+    /// Sets the position, and drops the bytes that were read for the old position.
     fn move_to(&mut self, position: u64) {
         self.position = position;
         self.buffered.clear();
@@ -260,7 +263,7 @@ impl AsyncWrite for FileCursor {
         }
         self.accepted = Some((self.position, Bytes::copy_from_slice(&data[..len])));
         // The file may take a part of the bytes and then fail, but an error here must mean that nothing was
-        // written. So the next call tries again, and reports the error.
+        // written. So ignore the error: the next call tries again and reports it.
         drop(self.poll_accepted(cx));
         self.move_to(end);
         Poll::Ready(Ok(len))
@@ -282,7 +285,7 @@ impl AsyncSeek for FileCursor {
         if self.seek.is_some() {
             return Err(io::Error::other("another seek is in progress: call poll_complete first"));
         }
-        // `stream_position` only asks, and keeps the buffer.
+        // `stream_position` seeks by 0 only to learn the position, so that seek keeps the buffer.
         self.seek = Some(seek).filter(|seek| *seek != SeekFrom::Current(0));
         Ok(())
     }

@@ -54,8 +54,8 @@ impl File {
                 Publish { inode: unnamed.inode(), extents, grow_to: None, append: false, mtime: None };
             unnamed.update(&mut state, Update::Publish(publish), 0).await?;
         }
-        // Each publish overwrites the blocks of the one before and so frees them; truncating frees the last.
-        // The file itself is deleted when the cluster learns that no client holds it.
+        // Each publish overwrites and so frees the blocks of the previous publish; the truncate frees those
+        // of the last one. The file itself is deleted when the cluster learns that no client holds it.
         let set = SetAttr { size: Some(0), ..SetAttr::default() };
         let cut = Update::SetAttrs(SetAttrs { inode: unnamed.inode(), set, by_handle: true });
         unnamed.update(&mut state, cut, 0).await?;

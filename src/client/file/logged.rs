@@ -13,7 +13,7 @@ use super::unpublished::State;
 use crate::types::{Attr, Extent, ExtentSource, INLINE_LEN_MAX, Publish, Update, UpdateReply, UpdateResult};
 
 impl File {
-    /// Logs an update. `publishes`: it publishes earlier writes of this file.
+    /// Logs an update. `publishes` is true if the update publishes earlier writes of this file.
     pub(super) fn log(&self, state: &mut State, update: &Update, publishes: bool) -> Option<UpdateResult> {
         if !self.core().owner.is_on() {
             return None;

@@ -56,12 +56,13 @@ pub struct Told {
     count: AtomicU64,
     /// Losses before this opener opened the file. Its close does not report them.
     before: u64,
-    /// How many losses of written-back changes this opener knows of.
+    /// How many losses of written-back changes this opener already knows about.
     mark: super::super::SyncMark,
 }
 
 impl Told {
-    /// A copy: what is reported through it stays unreported for the original.
+    /// Returns an independent copy. A loss that is reported through the copy stays unreported for the
+    /// original.
     pub(super) fn copy(&self) -> Self {
         Self {
             count: AtomicU64::new(self.count.load(Ordering::Relaxed)),
@@ -147,8 +148,8 @@ impl File {
     pub async fn give_up(&self, is_closed: impl Fn() -> bool) {
         let blocks = {
             let mut state = self.0.state.lock().await;
-            // The lock may have waited for a long flush. If the file was opened meanwhile, the bytes belong
-            // to that opener too.
+            // Taking the state lock may have waited for a long flush. If a program opened the file meanwhile,
+            // the bytes belong to that opener too.
             if !is_closed() {
                 return;
             }

@@ -66,11 +66,11 @@ use self::unpublished::{Outstanding, Pending, PendingState, State};
 /// Largest size of a file.
 const SIZE_MAX: u64 = i64::MAX as u64;
 /// Maximum number of times that a read starts again because the file was updated meanwhile. After that the
-/// read returns what it has, so that a file which is updated all the time can be read.
+/// read returns its last result, so that a file which is updated all the time stays readable.
 pub(super) const LAYER_ROUNDS_MAX: u32 = 16;
 
-/// A file with fewer dirty bytes than this is not uploaded early, however many bytes other files hold: such a
-/// small block costs more than its memory is worth.
+/// A file with fewer dirty bytes than this is not uploaded early, however many bytes other files hold:
+/// storing such a small block costs more than keeping the bytes in memory.
 const EARLY_LEN_MIN: usize = 64 << 10;
 
 /// The attributes in the reply to most updates of a file.
@@ -91,7 +91,7 @@ struct Inner {
     /// True if the file has several openers and outlives the session in which it was opened. The openers
     /// learn of losses later, when they flush.
     shared: bool,
-    /// The length of a full block, as the file's policy said when a write last asked.
+    /// The length of a full block, from the file's policy when a write last fetched it.
     block_len: AtomicUsize,
     state: Mutex<State>,
     overlay: Lock<Overlay>,
@@ -151,7 +151,7 @@ impl Client {
         Ok(self.create_open_at(spot.parent, spot.name, options).await.at(path)?.file)
     }
 
-    /// Makes an open file from a handle. The caller has checked the permissions, and the file was at
+    /// Makes an open file from a handle. The caller has checked the permissions and has seen the file at
     /// `version`.
     pub(super) fn file(&self, handle: Handle, options: OpenOptions, version: Version) -> File {
         self.new_file(handle, options, false, Some(version))
@@ -469,8 +469,8 @@ impl File {
             self.start_upload(state).await;
         }
         self.finish_uploads(state).await?;
-        // Make the rest inline only after the uploads have succeeded. Otherwise each failed flush would add
-        // another small pending part.
+        // Turn the remaining bytes into inline parts only after the uploads have succeeded. Otherwise each
+        // failed flush would add another small pending part.
         while let Some(small) = state.dirty.take_block(INLINE_LEN_MAX) {
             let inline = PendingState::Inline(small.bytes);
             state.pending.push_back(Pending { parts: small.parts, state: inline, ids: BlockIds::default() });
@@ -611,8 +611,8 @@ impl File {
         if let Err(ClientError::SessionExpired { session, applied: Applied::Maybe }) = &answer
             && self.0.shared
         {
-            // Nobody can tell whether the bytes were published. Publishing them again in the next session
-            // could undo later writes of other clients.
+            // The client cannot tell whether the bytes were published. Publishing them again in the next
+            // session could undo later writes of other clients.
             let lost = state.forget_oldest(pending_count);
             self.note_loss(lost, *session);
         }

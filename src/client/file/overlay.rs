@@ -22,7 +22,7 @@ pub struct Overlay {
     written_at: Option<Timestamp>,
     since: Option<Instant>,
     unprivileged: bool,
-    /// A sync of the file has returned an error for these bytes.
+    /// True if a sync of the file has returned an error for these bytes.
     told: bool,
 }
 

@@ -3,7 +3,8 @@
 //! The cluster gives an inode a new [`Version`] with each change, one higher than the last. If a publish is
 //! answered with the version that follows the last known one, no other client has changed the file in
 //! between. The mount uses this to decide whether pages that the kernel keeps are still right.
-//! Holds: a change by another client is never taken for an own write. The opposite may happen.
+//! Holds: a change by another client is never mistaken for a write through this file. The opposite may
+//! happen.
 
 use crate::types::Version;
 

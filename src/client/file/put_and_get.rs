@@ -28,7 +28,7 @@ use super::super::names::by_path::Spot;
 use super::super::{Client, ClientError};
 use super::unpublished::PUBLISH_EXTENTS_MAX;
 
-/// The zeros that are written at a time for a hole.
+/// A hole is written to the target in pieces of these zeros.
 const ZEROS: &[u8] = &[0; 64 << 10];
 
 /// How [`Client::put`] makes the file.
@@ -110,7 +110,7 @@ impl Client {
         self.replace(Target::New(spot), contents, options).await
     }
 
-    /// Checks everything that would make the put fail at its end, before gigabytes are sent.
+    /// Checks in advance for errors that would otherwise fail the put at its end, after gigabytes were sent.
     async fn put_target(&self, path: &Path, options: PutOptions) -> Result<Target, ClientError> {
         match self.stat(path).await {
             Ok(_) if options.exclusive => Err(ClientError::from(FsError::Exists).at(path)),
@@ -286,7 +286,7 @@ impl Client {
                 mtime: options.mtime,
             };
             let update = Update::Publish(publish);
-            // In the session that owns the blocks.
+            // Publish in the session that owns the blocks.
             let deadline = self.core.deadline();
             match self.core.update_in(&session, &self.cred, update, deadline).await {
                 Ok(UpdateReply::Attr(new)) => attr = new,

@@ -38,8 +38,8 @@ use super::LAYER_ROUNDS_MAX;
 const WINDOW_MIN: u64 = 512 << 10;
 /// The longest read-ahead window: four blocks, so that several data servers send at the same time.
 const WINDOW_MAX: u64 = 16 << 20;
-/// Simultaneous reads of a sequential reader may arrive out of order: this far from the expected offset still
-/// counts as sequential.
+/// Simultaneous reads of a sequential reader may arrive out of order. A read within this distance of the
+/// expected offset still counts as sequential.
 const DISORDER: u64 = 4 << 20;
 /// Reads of up to this many bytes use the sector cache.
 const SMALL_MAX: u64 = 128 << 10;
@@ -64,7 +64,7 @@ struct Chunk {
     _room: OwnedSemaphorePermit,
 }
 
-/// How far a reader has come, and what is fetched ahead of it.
+/// The progress of a reader, and the data that is fetched ahead of it.
 #[derive(Default)]
 struct Ahead {
     /// The offset after the last byte read so far.
@@ -131,7 +131,7 @@ impl Ahead {
     }
 }
 
-/// A read in progress. It ends when this is dropped, even if the read is given up.
+/// A guard for a read in progress. Dropping the guard ends the read, even if the caller has given it up.
 struct Reading<'a>(&'a Mutex<Ahead>);
 
 impl<'a> Reading<'a> {
@@ -229,7 +229,7 @@ impl Reader {
     }
 
     /// The published bytes of `offset..end`, and the size of the file. The bytes that one page of the plan
-    /// covers belong to one moment.
+    /// covers all show the file at the same moment.
     async fn published(&self, offset: u64, end: u64) -> Result<(u64, Vec<Bytes>), ClientError> {
         let plan_to = self.ahead.lock().note(offset, end, self.file.block_len());
         let deadline = self.file.core().deadline();
@@ -251,7 +251,7 @@ impl Reader {
     }
 
     /// The unit in which a read of `len` bytes fetches from a file of `size` bytes. Whole sectors pay off if
-    /// the reader goes on in order, or if the cache will soon have the whole file.
+    /// the reader is sequential, or if the cache will soon have the whole file.
     fn unit(&self, size: u64, len: u64) -> u32 {
         let fits = index(size) <= self.file.core().options.cache_max;
         if fits || len > BY_PAGES_MAX || self.ahead.lock().in_order > 0 { SECTOR_LEN } else { PAGE_LEN }
@@ -325,7 +325,8 @@ impl Reader {
         }
         let core = self.file.core().clone();
         let Some(room) = budget::try_take(&core.ahead, len as usize) else { return };
-        // In the client's runtime: moving blocks would slow down a thread that answers other calls.
+        // Fetch in the client's runtime: transferring blocks would slow down a thread that answers other
+        // calls.
         let _home = self.file.core().home.enter();
         let bytes = runtime::spawn("client-read-ahead", async move {
             core.read_block(&block, from, len, core.deadline()).await.ok()
@@ -359,7 +360,8 @@ impl Reader {
 
     async fn read_planned(&self, piece: Piece) -> Result<Result<Vec<Bytes>, BlockId>, ClientError> {
         let core = self.file.core();
-        // A new deadline: over a slow link, the failed attempt may have taken longer than a call may.
+        // Take a new deadline: over a slow link, the failed attempt may have used up the time of a whole
+        // call.
         let deadline = core.deadline();
         Ok(match Box::pin(core.read_planned(&Cred::root(), self.file.inode(), piece, deadline)).await? {
             Planned::Bytes(bytes) => Ok(vec![bytes]),
@@ -416,7 +418,7 @@ fn cut(piece: &mut Piece, len: u64) -> Piece {
     behind
 }
 
-/// The length of a part of a block, which is at most [`crate::types::BLOCK_LEN_MAX`].
+/// Converts the length of a part of a block to `u32`. The length is at most [`crate::types::BLOCK_LEN_MAX`].
 fn part(len: u64) -> u32 {
     u32::try_from(len).unwrap_or(u32::MAX)
 }

@@ -1,7 +1,8 @@
-//! Sets the modification time of a file that has unpublished writes: one update does both.
+//! Sets the modification time of a file that has unpublished writes. One update publishes the writes and sets
+//! the time.
 //!
-//! Programs that unpack archives write a file and then set its time. Holds: both are durable and visible on
-//! return, as if done separately.
+//! Programs that unpack archives write a file and then set its time. Holds: the writes and the time are
+//! durable and visible on return, as after two separate updates.
 
 use crate::types::{Attr, Timestamp};
 

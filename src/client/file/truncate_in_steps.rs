@@ -2,8 +2,8 @@
 //! that was written at random.
 //!
 //! One command that frees all extents would occupy every metadata server and block all other updates. The
-//! functions that truncate a file call this module first. Holds: if it fails half way, only bytes are gone
-//! that were to be cut off.
+//! functions that truncate a file call this module first. Holds: a truncate that fails half way has removed
+//! only bytes beyond the requested size.
 //! Not here: the last step, which the caller sends as for any other file; the steps for an open file, which
 //! are sent in order with its other updates (`file`).
 
@@ -11,7 +11,8 @@ use crate::types::{InodeId, Query, QueryReply, SetAttr, SetAttrs, Update};
 
 use super::super::{Client, ClientError};
 
-/// A file with fewer bytes than this in extents has too few extents to need steps, so no query is sent.
+/// If the extents of a file cover fewer bytes than this, there are too few extents to need steps, and no
+/// query is sent.
 pub const SHORTEN_MIN: u64 = 4 << 20;
 
 impl Client {

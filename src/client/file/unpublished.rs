@@ -34,7 +34,7 @@ pub(super) struct Pending {
 
 #[derive(Debug)]
 pub(super) enum PendingState {
-    /// Few bytes, which travel inside the publish.
+    /// A few bytes, which travel inside the publish.
     Inline(Bytes),
     Uploading(Bytes, Task<Result<BlockRef, ClientError>>),
     Failed(Failed),
@@ -204,7 +204,7 @@ impl State {
 }
 
 impl Pending {
-    /// How many bytes of the file these are.
+    /// The number of file bytes in this pending part.
     fn written_len(&self) -> u64 {
         self.parts.iter().map(|&(_, _, len)| u64::from(len)).sum()
     }
@@ -255,7 +255,7 @@ impl Pending {
             PendingState::Inline(bytes) => {
                 Some(ExtentSource::Inline(bytes.slice(from as usize..(from + len) as usize)))
             }
-            // Not durable, so it cannot be published: `finish_uploads` is called first.
+            // These bytes are not durable, so they cannot be published. A flush calls `finish_uploads` first.
             PendingState::Uploading(..) | PendingState::Failed(_) => None,
         };
         let extent = |&(offset, from, len): &(u64, u32, u32)| {
