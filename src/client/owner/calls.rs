@@ -95,7 +95,7 @@ impl Client {
 }
 
 impl Core {
-    /// Does an update without the cluster, if that is possible at once.
+    /// Applies an update locally and logs it, if that is possible without waiting for the cluster.
     pub(in crate::client) fn log_now(
         &self,
         session: &Session,
@@ -163,7 +163,8 @@ impl Core {
         self.tell_loss(update).await.map(|()| None)
     }
 
-    /// Fails an update that changes a name, if a loss must be reported to the caller first.
+    /// Fails an update that changes a name, if an earlier loss of written-back changes must be reported to
+    /// the caller first.
     async fn tell_loss(&self, update: &Update) -> Result<(), ClientError> {
         let has_incomplete = self.owner.state.read().losses.has_incomplete();
         let named = match update {
@@ -197,8 +198,8 @@ impl Core {
         }
     }
 
-    /// Takes the inodes that an update needs, if that seems to pay. False if the client did not try, or the
-    /// cluster did not answer in time.
+    /// Takes the inodes that an update needs, if that seems worthwhile. False if the client did not try, or
+    /// the cluster did not answer in time.
     async fn take_for(&self, update: &Update) -> bool {
         let Some(inodes) = self.worth_taking(update).await else { return false };
         let (waker, taken) = oneshot::channel();
@@ -226,7 +227,7 @@ impl Core {
             (is_busy && inodes.iter().all(|inode| may_have(state, *inode))).then_some(removes_tree)?
         };
         for (parent, name) in names {
-            // After an error, the update itself finds out what is wrong.
+            // If the lookup fails, send the update as usual: it then reports the error itself.
             inodes.extend(self.inode_behind(parent, name).await.ok()?);
         }
         let root = Cred::root();
@@ -261,7 +262,7 @@ impl Core {
     ) -> Result<(), ClientError> {
         let began = runtime::now();
         loop {
-            // Registered before looking, so that no wake-up is lost.
+            // Register for the notification before checking the log, so that no wake-up is lost.
             let mut progress = pin!(self.owner.progress.notified());
             progress.as_mut().enable();
             if is_ready(&self.owner.state.read().log) {

@@ -33,7 +33,7 @@ pub(in crate::client) struct Grant {
     pub(super) packs: Packs,
     /// The epoch of the cluster map to which the records of groups belong; `None` until they have arrived.
     pub(super) epoch: Option<Epoch>,
-    /// How many ids were reserved last.
+    /// How many inode ids the grant asked for in its last reservation.
     pub(super) id_count: u16,
     pub(super) recalls: u32,
     pub(super) is_ending: bool,
@@ -70,7 +70,7 @@ impl Grant {
         }
     }
 
-    /// True if no other client can have changed the records.
+    /// True if the records are certainly current: no other client can have changed them.
     pub(super) fn is_usable(&self) -> bool {
         self.epoch.is_some() && !self.is_ending && !self.session.is_gone() && self.session.surely_lives()
     }
@@ -94,7 +94,7 @@ impl Grant {
     }
 
     /// Runs and logs an update. A publish may bring up to `packed_max` bytes for the block of its batch.
-    /// `None`: the grant does not cover the update.
+    /// Returns `None` if the grant does not cover the update.
     pub(super) fn change(
         &mut self,
         cred: &Cred,

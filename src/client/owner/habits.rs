@@ -1,5 +1,5 @@
-//! Guesses which inodes are worth taking: those that this client changes again and again, and that nobody
-//! else has needed lately.
+//! Guesses which inodes are worth taking: those that this client changes again and again, and that no other
+//! client has needed lately.
 //!
 //! Taking an inode costs a command and a read.
 //! Holds: only speed depends on this file, not correctness. Methods take `now`.
@@ -19,9 +19,10 @@ const REMOVALS_MIN: u32 = 8;
 /// An inode that was given up is not taken again for this long, so that clients which take turns seldom wait
 /// for a recall.
 const AVOIDED: Duration = Duration::from_secs(5);
-/// Nothing is taken for this long after a grant had to end.
+/// The client takes no inode for this long after a grant had to end.
 const PAUSE: Duration = Duration::from_secs(1);
-/// Nothing is packed for this long after a block could not be stored, so that each close reports its error.
+/// After a shared block could not be stored, the client packs no files for this long, so that each close
+/// reports its own error.
 const UNPACKED: Duration = Duration::from_secs(30);
 /// Maximum number of inodes in each table.
 const INODES_MAX: usize = 16_384;
@@ -62,7 +63,7 @@ impl Habits {
         self.row(inode).add(1, now) > CHANGES_MIN
     }
 
-    /// Notes a new directory: the first change in it takes it.
+    /// Notes a new directory, so that the client takes the directory at the first change in it.
     pub(super) fn made(&mut self, dir: InodeId, now: Instant) {
         self.row(dir).add(CHANGES_MIN, now);
     }
@@ -80,8 +81,9 @@ impl Habits {
     }
 
     /// Notes that this client releases an inode for an update of its own. The inode is avoided only after the
-    /// second release in a row. Avoiding it at once would spread: a rename of an avoided file releases its
-    /// directory, and an avoided directory releases every file that is linked into it.
+    /// second release in a row. If it were avoided at once, more and more inodes would be avoided: a rename
+    /// of an avoided file releases its directory, and an avoided directory releases every file that is linked
+    /// into it.
     pub(super) fn gave_up(&mut self, inode: InodeId, now: Instant) {
         let is_repeated = self.avoided_until.get(&inode).is_some_and(|until| now < *until + GAP_MAX);
         self.avoid_until(inode, if is_repeated { now + AVOIDED } else { now });

@@ -20,7 +20,7 @@ pub(super) const BATCH_LEN_MAX: usize = 512 << 10;
 const LEN_MAX: usize = 8 * BATCH_LEN_MAX;
 /// Maximum number of bytes by which an extent grows when the stored block replaces its stand-in.
 const STAND_IN_GROWTH: usize = 32;
-/// With more bytes of files in the log, each file uploads its own block.
+/// If the log holds more bytes of file contents than this, each further file uploads its own block.
 const PACKED_LEN_MAX: usize = 16 << 20;
 
 #[derive(Clone, Debug)]
@@ -28,7 +28,7 @@ pub(super) struct Entry {
     pub(super) step: Logged,
     /// The inodes that the step changes or releases.
     pub(super) inodes: Vec<InodeId>,
-    /// The stand-ins that the step publishes, and their bytes.
+    /// The indexes of the stand-ins that the step publishes; `packed_len` is their length in bytes.
     pub(super) packed: Range<usize>,
     pub(super) packed_len: usize,
     /// When the step was done. A release counts as done only when no kernel caches the inode any more.
@@ -86,7 +86,7 @@ impl Log {
         self.left >= position
     }
 
-    /// When the next batch should leave.
+    /// The time at which the next batch should be sent.
     pub(super) fn due(&self) -> Option<Instant> {
         let is_urgent = !self.has_passed(self.wanted) || self.fills_batch();
         self.entries.front().map(|oldest| if is_urgent { oldest.at } else { oldest.at + GATHER })

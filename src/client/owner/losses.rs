@@ -1,4 +1,4 @@
-//! Tells programs that the log was lost, long after their calls have returned.
+//! Reports the loss of the log to programs, long after their calls have returned.
 //!
 //! Holds: after a loss, each of these calls fails once: the next change of a name; the next sync; the next
 //! sync through each descriptor that was open; and, for each inode that the log had changed, the next sync
@@ -75,7 +75,8 @@ impl Losses {
         fail_if(is_news | self.inodes.remove(&inode) | std::mem::take(&mut self.fails_sync))
     }
 
-    /// A close fails if its file has lost changes while it was open. That does not count as a report.
+    /// Fails a close if its file has lost changes while it was open. The loss still counts as unreported
+    /// afterwards.
     pub(super) fn tell_close(&self, inode: InodeId, mark: &SyncMark) -> Result<(), ClientError> {
         fail_if(self.is_any_since(mark) && self.inodes.contains(&inode))
     }

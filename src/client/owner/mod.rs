@@ -7,8 +7,8 @@
 //! ```
 //!
 //! Holds: changes reach the cluster in the order in which they were done. Owned records are used only while
-//! the session surely lives. An inode leaves the records before its release enters the log. If the log is
-//! lost, programs get an error. (Decision 0031.)
+//! the session is certainly alive. An inode leaves the records before its release enters the log. If the log
+//! is lost, programs get an error. (Decision 0031.)
 //!
 //! Reading order: `packs`, `log`, `grant`, `habits`, `losses`, this file, `calls`, `sender`.
 
@@ -73,13 +73,15 @@ pub(super) struct Ownership {
 struct State {
     grant: Option<Grant>,
     last_number: u64,
-    /// The number of the last grant that was lost. The cluster may still have this one, or an earlier one.
+    /// The number of the last grant that this client has lost. The cluster may still keep that grant, or an
+    /// earlier one.
     lost_number: Option<u64>,
     /// The steps of `grant` that are not durable yet.
     log: Log,
     habits: Habits,
     losses: Losses,
-    /// Inodes that waiting calls want the sender to take. A call wakes up when its channel is dropped.
+    /// The inodes that waiting calls have asked the sender to take. A call wakes up when its channel is
+    /// dropped.
     wishes: VecDeque<(Vec<InodeId>, oneshot::Sender<()>)>,
     counts: WriteBackUse,
 }
@@ -109,7 +111,7 @@ impl State {
         }
     }
 
-    /// Drops the grant and its log, which the cluster does not accept any more.
+    /// Drops the grant and its log, because the cluster does not accept the log any more.
     fn lose(&mut self, reason: &dyn std::fmt::Display) {
         let changes = self.log.change_count();
         if changes > 0 {
@@ -164,7 +166,7 @@ impl Ownership {
         let is_new = grant.records.has(recalled.inode);
         grant.recalls += u32::from(is_new);
         state.counts.recalled += u64::from(is_new);
-        // A reserved id that no inode has yet can be released only by ending the whole grant.
+        // If the recalled id is reserved but no inode has it yet, only ending the whole grant releases it.
         let is_whole = recalled.inode == Claim::ALL_INODES || grant.records.reserves(recalled.inode);
         if is_whole || grant.recalls >= RECALLS_MAX {
             state.habits.pause(runtime::now());

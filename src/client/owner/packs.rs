@@ -1,7 +1,7 @@
-//! Contents of small files on their way into a block that they share.
+//! Contents of small files that wait to be stored in a shared block.
 //!
 //! The block does not exist yet when a file is closed. So the owner's extent names a *stand-in*: a block of
-//! session 0, which no session has. Holds: no stand-in leaves this client or reaches a reader.
+//! session 0; no real session has this id. Holds: no stand-in leaves this client or reaches a reader.
 
 use bytes::Bytes;
 

@@ -32,7 +32,7 @@ use crate::{namespace, placement};
 /// with few, because unused ids may be lost, and 32-bit programs need small ids.
 const ID_COUNT_MIN: u16 = 64;
 const ID_COUNT_MAX: u16 = 4096;
-/// Longest wait for data servers, because other clients may be waiting for the batch.
+/// The maximum wait for data servers. It is short because other clients may be waiting for the batch.
 const UPLOAD_PATIENCE: Duration = Duration::from_secs(5);
 /// Contents are packed only if some group has this much room, which is more than the log can hold.
 const ROOM_MIN: u64 = 64 << 20;
@@ -48,7 +48,7 @@ pub(in crate::client) async fn serve(core: Arc<Core>, stop: StopSignal) {
             core.take_wished().await;
         }
     };
-    // `Client::close` has waited for the log. What is left is lost.
+    // `Client::close` has already waited for the log. Steps that remain at the stop signal are lost.
     tokio::select! {
         biased;
         () = stop.stopped() => core.lose_grant(&ClientError::Closed),
@@ -75,7 +75,7 @@ impl Core {
                 state.grant.as_ref().map(|_| state.log.due().unwrap_or(now + GATHER))
             };
             match next_look {
-                // After a timeout too, the loop looks again.
+                // The result does not matter: the loop checks again after a wake-up and after a timeout.
                 Some(until) => drop(runtime::timeout_at(until, self.owner.work.notified()).await),
                 None => self.owner.work.notified().await,
             }
@@ -192,7 +192,7 @@ impl Core {
         }
     }
 
-    /// Takes the inodes of as many wishes as fit into one update.
+    /// Takes the inodes that waiting calls have asked for, for as many calls as fit into one update.
     async fn take_wished(&self) {
         let (mut inodes, mut waiting) = (Vec::new(), Vec::new());
         let must_send = {
@@ -288,8 +288,8 @@ impl Core {
         if self.owner.recall(recalled) {
             return;
         }
-        // This client has lost the grant, but the cluster still has it: it refused a batch without ending the
-        // grant.
+        // This client has lost the grant, but the cluster still keeps it, because the cluster refused a batch
+        // without ending the grant.
         let end = OwnerUpdate::Batch {
             grant: recalled.number & !Claim::GRANT,
             block: None,
@@ -303,7 +303,7 @@ impl Core {
     }
 }
 
-/// A step as it is sent: without stand-ins.
+/// Returns a step in the form in which it is sent, with its stand-ins replaced.
 fn resolved(entry: &Entry, packs: &Packs) -> Result<Logged, codec::CodecError> {
     let mut step = entry.step.clone();
     if let Logged::Change { update, .. } = &mut step
