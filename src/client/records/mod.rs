@@ -36,14 +36,14 @@ use self::shown::Shown;
 /// Maximum memory for records, in bytes. Beyond that, all records are forgotten, and those in use are fetched
 /// again.
 const LEN_MAX: usize = 64 << 20;
-/// Maximum number of inodes whose last change is remembered, to judge replies that are still in flight.
-/// Beyond that, all inodes count as changed.
+/// Maximum number of inodes whose last change is remembered, to decide whether replies that are still in
+/// flight may be cached. Beyond that, all inodes count as changed.
 const CHANGES_MAX: usize = 16_384;
 /// After it has unlinked, renamed or taken this many inodes, the client forgets its records and draws a new
 /// client id. This bounds the leader's table: no update recalls the lease on a removed inode, so the leader
 /// keeps such leases as long as the id is in use.
 const REMOVED_MAX: usize = 32_768;
-/// Two clocks may differ in speed by one part in this many.
+/// The maximum clock drift: the speeds of two clocks may differ by `1 / DRIFT`.
 const DRIFT: u32 = 64;
 
 /// The cached records, and the updates and recalls in flight that concern them.
@@ -69,7 +69,7 @@ struct State {
     until: Option<Instant>,
     /// Until this moment, the leader is not asked for records.
     pause: Option<Instant>,
-    /// The number of the last event. Events are numbered to tell which came first.
+    /// The number of the last event. This logical clock tells which of two events came first.
     clock: u64,
     /// By inode: the last event in which its records were recalled or changed by this client.
     changed: HashMap<InodeId, u64>,
@@ -88,14 +88,14 @@ struct State {
     recalled: u64,
 }
 
-/// How the kept records are used.
+/// Statistics of a client's cached records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RecordUse {
     /// Bytes of memory, roughly.
     pub len: u64,
-    /// Questions answered without the cluster.
+    /// Queries that were answered without the cluster.
     pub answered: u64,
-    /// Questions for which the leader was asked for records.
+    /// Queries for which the client asked the leader for records.
     pub asked: u64,
     /// Inodes whose records other clients were about to change.
     pub recalled: u64,
@@ -190,7 +190,7 @@ impl State {
         true
     }
 
-    /// For each inode in a reply: how many of its records may be cached.
+    /// For each inode in a reply: which of its records may be cached.
     fn keeps(&self, asked: &Asked, brought: &RecordsReply) -> HashMap<InodeId, Keeps> {
         let since = |changes: &HashMap<InodeId, u64>, inode: &InodeId| {
             changes.get(inode).is_some_and(|at| *at > asked.clock)
@@ -239,8 +239,8 @@ impl Default for KeptRecords {
 }
 
 impl KeptRecords {
-    /// Answers a question from the kept records, if possible. `shows`: the answer is for a kernel, which may
-    /// keep it for a moment.
+    /// Answers a query from the cached records, if possible. `shows` is true if the answer is for a kernel,
+    /// which may cache it for a moment.
     fn answer(&self, owned: Option<&Owned>, cred: &Cred, query: &Query, shows: bool) -> Local {
         if !is_about_records(query) {
             return Local::Other;
@@ -289,7 +289,7 @@ impl KeptRecords {
         query: &Query,
     ) -> Option<FsResult<QueryReply>> {
         let mut state = self.state.write();
-        // The answer is right, whether or not its records may be kept.
+        // The records of the reply give the right answer, even if they may not be cached.
         let alone = Partial::for_one_answer(brought.records.clone(), &state.part);
         if state.take_terms(asked, &brought.terms) {
             let keeps = state.keeps(asked, &brought);
@@ -388,7 +388,7 @@ impl KeptRecords {
     }
 }
 
-/// An update of this client on its way.
+/// An update of this client that is in flight.
 #[derive(Debug)]
 pub(super) struct Updating {
     kept: Arc<KeptRecords>,

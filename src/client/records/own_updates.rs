@@ -12,15 +12,15 @@ pub(super) struct Touching {
     pub(super) inodes: Vec<InodeId>,
     /// Slots of names that may change, each with its directory.
     pub(super) slots: Vec<(InodeId, Cookie)>,
-    /// Questions whose answers bring the new records. The leader answers them after the update.
+    /// Queries that the leader answers after the update, so that the reply contains the new records.
     pub(super) then: Vec<Query>,
     /// True if only the attributes of `inodes` change, so that their extents stay valid.
     pub(super) only_attrs: bool,
 }
 
 impl Touching {
-    /// `None` if the update touches no record, if the slot of one of its names is not known here, or if it
-    /// has too many names for the reply to bring their records.
+    /// Works out what `update` touches. Returns `None` if the update touches no record, if the slot of one of
+    /// its names is not known here, or if it has too many names for the reply to contain their records.
     pub(super) fn by(update: &Update, part: &Partial) -> Option<Self> {
         let touched = Touched::by(update);
         if touched == Touched::default() || matches!(update, Update::UnlinkMany(_)) {
@@ -28,7 +28,7 @@ impl Touching {
         }
         let mut touching = Self { inodes: touched.inodes.clone(), ..Self::default() };
         if matches!(update, Update::Accessed(_)) {
-            // The reply brings the new attributes without being asked.
+            // The reply contains the new attributes anyway, so no query is needed.
             return Some(Self { only_attrs: true, ..touching });
         }
         for (dir, name) in touched.names {
@@ -39,7 +39,7 @@ impl Touching {
             touching.then.push(Query::Here { start: dir, names: vec![name] });
         }
         let others = touched.inodes.iter().map(|inode| Query::Here { start: *inode, names: Vec::new() });
-        // An owner fetches the records of what it takes.
+        // An owner's update needs no such queries: the owner fetches the records of the inodes that it takes.
         touching.then.extend(others.filter(|_| !matches!(update, Update::Owner(_))));
         Some(touching)
     }

@@ -3,8 +3,8 @@
 //! A mount gives the kernel names and attributes with a short time to live, so that one system call does not
 //! ask for the same directory several times. The mount cannot invalidate them without kernel locks that other
 //! calls hold. So a recall of such records is confirmed only when their time to live is over. For a while
-//! after that, the kernel must not cache anything of this directory. Otherwise clients that change it in
-//! turns would wait for each other's kernels at every update.
+//! after that, the kernel must not cache any name or attribute from this directory. Otherwise clients that
+//! change it in turns would wait for each other's kernels at every update.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -15,19 +15,20 @@ use crate::types::{InodeId, Query, QueryReply};
 /// How long a kernel keeps an answer: longer than one call of a program takes.
 pub(in crate::client) const TTL: Duration = Duration::from_millis(10);
 /// How long the kernel may really keep an answer. This exceeds [`TTL`] because the kernel counts from the
-/// moment when its caller takes the answer, and in ticks of up to 10 ms.
+/// moment when the calling thread receives the answer, and in ticks of up to 10 ms.
 pub(in crate::client) const KEPT: Duration = Duration::from_millis(25);
-/// After other clients have changed something in a directory, the kernel must not cache anything of it for
+/// After other clients have changed a directory, the kernel must not cache names or attributes from it for
 /// this long.
 const QUIET: Duration = Duration::from_secs(5);
 /// Maximum number of inodes remembered. Beyond that, the kernel must not cache new answers until some inodes
 /// have expired.
 const INODES_MAX: usize = 1 << 16;
 
-/// What a kernel may be keeping.
+/// The answers that a kernel may still have in its cache.
 #[derive(Debug, Default)]
 pub(super) struct Shown {
-    /// By inode: until when a kernel may keep something of it, and the directory in which it was shown.
+    /// For each inode: until when a kernel may cache an answer about it, and the directory in which the inode
+    /// was shown.
     until: HashMap<InodeId, (Instant, InodeId)>,
     /// Directories and inodes that other clients have changed, each with the time until which the kernel must
     /// not cache it.
@@ -62,7 +63,7 @@ impl Shown {
         TTL
     }
 
-    /// True if a kernel may be keeping something of an inode.
+    /// True if a kernel may still cache an answer about an inode.
     pub(super) fn is_kept(&self, inode: InodeId, now: Instant) -> bool {
         self.until.get(&inode).is_some_and(|(until, _)| *until > now)
     }
