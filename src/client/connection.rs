@@ -1,9 +1,9 @@
-//! What all clones of a client share: servers, session, cluster map, and the calls that use them.
+//! The state that all clones of a client share (servers, session, cluster map), and the calls that use it.
 //!
 //! Every call of the library ends in [`Core::update`], [`Core::query`] or [`Core::request`].
 //! Holds: an update keeps its request id, however often it is sent. After a session is gone, the next call
 //! opens a new one for all callers. The parts of a call that need a server are boxed, so that a call that is
-//! answered here does not allocate and copy their large futures.
+//! answered locally does not allocate and copy their large futures.
 //! Not here: the background workers (`workers`), what the calls mean (`names`).
 
 use std::collections::BTreeSet;
@@ -77,7 +77,7 @@ pub(super) struct Core {
     pub(super) records: Arc<KeptRecords>,
     pub(super) claims: Arc<Claims>,
     pub(super) owner: Ownership,
-    /// Total over all files of the bytes that programs wrote and that are not on their way to data servers.
+    /// The dirty bytes of all files: programs wrote them, and their upload has not begun.
     dirty: AtomicUsize,
     /// Bytes of blocks that could not be stored, of all files.
     pub(super) failed: FailedLen,
@@ -261,8 +261,8 @@ impl Core {
         Ok(Box::pin(self.query_since(cred, query, None, deadline)).await?.0)
     }
 
-    /// As [`Core::query_until`], but an answer that shows every update up to `since` is new enough. Also
-    /// returns the index up to which the answer shows all updates, if known.
+    /// As [`Core::query_until`], but accepts any answer that shows all updates up to the log index `since`.
+    /// Also returns the index up to which the answer shows all updates, if known.
     ///
     /// # Errors
     /// As [`Core::query`].
@@ -389,7 +389,8 @@ impl Core {
         let began = runtime::now();
         let taken = runtime::timeout_at(deadline, Ticket::take(session, cred, update, &self.settle)).await;
         let Ok(mut ticket) = taken else {
-            // The earlier updates of the session have no answer either.
+            // No ticket became free in time, because the earlier updates of the session have no answer
+            // either.
             let last = Box::new(RpcError::NoLeader);
             return Err(ClientError::Rpc { last, attempts: 0, after: began.elapsed(), applied: Applied::No });
         };

@@ -173,7 +173,8 @@ impl ClientError {
         match self {
             Self::Io(e) => e.kind(),
             Self::At { source, .. } | Self::Partial { source, .. } => source.kind(),
-            // Their errno is EAGAIN, which asynchronous code takes for a socket that is not ready.
+            // These errors have the errno EAGAIN, which asynchronous code would mistake for a socket that is
+            // not ready.
             Self::Fs(FsError::Restoring | FsError::TooManyInFlight) => io::ErrorKind::ResourceBusy,
             other => io::Error::from_raw_os_error(other.errno()).kind(),
         }

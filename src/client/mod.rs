@@ -1,4 +1,4 @@
-//! The client library, under the command line, the mount and every gateway.
+//! The client library, on which the command line, the mount and every gateway are built.
 //!
 //! The [first page](crate) has a whole program.
 //!
@@ -227,8 +227,8 @@ impl Client {
     pub async fn request(&self, request: &MetaRequest, timeout: Duration) -> Result<MetaReply, ClientError> {
         let deadline = runtime::now() + timeout;
         match (self.core.request(request, Patience::Whole, deadline).await?, request) {
-            // Another client must publish its changes first. The caller expects `Answered` to every query, so
-            // repeat the query here with the recalls.
+            // Another client must publish its changes first. The caller expects the reply `Answered` to every
+            // query, so recall the changes and repeat the query here.
             (
                 MetaReply::Claimed { .. } | MetaReply::Owner(_),
                 MetaRequest::Query { cred, query, epoch, .. },

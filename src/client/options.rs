@@ -1,4 +1,4 @@
-//! What a caller may choose about a client. The defaults suit tools and mounts.
+//! The options of a client. The defaults suit tools and mounts.
 
 use std::time::Duration;
 
@@ -20,8 +20,8 @@ pub enum Spread {
 /// Timeouts and limits of a client.
 #[derive(Clone, Debug)]
 pub struct ClientOptions {
-    /// A name of the client for people: program and host, at most 128 bytes. It labels the session and the
-    /// connections.
+    /// A human-readable name of the client: program and host, at most 128 bytes. It labels the session and
+    /// the connections.
     pub label: String,
     /// The rights with which calls are made; [`super::Client::with_cred`] gives a clone with other rights.
     pub cred: Cred,
@@ -30,8 +30,8 @@ pub struct ClientOptions {
     /// Longest time of `connect`.
     pub connect_timeout: Duration,
     /// How long the session lives without a keep-alive; the cluster clamps it to its limits. The locks of a
-    /// dead client are released after this time, or after an election and this time. A client that is
-    /// suspended for this long loses its locks.
+    /// dead client are released after this time; an election starts the time anew. A client that is suspended
+    /// for this long loses its locks.
     pub session_ttl: Duration,
     /// How calls are distributed over the metadata servers.
     pub spread: Spread,

@@ -1,4 +1,4 @@
-//! Asks for tokens and renews them; and the calls with which an admin revokes keys (decision 0030).
+//! Asks for tokens and renews them. Also has the calls with which an admin revokes keys (decision 0030).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +39,9 @@ impl Core {
         }
     }
 
-    /// After a failed read of a block of the own session: true if a new token may help.
+    /// Call this after a read of `block` has failed. If the block belongs to this client's session and the
+    /// session's token is missing, asks for the token. True if that request succeeded, so that another read
+    /// may work.
     pub(super) async fn has_new_token(&self, block: BlockId, deadline: Instant) -> bool {
         match self.live_session().filter(|own| own.id() == block.session && self.tokens.lacks(own.id())) {
             // Without a token, the caller reports the error of the read.

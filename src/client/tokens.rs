@@ -32,10 +32,10 @@ pub(super) struct Tokens {
 
 #[derive(Debug, Default)]
 struct Kept {
-    /// Tokens of files and blocks, each with the number of its arrival.
+    /// Tokens of files and blocks, each with a sequence number that tells the order of arrival.
     told: BTreeMap<Scope, (Token, usize)>,
     arrivals: usize,
-    /// None: the cluster gives no tokens.
+    /// The token of each session. `None` means that the cluster gives no tokens.
     sessions: BTreeMap<SessionId, Option<Token>>,
     /// The newest generation of any token.
     generation: u64,

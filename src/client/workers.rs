@@ -98,8 +98,8 @@ async fn keep_alive(core: Arc<Core>, stop: StopSignal) {
         if let Err(error) = core.run(&mut ticket, deadline).await {
             tracing::debug!(session = session.id().0, %error, "session not closed: it will expire");
         }
-        // The client gives the session up even if the cluster did not answer. Nobody settles the last
-        // request.
+        // The client gives the session up even if the cluster did not answer. The request that closes the
+        // session is never settled.
         session.set_gone();
     }
 }
