@@ -98,8 +98,8 @@ impl AccessTimes {
         }
     }
 
-    /// Forgets the reads of an inode whose access time is about to be set. Programs that read a file and put
-    /// its old time back rely on this.
+    /// Forgets the reads of an inode whose access time is about to be set. Programs that read a file and then
+    /// restore its old access time rely on this.
     pub(super) async fn forget(&self, inode: InodeId) {
         let noted = self.table.lock().remove(&inode);
         if noted.is_some_and(|noted| noted.is_sent) {
@@ -191,7 +191,7 @@ impl MountFs {
         let (accesses, client) = (&self.shared.accesses, &self.shared.client);
         let mut inodes = accesses.unsent();
         inodes.retain(|inode| is_last || !client.owns(*inode));
-        // Neighbours share pages of the servers' databases.
+        // Sort, because inodes with neighbouring numbers share pages of the servers' databases.
         inodes.sort_unstable();
         for inodes in inodes.chunks(Update::ACCESSED_MAX) {
             let _sending = accesses.sending.lock().await;

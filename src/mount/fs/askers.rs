@@ -1,8 +1,9 @@
 //! Which threads have lately asked for attributes that the kernel may cache.
 //!
-//! The kernel takes an answer when the asking thread wakes up. If another thread changes a directory
+//! The kernel caches an answer only when the asking thread wakes up. If another thread changes a directory
 //! meanwhile, the kernel caches the old attributes of that directory, unless the mount tells it to forget
-//! them. A thread cannot overtake its own answer, so a program with one thread needs no such notification.
+//! them. A thread cannot make a change before it has received its own answer, so a program with one thread
+//! needs no such notification.
 //!
 //! Holds: in doubt, [`Askers::has_other_than`] is true.
 
@@ -12,7 +13,8 @@ use parking_lot::Mutex;
 
 use crate::runtime::{self, Instant};
 
-/// A thread has taken its answer after this time. Recalls of leases wait as long for the kernel.
+/// The mount assumes that a thread receives its answer within this time. Recalls of leases wait equally long
+/// for the kernel.
 const TAKEN_AFTER: Duration = Duration::from_millis(25);
 /// The number that the kernel sends for every thread of another PID namespace.
 const UNKNOWN_THREAD: u32 = 0;
@@ -26,11 +28,11 @@ struct State {
     running: usize,
     /// The thread that got the last answer, and when.
     last: Option<(u32, Instant)>,
-    /// When any other thread got its last answer.
+    /// The time of the last answer to any other thread.
     other: Option<Instant>,
 }
 
-/// A request that runs until this is dropped.
+/// A guard for a request, which counts as running until the guard is dropped.
 pub(super) struct Asking<'a> {
     askers: &'a Askers,
     thread: u32,
@@ -42,7 +44,7 @@ impl Askers {
         Asking { askers: self, thread }
     }
 
-    /// True if an answer may be on its way to another thread than `thread`.
+    /// True if an answer may be on its way to a thread other than `thread`.
     pub(super) fn has_other_than(&self, thread: u32) -> bool {
         let state = self.0.lock();
         let answered = match state.last {

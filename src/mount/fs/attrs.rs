@@ -95,11 +95,11 @@ impl MountFs {
         }
         let (attr, ttl) = self.shared.client.shown_at(inode).await.map_err(|e| errno(&e))?;
         let attr = self.attr_out(&attr);
-        // The file may have been opened meanwhile.
+        // A program may have opened the file meanwhile, so `ttl_of` checks again.
         Ok(Answer::Attr { ttl: self.ttl_of(attr.inode, ttl), attr })
     }
 
-    /// Notes the owner of an inode that the kernel is about to learn.
+    /// Notes the owner of an inode, as the mount is about to report it to the kernel.
     pub(super) fn tell_owner(&self, owner: Owner) {
         self.shared.known.tell(owner);
         self.shared.inodes.tell_owner(owner);
@@ -122,7 +122,7 @@ impl MountFs {
     }
 
     /// Credentials for a change of an extended attribute. Only the owner may change access lists; for all
-    /// others the kernel has checked the caller.
+    /// other attributes the kernel has checked the caller.
     fn for_xattr<'c>(&self, caller: &'c Caller, inode: InodeId, name: &[u8]) -> ForOwner<'c> {
         if name == ACCESS_LIST || name == DEFAULT_LIST {
             return self.for_owner(caller, inode, None);
@@ -174,7 +174,7 @@ impl MountFs {
         if set.atime.is_some() {
             self.shared.accesses.forget(inode).await;
         }
-        // Publish what was written before. Otherwise a later flush would undo the change.
+        // Publish earlier writes first. Otherwise a later flush would undo the change.
         if let (Some(file), Some(mtime), 0) = (&file, only_mtime(&set), caller.uid)
             && let Some(attr) = file.flush_stamped(mtime).await.map_err(|e| errno(&e))?
         {
@@ -226,8 +226,8 @@ impl MountFs {
 
     pub(super) async fn getxattr(&self, inode: InodeId, name: Bytes) -> Result<Answer, Errno> {
         let client = self.client();
-        // Read before the query: if the writes are published meanwhile, the query runs twice, which is
-        // harmless.
+        // Check for unpublished writes before the query. If they are published meanwhile, the query runs
+        // twice, which is harmless.
         let unpublished = self.unpublished(inode).filter(|_| name == CAPABILITY);
         let mut value = client.getxattr_at(inode, name.clone()).await;
         if let (Some(file), Ok(_)) = (unpublished, &value) {
@@ -255,8 +255,9 @@ impl MountFs {
         Ok(Answer::Xattr(list.freeze()))
     }
 
-    /// `kills` is for access lists: true if the file loses its setgid bit, because the caller is not in its
-    /// group. None if the kernel does not say so (before Linux 5.13).
+    /// Sets an extended attribute. `kills` matters for access lists: it is true if the file loses its setgid
+    /// bit because the caller is not in the file's group, and `None` if the kernel does not tell (before
+    /// Linux 5.13).
     pub(super) async fn setxattr(
         &self,
         caller: Caller,

@@ -15,10 +15,10 @@ use crate::types::Cred;
 /// Pause between two checks whether a process that got a signal is being killed.
 const LOOK_PERIOD: Duration = Duration::from_millis(50);
 
-/// Pause between two such checks for a process for which the kernel has reported no signal.
+/// The pause between two such checks if the kernel has reported no signal for the process.
 const UNHEARD_PERIOD: Duration = Duration::from_secs(2);
 
-/// The number of a user and a group that do not exist: `chown(2)` takes it for "unchanged".
+/// A user id and group id that cannot exist, because `chown(2)` reads this number as "unchanged".
 pub(super) const NOBODY: u32 = u32::MAX;
 
 /// `CAP_SYS_ADMIN` as a bit in `/proc/PID/status`.
@@ -53,7 +53,7 @@ pub(super) fn writer(caller: &Caller, mode: u32) -> Cred {
 }
 
 /// The caller of a write. `kills` says that the file must lose setuid and setgid. The cluster lets root keep
-/// these bits, so a root that lacks the capability to keep them is sent as `NOBODY`.
+/// these bits, so a root process that lacks the capability to keep them is sent as `NOBODY`.
 pub(super) fn without_privileges(caller: Caller, kills: bool) -> Caller {
     if kills && caller.uid == 0 { Caller { uid: NOBODY, ..caller } } else { caller }
 }
@@ -67,11 +67,11 @@ pub(super) fn lister(caller: &Caller) -> Cred {
 }
 
 /// For a request with root's uid: true if the process with this `/proc` status may have `CAP_SYS_ADMIN`. If
-/// the process belongs to another user, the request comes from an overlay filesystem, in the name of root who
-/// mounted it. The process's own capabilities do not matter then.
+/// the process belongs to another user, the request comes from an overlay filesystem, which acts as root
+/// because root mounted it. The process's own capabilities do not matter then.
 fn may_administer(status: &str) -> bool {
     let ids = status.lines().find_map(|l| l.strip_prefix("Uid:"));
-    // The last number is the user whose rights apply to files.
+    // The last number is the filesystem user id, whose rights apply to files.
     let belongs_to_root = ids.and_then(|ids| ids.split_ascii_whitespace().next_back()) == Some("0");
     !belongs_to_root || status_bits(status, "CapEff:").is_none_or(|all| all & ADMINISTERS != 0)
 }

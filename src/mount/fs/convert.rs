@@ -7,7 +7,7 @@ use crate::client::ClientError;
 use crate::runtime::Failures;
 use crate::types::{Attr, FileKind};
 
-/// What `st_blksize` advises: the longest request of the kernel.
+/// The I/O size that `st_blksize` advises: the length of the kernel's longest request.
 pub(super) const IO_LEN: u32 = 1 << 20;
 
 /// Length of a memory page. A write through a mapping fills at least one page.

@@ -99,7 +99,7 @@ impl MountFs {
             }
             return Ok(Answer::Written(len));
         }
-        // `-o sync` can be set by a remount, so the kernel sends the flags with each write.
+        // Check the flags of each write, because a remount can set `-o sync` while the file is open.
         if from_cache {
             file.write_at_as(&cred, offset, data).await.map_err(|e| errno(&e))?;
         } else if flags & flag::UNBUFFERED != 0 {

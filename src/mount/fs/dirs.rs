@@ -19,7 +19,7 @@ use crate::types::{Access, Cookie, FileKind, InodeId, Name};
 
 /// Maximum number of entries fetched at a time: about 150 KiB with their attributes.
 const PAGE: u32 = 1000;
-/// The next page is fetched when only this many entries are left.
+/// The next page is fetched when only this many entries of the current page are unread.
 const LEFT: usize = 500;
 /// The places after `.` and `..`, which have no cookies.
 const DOT: u64 = 1;
@@ -57,7 +57,7 @@ struct Line {
 #[derive(Debug)]
 struct Page {
     lines: VecDeque<Line>,
-    /// What follows the last entry.
+    /// The entry that follows the last entry of this page, if known.
     next: Next,
 }
 
@@ -74,7 +74,7 @@ impl Page {
         Self { lines, next }
     }
 
-    /// What follows the first entry.
+    /// The entry that follows the first entry of this page, if known.
     fn second(&self) -> Next {
         self.lines.get(1).map_or(self.next, |line| Next::Cookie(line.cookie.0))
     }
@@ -90,14 +90,14 @@ struct Ahead {
     next: Option<(u64, Task<Result<Page, ClientError>>)>,
 }
 
-/// True for a reader that takes a place from this open directory and continues from it in another one. The
-/// kernel's NFS server does so, because it opens the directory anew for each page. It is recognized by
-/// opening without `O_DIRECTORY`, which the C library and most programs set.
+/// True for a reader that gets a place from this open directory and continues from that place in another open
+/// directory. The kernel's NFS server does so, because it opens the directory anew for each page. The mount
+/// recognizes such a reader by an open without `O_DIRECTORY`, which the C library and most programs set.
 fn goes_on_elsewhere(caller: &Caller, flags: u32) -> bool {
     flags & flag::DIRECTORY == 0 && caller::may_be_kernel(caller.pid)
 }
 
-/// A page of names. `with_attrs`: also fetches their attributes into the client's records.
+/// Fetches a page of names. If `with_attrs` is true, also fetches their attributes into the client's records.
 async fn read_page(
     client: Client,
     inode: InodeId,
@@ -184,8 +184,8 @@ impl MountFs {
         let mut reader = dir.reader.lock().await;
         let Reader { places, at, ahead } = &mut *reader;
         if *at != offset || offset == 0 {
-            // A reader that has not moved continues after its last cookie, not after its place: the place may
-            // lie after names that were made since.
+            // A reader that has not seeked continues after its last cookie, not after its place. Continuing
+            // after the place could skip names that were created since.
             let after = if *at == offset && offset > DOT_DOT {
                 ahead.after
             } else {

@@ -13,7 +13,8 @@ use parking_lot::Mutex;
 
 use crate::types::{Attr, Cred, InodeId, Version};
 
-/// Enough slots that the owner from a lookup is still here when the same system call changes that inode.
+/// The number of slots. It is large enough that the owner from a lookup is still here when the same system
+/// call changes that inode.
 const SLOTS: usize = 4096;
 
 /// The owner and the group that an inode had in one of its versions.
@@ -66,7 +67,7 @@ impl Known {
         &self.0[usize::try_from(inode.0 % SLOTS as u64).unwrap_or(0)]
     }
 
-    /// Notes what the kernel is told of an inode.
+    /// Notes the owner of an inode, as the mount reports it to the kernel.
     pub(super) fn tell(&self, owner: Owner) {
         self.slot(owner.inode).lock().tell(owner);
     }

@@ -31,7 +31,8 @@ use super::MountFs;
 use super::open_files::OpenFile;
 use crate::types::{LockOwner, Version};
 
-/// What the mount knows of the pages that the kernel has of one file. Made at the first open of the file.
+/// The mount's knowledge of the pages of one file in the kernel's cache. It is created at the first open of
+/// the file.
 #[derive(Debug, Default)]
 pub(super) struct Pages {
     /// The kernel has read at least one page.
@@ -51,7 +52,7 @@ pub(super) struct Pages {
 }
 
 impl Pages {
-    /// Notes an open of the file. `version` is the newest that the cluster has told.
+    /// Notes an open of the file. `version` is the newest version that the cluster has returned.
     pub(super) fn opened(&self, version: Option<Version>, writable: bool) {
         let mut since = self.since.lock();
         *since = since.or(version);
@@ -98,7 +99,7 @@ impl MountFs {
         }
         let _turn = pages.turn.lock().await;
         let inode = open.file.inode();
-        // Without an answer the pages are dropped: the file may have changed.
+        // If the cluster does not answer, drop the pages: the file may have changed.
         let now = self.shared.client.getattr(inode).await.ok().map(|attr| {
             open.file.saw(&attr);
             attr.version
@@ -112,8 +113,8 @@ impl MountFs {
         Ok(())
     }
 
-    /// Fetches from the kernel what programs have written through mappings of a file. The bytes have arrived
-    /// as write requests when this returns.
+    /// Makes the kernel write back the bytes that programs have written through mappings of a file. The bytes
+    /// have arrived as write requests when this returns.
     ///
     /// # Errors
     /// The kernel could not be told to write them back.

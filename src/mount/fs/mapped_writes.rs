@@ -82,8 +82,8 @@ impl MountFs {
         }
         let _writing = Writing::begin(pages, range);
         if pages.any() {
-            // Wait for pages that are being stored right now, because their write does not leave out this
-            // range.
+            // Wait for written-back pages that are being stored right now. Their write began before this
+            // range was registered, so it does not skip the range.
             drop(pages.storing.lock().await);
         }
         let written = self.write(caller, handle, offset, data, flags, false).await?;

@@ -5,11 +5,11 @@
 //! (with `places`), `locks` (with `owners` and `late_unlocks`). `mapped` keeps mappings fresh; `writeback`
 //! and `access_times` run in the background.
 //!
-//! Holds: a question about names and attributes gets the answer that the cluster would give, mostly from
-//! records that the client keeps under leases. The kernel keeps such an answer for some milliseconds, during
-//! which no other mount changes it. A write that has returned is seen by every reader, on this mount and
-//! on all others. Every operation ends by its deadline, except a wait for a lock. An operation that
-//! moves bytes of files gets a new deadline as long as bytes move.
+//! Holds: a query about names and attributes gets the answer that the cluster would give, mostly from records
+//! that the client keeps under leases. The kernel keeps such an answer for some milliseconds, during which no
+//! other mount changes it. A write that has returned is seen by every reader, on this mount and on all
+//! others. Every operation ends by its deadline, except a wait for a lock. An operation that moves bytes of
+//! files gets a new deadline as long as bytes move.
 //! Not here: permissions. The kernel checks them before it sends a request (decision 0023).
 
 mod access_times;
@@ -73,12 +73,12 @@ pub struct FsOptions {
     /// move.
     pub timeout: Duration,
     /// How long an operation may continue after a signal that does not kill its caller. An operation that
-    /// moves bytes of files has its whole time, as on a local disk, unless the mount is gone.
+    /// moves bytes of files keeps its full timeout, as on a local disk, unless the mount is gone.
     pub signal_grace: Duration,
     /// Age at which written bytes are sent to the cluster.
     pub flush_age: Duration,
-    /// Places in a directory are numbers of 63 bits that mean the same in every open directory. If false,
-    /// only the kernel's NFS server gets such numbers; all other readers get numbers of 31 bits.
+    /// If true, places in a directory are numbers of 63 bits that mean the same in every open directory. If
+    /// false, only the kernel's NFS server gets such numbers; all other readers get numbers of 31 bits.
     pub long_cookies: bool,
     /// Which reads set access times.
     pub atime: Atime,
@@ -88,14 +88,15 @@ pub struct FsOptions {
 #[derive(Clone, Debug)]
 pub struct MountFs {
     shared: Arc<Shared>,
-    /// Set during a request if the key is bound to users: the client with the rights of the caller.
+    /// The client with the rights of the caller. It is set only during a request, and only if the key is
+    /// bound to users.
     acting: Option<Client>,
 }
 
 #[derive(Debug)]
 struct Shared {
     client: Client,
-    /// The key is bound to users, so the cluster does not rely on the checks of the kernel.
+    /// True if the key is bound to users. The cluster then does not rely on the checks of the kernel.
     maps_users: bool,
     /// The runtime of tasks that outlive their request.
     home: Handle,
@@ -111,8 +112,8 @@ struct Shared {
 }
 
 impl MountFs {
-    /// A filesystem over `client`, which must be connected with a superuser's rights. `notifier` is the one
-    /// that the mount is started with. Must be called in the runtime that the client was made in.
+    /// Makes a filesystem over `client`, which must be connected with a superuser's rights. Start the mount
+    /// with the same `notifier`. Must be called in the runtime that the client was made in.
     #[must_use]
     pub fn new(client: Client, options: FsOptions, notifier: Notifier) -> Self {
         let shared = Shared {
@@ -249,7 +250,7 @@ impl MountFs {
             | Op::Flush { .. }
             | Op::Fallocate { .. }
             | Op::CopyFileRange { .. } => return true,
-            // These first fetch bytes that were written through mappings.
+            // These operations first fetch bytes that were written through mappings.
             Op::Lseek { .. } | Op::Setlk(_) if self.shared.inodes.may_be_dirty(inode) => return true,
             // Publishing earlier writes removes a file's capabilities, so calls about extended attributes
             // wait for these writes.
@@ -413,7 +414,7 @@ impl Filesystem for MountFs {
             | Op::ListXattr { .. }
             | Op::RemoveXattr { .. }
             | Op::Access { .. }
-            // Storing its bytes and giving its locks back is left to a task.
+            // A release is brief, because a separate task stores the file's bytes and gives its locks back.
             | Op::Release { .. } => true,
             // Most closes have nothing to store.
             Op::Flush { handle, .. } => {

@@ -47,8 +47,8 @@ impl MountFs {
         Ok(Answer::Entry(self.entry(&self.with_own_writes(attr).await?)))
     }
 
-    /// How long the kernel may keep the attributes of an inode that no other client changes for `ttl`. Not at
-    /// all if the file is open on this mount, because each write changes its attributes.
+    /// How long the kernel may cache the attributes of an inode, given that no other client changes the inode
+    /// for `ttl`. Zero if the file is open on this mount, because each write changes its attributes.
     pub(super) fn ttl_of(&self, number: u64, ttl: Duration) -> Duration {
         if self.shared.inodes.get(self.inode(number)).is_some() { TTL } else { ttl }
     }

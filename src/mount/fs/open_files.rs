@@ -63,9 +63,9 @@ impl<T> Handles<T> {
 pub(super) struct OpenFile {
     /// The file, shared with the other openers of the inode.
     pub(super) file: File,
-    /// Which losses of written bytes this opener was told of.
+    /// The losses of written bytes that were already reported to this opener.
     pub(super) told: Told,
-    /// Reads for this opener, and reads ahead.
+    /// Serves the reads of this opener, including read-ahead.
     pub(super) reader: Reader,
     /// The user that opened the file.
     pub(super) cred: Cred,
@@ -76,8 +76,8 @@ pub(super) struct OpenFile {
     /// The kernel's numbers of owners that took record locks through this opener and have not closed the file
     /// since.
     pub(super) lockers: Mutex<BTreeSet<u64>>,
-    /// None if nothing is locked through this opener. Else the value of [`File::locks_lost`] at the latest
-    /// lock.
+    /// `None` if nothing is locked through this opener. Otherwise the value of [`File::locks_lost`] when the
+    /// latest lock was taken.
     pub(super) locked: Mutex<Option<u64>>,
     /// Locks on the file that stay until the bytes written under them are stored.
     pub(super) owed: Arc<Owed>,
@@ -111,12 +111,12 @@ impl OpenFile {
 struct Slot {
     file: File,
     opens: usize,
-    /// Flushes after closes that are still running. The file may be opened, written and closed again
-    /// meanwhile.
+    /// The number of running flushes that were started by a close. There may be several, because the file may
+    /// be opened, written and closed again during a flush.
     releases: usize,
     /// True if this mount has written to the file since the first open.
     written: bool,
-    /// The owner that the kernel learned last.
+    /// The owner that the mount last reported to the kernel.
     owner: Option<Owner>,
     owed: Arc<Owed>,
     endings: Arc<Endings>,
@@ -127,7 +127,7 @@ struct Slot {
 #[derive(Debug, Default)]
 pub(super) struct OpenInodes {
     slots: Mutex<HashMap<InodeId, Slot>>,
-    /// Losses of closed files that no program was told of.
+    /// Losses of closed files that were not reported to any program.
     untold: Mutex<BTreeMap<InodeId, Untold>>,
 }
 
@@ -238,7 +238,7 @@ impl OpenInodes {
         inodes.get(&inode).map(|slot| (slot.owed.clone(), slot.endings.clone())).unwrap_or_default()
     }
 
-    /// Notes the owner of an open inode that the kernel knows or is about to learn.
+    /// Notes the owner of an open inode, as the mount has reported it or is about to report it to the kernel.
     pub(super) fn tell_owner(&self, owner: Owner) {
         if let Some(slot) = self.slots.lock().get_mut(&owner.inode()) {
             slot.owner.get_or_insert(owner).tell(owner);

@@ -69,7 +69,7 @@ fn wanted(flags: u32) -> Access {
     if flags & flag::TRUNCATE != 0 { access.and(Access::WRITE) } else { access }
 }
 
-/// A new opener of a file. Dropped before the open succeeds, it closes the file again.
+/// A new opener of a file. If this value is dropped before the open succeeds, it closes the file again.
 struct Opening<'a> {
     fs: &'a MountFs,
     file: File,
@@ -135,7 +135,8 @@ impl MountFs {
             let access = if flags & flag::TO_RUN == 0 { wanted(flags) } else { Access::EXEC };
             client.access(inode, access).await.map_err(|e| errno(&e))?;
         }
-        // The handle exists before the query: if another mount unlinks the file from now on, the inode stays.
+        // Take the handle before the query, so that the inode stays if another mount unlinks the file from
+        // now on.
         let opening = self.begin(inode).await?;
         let attr = self.shared.client.getattr(inode).await.map_err(|e| errno(&e))?;
         let used = Self::opened(&opening, &attr)?;
@@ -222,7 +223,7 @@ impl MountFs {
         Ok(Answer::Create(self.entry(&attr), opening.finish(cred, flags)))
     }
 
-    /// Removes an opener. A task publishes what is still unpublished.
+    /// Removes an opener. A task publishes the remaining unpublished writes.
     pub(super) fn close(&self, inode: InodeId) {
         if let Some(file) = self.shared.inodes.close(inode) {
             let fs = self.clone();
@@ -239,7 +240,7 @@ impl MountFs {
     }
 
     /// Notes that work after a close has ended. If the file is not open and some bytes could not be stored,
-    /// they are lost now; the next program that opens the file and syncs it is told.
+    /// they are lost now; the next program that opens the file and syncs it gets the error.
     pub(super) async fn settle(&self, inode: InodeId) {
         while let Some(file) = self.shared.inodes.settle(inode) {
             tracing::error!(inode = inode.0, "written bytes are lost: the file is closed");
@@ -263,7 +264,8 @@ impl MountFs {
         }
         let (ending, fs) = (open.endings.begin(), self.clone());
         let _home = self.shared.home.enter();
-        // A task does this even if the request is given up: no later request gives these locks back.
+        // End the locks in a task, which continues if the request is given up. No later request would give
+        // these locks back.
         runtime::spawn("mount-release", async move {
             fs.end_locks(&open, unlocks).await;
             fs.close(inode);
@@ -317,19 +319,21 @@ impl MountFs {
         answer.await.unwrap_or(Err(Errno::IO))
     }
 
-    /// `owner`: the lock owner whose locks on the file end here, with the kernel's number for it.
+    /// Does the work of one close. `owner` is the lock owner whose locks on the file end now, together with
+    /// the kernel's number for that owner.
     async fn close_one(&self, open: Arc<OpenFile>, owner: Option<(u64, LockOwner)>) -> Result<Answer, Errno> {
         let flushed = match owner {
             _ if open.writable => open.file.flush_and_remind(&open.told).await,
-            // Writes under these locks came through another descriptor.
+            // This descriptor is read-only, but the owner may have written under its locks through another
+            // descriptor.
             Some(_) => open.file.flush().await,
             None => Ok(()),
         };
         if let Some((number, owner)) = owner {
             let unlock = Unlock { inode: open.file.inode(), owner, range: LockRange::WHOLE };
             match &flushed {
-                // After the flush, so that the next lock holder sees the writes. If the session has expired,
-                // the lock is lost anyway.
+                // Unlock after the flush, so that the next lock holder sees the writes. If the session has
+                // expired, the lock is lost anyway.
                 Ok(()) | Err(ClientError::SessionExpired { .. }) => {
                     self.shared.client.unlock(unlock).await.map_err(|e| errno(&e))?;
                 }

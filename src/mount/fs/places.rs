@@ -1,8 +1,8 @@
 //! Places in an open directory, as numbers that are small enough for every program.
 //!
-//! A place comes directly after a name. The cluster knows it by the name's cookie, which has 63 bits. A
-//! 32-bit program without large-file support has 31 bits for a place (`d_off`, `telldir(3)`); if a place
-//! needs more, its `readdir(3)` fails. So a reader gets a short number:
+//! A place is the position directly after a name. The cluster identifies it by the name's cookie, which has
+//! 63 bits. A 32-bit program without large-file support has 31 bits for a place (`d_off`, `telldir(3)`); if a
+//! place needs more, its `readdir(3)` fails. So a reader gets a short number:
 //!
 //! ```text
 //! cookie              group, 30 bits | rest, 33 bits
@@ -11,8 +11,9 @@
 //! NOTED_FIRST + n     after the n-th cookie that was noted
 //! ```
 //!
-//! Nearly every name is the last one of its group, so the group's number is enough. Only the other cookies
-//! are noted: some 500 in a directory of a million names, and one name in 200 in a directory of ten million.
+//! Nearly every name is the last one of its group, so the group's number is enough. Only the cookies of the
+//! other names are noted in a table: some 500 in a directory of a million names, and one name in 200 in a
+//! directory of ten million.
 //!
 //! Holds: a reader that continues from a number of this open directory sees all names after that place, and
 //! none before it, whatever was made and removed meanwhile.
@@ -26,7 +27,8 @@ const REST_BITS: u32 = 33;
 const GROUP_FIRST: u64 = 3;
 /// The number of the first noted cookie, above the numbers of all groups.
 const NOTED_FIRST: u64 = 5 << 28;
-/// How many numbers there are for noted cookies, up to the largest that a 32-bit program can keep.
+/// The count of numbers that are available for noted cookies. The last of them is the largest number that a
+/// 32-bit program can store.
 const NOTED_COUNT: u64 = i32::MAX as u64 + 1 - NOTED_FIRST;
 /// Maximum number of noted cookies in memory, 2 MiB: enough for a directory of 20 million names. In a larger
 /// one, a reader cannot go back to the places that were noted first.
@@ -61,7 +63,8 @@ pub(super) struct Places {
 }
 
 impl Places {
-    /// For a reader that continues in another open directory: its numbers are the cookies themselves.
+    /// Makes places whose numbers are the cookies themselves, for a reader that continues in another open
+    /// directory.
     pub(super) fn long() -> Self {
         Self { long: true, ..Self::default() }
     }
@@ -87,10 +90,10 @@ impl Places {
         NOTED_FIRST + (self.count - 1) % NOTED_COUNT
     }
 
-    /// The cookie directly before the place with this number. None: no reader got this number, or it was too
-    /// long ago.
+    /// The cookie directly before the place with this number. `None` if no reader got this number, or if its
+    /// cookie was noted too long ago.
     pub(super) fn cookie(&self, number: u64) -> Option<u64> {
-        // A number this large is no short number, but a cookie from another open directory.
+        // A number this large is not a short number but a cookie from another open directory.
         if self.long || number >= NOTED_FIRST + NOTED_COUNT {
             return Some(number);
         }
@@ -101,7 +104,7 @@ impl Places {
             let group = number - GROUP_FIRST;
             return (group < 1 << (63 - REST_BITS)).then_some((group << REST_BITS) | ((1 << REST_BITS) - 1));
         }
-        // Count back from the newest number; the numbers may have started over.
+        // Count back from the newest number; the numbers may have wrapped around.
         let newest = self.count.checked_sub(1)? % NOTED_COUNT;
         let back = (newest + NOTED_COUNT - (number - NOTED_FIRST)) % NOTED_COUNT;
         let index = self.noted.len().checked_sub(1)?.checked_sub(usize::try_from(back).ok()?)?;

@@ -5,8 +5,8 @@
 //! overwrite what the next lock holder has written. So the lock stays until they are stored. `locks/mod.rs`
 //! and `opening` hand such locks over to this module.
 //! Holds: an owner that locks the same bytes again meanwhile keeps the lock, through any of its descriptors.
-//! An owner that was told that it has a lock really has it, even if a late unlock ran during its request. A
-//! late unlock happens even if the request that caused it is given up.
+//! An owner whose lock request has succeeded really has the lock, even if a late unlock ran during its
+//! request. A late unlock happens even if the request that caused it is given up.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +33,7 @@ pub(super) struct Debts {
     /// Number of late unlocks done so far. An owner that was granted a lock while this number grew may have
     /// lost the lock again.
     pub(super) late_count: u64,
-    /// True while a task works on them.
+    /// True while a task is working on these unlocks.
     is_watched: bool,
 }
 
@@ -83,8 +83,8 @@ impl MountFs {
             if !owed.unlocks.contains(&unlock) {
                 owed.unlocks.push(unlock);
             }
-            // Do this under the same guard as the push above. Then an owner that is granted a new lock has
-            // always cancelled its late unlocks first.
+            // Do this under the same guard as the push above. That ensures that an owner has cancelled its
+            // late unlocks before it is granted a new lock.
             if let Some(number) = closed_by {
                 self.shared.owners.stay(number, unlock.owner, inode);
             }

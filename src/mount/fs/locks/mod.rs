@@ -1,7 +1,7 @@
 //! Advisory locks that hold on all mounts: `flock(2)` and the record locks of `fcntl(2)`.
 //!
-//! The kernel names owners by numbers: a process's table of files for record locks, the open file for `flock`
-//! and OFD locks.
+//! The kernel identifies a lock owner by a number. For record locks, the number stands for a process's table
+//! of files; for `flock` and OFD locks, it stands for the open file.
 //! Holds: the locks of a process end with its first close of the file, those of an open file end with the
 //! open file, and all locks end with the mount's session. Bytes written under a lock, also through a mapping,
 //! are published before the lock is given back. After a lock is granted, mappings of the file show everything
@@ -25,8 +25,8 @@ use crate::client::ClientError;
 use crate::runtime;
 use crate::types::{FsError, Lock, LockKind, LockOwner, LockRange, Unlock};
 
-/// After a signal ends a wait, how long the mount tries to cancel the request at the cluster. Programs expect
-/// EINTR soon.
+/// How long the mount tries to cancel a lock request at the cluster after a signal has ended the wait. The
+/// time is short because programs expect EINTR soon.
 const CANCEL_GRACE: Duration = Duration::from_secs(1);
 
 /// Longest wait for closes that are giving locks back.
@@ -47,7 +47,7 @@ struct Running {
     numbers: BTreeSet<u64>,
 }
 
-/// A close that is giving locks back, until this is dropped.
+/// A guard for a close that is giving locks back. The close counts as running until the guard is dropped.
 pub(super) struct Ending {
     endings: Arc<Endings>,
     number: u64,
@@ -85,7 +85,7 @@ impl Endings {
     /// Waits until all closes up to number `last` have ended.
     async fn until(&self, last: u64) {
         loop {
-            // Registered before the check, so that no end is missed.
+            // Register for the notification before the check, so that no end is missed.
             let ended = self.ended.notified();
             if self.running.lock().numbers.first().is_none_or(|oldest| *oldest > last) {
                 return;
@@ -144,7 +144,7 @@ impl Drop for Granted<'_> {
 }
 
 impl MountFs {
-    /// Publishes the file, with what `owner` wrote through mappings under its lock.
+    /// Publishes the writes to the file, including those that `owner` made through mappings under its lock.
     async fn publish(&self, open: &OpenFile, owner: LockOwner) -> Result<(), Errno> {
         if open.pages.may_be_written_by(owner) {
             self.fetch_mapped_writes(open).await?;
@@ -172,7 +172,7 @@ impl MountFs {
     /// `had_before` tells whether the owner had locked something on the file already.
     ///
     /// # Errors
-    /// The mappings may be old. The lock is given back.
+    /// When the mappings could not be refreshed. The lock is then given back.
     async fn show(&self, open: &Arc<OpenFile>, lock: Lock, had_before: bool) -> Result<(), Errno> {
         let Lock { inode, owner, range, write, .. } = lock;
         if write {
@@ -188,7 +188,8 @@ impl MountFs {
         Ok(())
     }
 
-    /// Gives back a lock whose caller does not get it, in a task that outlives the request.
+    /// Gives back a lock that was granted but is not reported to its caller. The work runs in a task that
+    /// outlives the request.
     fn give_back(&self, open: &Arc<OpenFile>, unlock: Unlock) {
         let (fs, open, ending) = (self.clone(), open.clone(), open.endings.begin());
         let _home = self.shared.home.enter();
@@ -290,7 +291,7 @@ impl MountFs {
         let owed = open.owed.forgive(owner, range).await;
         let is_sure = owed.late_count == late_count;
         let is_same_owner = call.flock || self.shared.owners.on(call.owner, inode) == Some(owner);
-        // Up to here the guard has held up late unlocks.
+        // Late unlocks may run again from here on; the guard has blocked them so far.
         drop(owed);
         if is_same_owner {
             open.has_locked().await;
@@ -307,7 +308,7 @@ impl MountFs {
         if is_open { Ok(false) } else { Err(Errno::BADF) }
     }
 
-    /// True if no owner has locked anything through an open file any more.
+    /// True if no owner that has locked through this open file holds a lock on the file any more.
     fn is_unlocked(&self, open: &OpenFile, handle: u64) -> bool {
         let inode = open.file.inode();
         let numbers = open.lockers.lock().clone();

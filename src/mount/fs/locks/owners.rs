@@ -16,12 +16,12 @@ use parking_lot::Mutex;
 
 use crate::types::{InodeId, LockKind, LockOwner, LockRange, Unlock};
 
-/// An owner with a number in the kernel.
+/// A lock owner to which the kernel has given a number.
 #[derive(Debug)]
 struct Known {
     id: u64,
-    /// Files on which the owner has requested locks since it opened them. For each open file that it used: a
-    /// range around all its requests there.
+    /// Files on which the owner has requested locks since it opened them. Each handle that the owner used
+    /// maps to a range that covers all its requests through that handle.
     files: HashMap<InodeId, BTreeMap<u64, LockRange>>,
 }
 
