@@ -60,8 +60,8 @@ impl Tree {
         statx(&self.0, "", flags, StatxFlags::empty()).map(|found| found.stx_dev_minor)
     }
 
-    /// Only the directory `subdir` of the filesystem, which must answer requests. `dir` is any directory, by
-    /// its absolute path: the root is mounted there for a moment.
+    /// Returns a tree of only the directory `subdir`. The filesystem must already answer requests. `dir` is
+    /// the absolute path of any directory; the root of the filesystem is mounted there for a moment.
     pub(super) fn below(self, subdir: &Path, dir: &Path) -> Result<Self, Errno> {
         let (subdir, dir) = (Path::new("/").join(subdir), dir.to_owned());
         let aside = move || {
@@ -80,7 +80,7 @@ impl Tree {
         ended.unwrap_or(Err(Errno::IO))
     }
 
-    /// Attaches it to `dir`.
+    /// Attaches the tree to `dir`.
     pub(super) fn attach(self, dir: &Path) -> Result<(), Errno> {
         move_mount(&self.0, "", CWD, dir, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)
     }
@@ -118,9 +118,9 @@ pub(super) fn mount_root(dir: &Path, device: &Device, options: &Options) -> Resu
     })
 }
 
-/// Mounts on `dir` the filesystem that another program serves through `device`. Programs see the same device,
-/// and so the same files. The new mount has its own values for the options that the kernel handles, except
-/// `sync`. Needs Linux 5.15.
+/// Mounts a filesystem on `dir` that another program already serves through `device`. Programs see the same
+/// device, and so the same files. The new mount has its own values for the options that the kernel handles,
+/// except `sync`. Needs Linux 5.15.
 ///
 /// # Errors
 /// [`MountError`]; nothing is mounted then.
@@ -144,7 +144,8 @@ pub fn join(dir: &Path, device: OwnedFd, options: &Options) -> Result<MountEntry
         let entry = find(&full).filter(|entry| entry.fs_type == FS_TYPE);
         let entry = entry.ok_or(MountError::System { what: "find the mount", errno: Errno::NOENT })?;
         if entry.has("ro") && !options.read_only {
-            // Other mounts that were read-only stay so, because each also has its own flag.
+            // Make the filesystem writable. Other read-only mounts stay read-only, because each mount also
+            // has its own flag.
             reconfigure(&full, &["rw"])?;
         }
         Ok(entry)
@@ -168,9 +169,9 @@ fn flags_of(options: &Options) -> MountFlags {
     flags
 }
 
-/// Changes the options of a mount that the kernel handles itself; the program that serves it continues. Other
-/// mounts of the same filesystem keep theirs, except `sync`, which all mounts of a filesystem share. `None`
-/// leaves `sync` unchanged.
+/// Changes those mount options that the kernel handles itself; the program that serves the mount continues.
+/// Other mounts of the same filesystem keep their options, except `sync`, which all mounts of a filesystem
+/// share. `None` leaves `sync` unchanged.
 ///
 /// # Errors
 /// When `dir` is not a mount of pohmelfs, when files are open for writing and it should become read-only, or

@@ -1,8 +1,8 @@
 //! `/dev/fuse`: reads requests, writes answers and notifications.
 //!
 //! Each reader thread has its own descriptor, because the kernel keeps a separate list of requests in flight
-//! for each, so the threads do not wait for the same lock. Each also reuses its own buffer. All requests are
-//! served here; if there are rings, only FORGET and INTERRUPT arrive this way.
+//! for each, so the threads do not wait for the same lock. Each also reuses its own buffer. Without rings,
+//! all requests arrive this way; with rings, only FORGET and INTERRUPT do.
 
 use std::io::IoSlice;
 use std::os::fd::{AsFd, OwnedFd};

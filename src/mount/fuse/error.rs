@@ -1,4 +1,4 @@
-//! Errors of the transport: numbers for the kernel, and reasons why a mount fails for people.
+//! Errors of the transport: errno values for the kernel, and messages that tell users why mounting failed.
 
 use std::path::PathBuf;
 

@@ -2,7 +2,7 @@
 //!
 //! The kernel sends the number of the request, always through `/dev/fuse`, and perhaps before the request
 //! itself arrives here. [`Interrupts`] keeps a list of waiting handlers and of interrupted requests.
-//! Holds: a request whose handler never asks costs nothing; the lists are bounded.
+//! Holds: a request costs nothing if its handler never checks for an interrupt; the lists are bounded.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;

@@ -96,7 +96,7 @@ fn entry(line: &[u8]) -> Option<MountEntry> {
     Some(MountEntry { id, dir, root, device, fs_type, source, options, owner: owner.unwrap_or(0) })
 }
 
-/// The table has space, tab, newline and backslash as `\ooo`.
+/// Decodes a field of the table, in which space, tab, newline and backslash are escaped as `\ooo`.
 fn unescape(word: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(word.len());
     let mut rest = word;

@@ -26,8 +26,8 @@ use super::options::Options;
 pub const FS_TYPE: &str = "fuse.pohmelfs";
 pub(super) const SUBTYPE: &str = "pohmelfs";
 
-/// A mounted directory, and all others on which the same filesystem was mounted later. They are unmounted
-/// when this is dropped.
+/// A mounted directory, and all other directories on which the same filesystem was mounted later. Dropping
+/// this value unmounts them all.
 #[derive(Debug)]
 pub struct Mountpoint {
     dir: PathBuf,
@@ -253,7 +253,7 @@ fn mount_by_helper(dir: &Path, options: &Options) -> Result<Device, MountError> 
     receive(&ours).map(Device::of)
 }
 
-/// The error for the output of a helper that failed.
+/// Turns the output of a failed helper into an error.
 fn refusal(said: &str) -> MountError {
     let unknown = said.split_once("unknown option '").and_then(|(_, behind)| behind.split('\'').next());
     match unknown {

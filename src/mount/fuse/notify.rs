@@ -1,8 +1,8 @@
 //! Tells the kernel to drop what it has cached.
 //!
 //! Any code may call a [`Notifier`], including handlers, because it only adds to a queue. A separate thread
-//! writes the notifications, because a notification may need a kernel lock that is held by a call which waits
-//! for a handler.
+//! writes the notifications, because a notification may need a kernel lock, and the call that holds this lock
+//! may be waiting for a handler.
 //! Holds: the queue is bounded. Only [`Notifier::drop_pages`] waits for the kernel. The kernel may answer
 //! that call only after other requests of the mount are answered, so each such call gets its own thread.
 
@@ -98,7 +98,7 @@ struct Queue {
 #[derive(Debug, Default)]
 struct State {
     waiting: std::collections::VecDeque<Notification>,
-    /// At most one for each caller that waits.
+    /// Pending page drops: at most one for each waiting caller.
     pages: std::collections::VecDeque<PageDrop>,
     closed: bool,
 }

@@ -272,7 +272,7 @@ pub enum Op {
         name: Bytes,
         /// Its value.
         value: Bytes,
-        /// Whether the attribute may exist.
+        /// Whether the call may create the attribute, replace it, or both.
         mode: XattrMode,
         /// True if the value is an access ACL and the caller may not keep setgid: clear it then. `None` if
         /// the kernel is too old to say.
@@ -316,7 +316,7 @@ pub enum Op {
         handle: u64,
         /// The cookie of the last entry that the caller has seen; 0 at the beginning.
         offset: u64,
-        /// The longest page; pass it to [`super::DirPage::new`].
+        /// The maximum length of the page in bytes; pass it to [`super::DirPage::new`].
         room: u32,
         /// With attributes ([`super::DirPage::push_plus`]): every entry except `.` and `..` counts as a
         /// lookup.

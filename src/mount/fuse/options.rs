@@ -82,13 +82,13 @@ pub struct Options {
     /// Entries in the ring of each processor; each request in flight needs one. Default: 1024. Requests that
     /// wait for locks can take all but [`Options::RING_RESERVE`].
     pub ring_depth: u16,
-    /// Maximum memory, in bytes, that the payloads of all rings keep while they are not in use. Default: 64
-    /// MiB.
+    /// The maximum number of bytes that unused payloads of all rings keep allocated. Default: 64 MiB.
     pub ring_memory_max: usize,
 }
 
 impl Options {
-    /// Ring entries that requests waiting for locks cannot take, so that an unlock always finds one.
+    /// The number of ring entries that requests waiting for locks cannot take, so that an unlock always finds
+    /// a free entry.
     pub const RING_RESERVE: u16 = 64;
 
     /// True if the root of the mount is not the root of the filesystem.

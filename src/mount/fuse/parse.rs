@@ -68,7 +68,8 @@ fn op(header: &abi::InHeader, body: &mut Body, limits: Limits) -> Result<(Op, Ex
     Ok(match header.opcode {
         opcode::LOOKUP => (Op::Lookup { name: body.name()? }, Expected::Entry),
         opcode::GETATTR => {
-            // Only kernels older than the oldest that INIT accepts send shorter forms.
+            // Shorter forms of this request need no handling: only kernels that INIT refuses as too old send
+            // them.
             let args: abi::GetattrIn = body.take()?;
             let handle = (args.flags & flag::GETATTR_HANDLE != 0).then_some(args.handle);
             (Op::Getattr { handle }, Expected::Attr)
@@ -243,7 +244,8 @@ fn op(header: &abi::InHeader, body: &mut Body, limits: Limits) -> Result<(Op, Ex
                 return Err(Errno::INVAL);
             }
             let short = header.opcode == opcode::COPY_FILE_RANGE;
-            // The answer to the short form has 32 bits. Copying less than requested is always allowed.
+            // The answer to the short form reports the length in 32 bits. Copying less than requested is
+            // always allowed.
             let len = if short { args.len.min(COPY_SHORT_MAX) } else { args.len };
             let op = Op::CopyFileRange {
                 handle: args.handle,

@@ -35,7 +35,8 @@ pub struct Ring {
     given: Vec<bool>,
     /// The number of the kernel's queue that this ring serves.
     queue: u16,
-    /// Becomes readable when there are completions. It is never read, because each signal is a new event.
+    /// An eventfd that becomes readable when there are completions. It is never read, because each signal is
+    /// a new event.
     signal: Option<AsyncFd<OwnedFd>>,
 }
 
@@ -84,9 +85,9 @@ impl Ring {
         Ok(())
     }
 
-    /// Gives all entries to the kernel at once. Adding entries on demand could deadlock: a request that found
-    /// no free entry is released only when another request is answered, not when an entry is registered. And
-    /// the requests that hold the entries may be waiting for that request.
+    /// Gives all entries to the kernel at once. Adding entries on demand could deadlock: the kernel delivers
+    /// a request that found no free entry only when another request is answered, not when an entry is
+    /// registered. And the requests that hold the entries may be waiting for that request.
     pub fn register(&mut self, device: &OwnedFd) -> io::Result<()> {
         for index in 0..self.region.count() {
             let command = abi::RingCommand { queue: self.queue, ..Default::default() };
@@ -158,7 +159,7 @@ impl Ring {
         let index = usize::try_from(number).unwrap_or(usize::MAX);
         self.given[index] = false;
         // SAFETY: the entry was given to the kernel under this number, when it was registered or by consuming
-        // its slot. For each time there is exactly one completion, which is this one.
+        // its slot. Each handover to the kernel produces exactly one completion, and this is that completion.
         Some(Completion::Request(unsafe { Slot::take(self.region.clone(), index) }))
     }
 

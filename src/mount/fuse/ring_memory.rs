@@ -43,7 +43,7 @@ pub struct Region {
     vectors: Box<[[IoVec; 2]]>,
     /// For each payload, how many of its bytes were used since it was discarded.
     used: Box<[AtomicUsize]>,
-    /// The sum of these numbers.
+    /// The sum of the numbers in `used`.
     used_len: AtomicUsize,
 }
 

@@ -35,7 +35,8 @@ pub trait Sink: Send + 'static {
     /// Sends the answer.
     fn send(self, unique: u64, answer: Result<Encoded, Errno>);
 
-    /// Called before a request that waits for a lock. False: too many requests are waiting already.
+    /// Called before a request begins to wait for a lock. Returns false if too many requests are waiting
+    /// already.
     fn may_wait(&mut self) -> bool;
 }
 
@@ -57,7 +58,7 @@ pub struct Shared {
     pub interrupts: Arc<Interrupts>,
     /// Counts and latencies.
     pub stats: Arc<Stats>,
-    /// When the last owner drops this, the mount has ended.
+    /// Marks the mount as ended when its last owner drops it.
     #[allow(dead_code, reason = "it acts when it is dropped")]
     pub until_end: Until,
 }

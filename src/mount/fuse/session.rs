@@ -160,7 +160,7 @@ impl Mount {
 }
 
 async fn wait(phases: &watch::Receiver<Phase>, wanted: Phase) {
-    // An error means that the sender is gone; it has sent the last phase before.
+    // An error means that the sender is gone; it sent the last phase before it was dropped.
     let _ = phases.clone().wait_for(|phase| *phase >= wanted).await;
 }
 
@@ -172,7 +172,7 @@ fn start<F: Filesystem>(
     transport: Transport,
     handle: &Handle,
 ) -> Result<Mount, MountError> {
-    // Prepare the rings before the kernel learns of them: afterwards it uses no other transport.
+    // Prepare the rings before the kernel learns of them: afterwards the kernel uses no other transport.
     let rings = match transport {
         Transport::Dev => None,
         Transport::Uring | Transport::Auto => Some(Rings::prepare(options).map_err(MountError::Uring)?),
@@ -245,7 +245,7 @@ fn start<F: Filesystem>(
 
 fn tell(device: &Device, notification: &Notification) {
     match device.notify(notification) {
-        // ENOENT: the kernel had cached nothing of it.
+        // ENOENT: the kernel had not cached the inode or name.
         Ok(()) | Err(Errno::NOENT | Errno::NOTCONN | Errno::NODEV | Errno::CONNABORTED) => {}
         Err(e) => tracing::debug!(?notification, error = %e, "notification refused"),
     }

@@ -10,11 +10,12 @@ use std::time::Duration;
 use super::abi::opcode;
 use super::options::Negotiated;
 
-/// Buckets of a histogram: bucket `i` counts answers in less than 2^i µs, the last one all longer ones (from
-/// 9 minutes).
+/// The number of buckets in a histogram. Bucket `i` counts answers that took less than 2^i µs; the last
+/// bucket counts all slower answers (9 minutes and more).
 pub const BUCKETS: usize = 30;
 
-/// Operations that are counted separately, by their number. The last place counts all others.
+/// The number of counters for operations, which are indexed by opcode. The last counter is for all other
+/// opcodes.
 const OPCODES: usize = 56;
 
 /// The statistics of a mount.

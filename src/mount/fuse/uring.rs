@@ -37,11 +37,11 @@ use super::ring_memory::{Region, Slot};
 use super::serve::{Server, Sink};
 use crate::runtime::{self, Local};
 
-/// At least this many entries of a queue may be occupied by requests that wait for locks.
+/// The minimum number of entries of a queue that requests waiting for locks may occupy.
 const WAITS_MIN: usize = 32;
 
-/// After this many turns without a pause, handlers get a chance to run: requests that are answered at once
-/// may arrive continuously.
+/// After this many turns without a pause, the queue yields so that handlers can run. Otherwise a continuous
+/// stream of requests that are answered at once would starve the handlers.
 const TURNS_MAX: usize = 8;
 
 /// The switch of the kernel module that enables FUSE over io_uring.
@@ -96,7 +96,7 @@ impl Sink for RingSink {
     }
 }
 
-/// A queue that is ready before the kernel relies on it.
+/// A queue whose ring is created before the kernel is told to use rings.
 struct Prepared {
     queue: Arc<Queue>,
     ring: Ring,
@@ -135,7 +135,7 @@ impl Rings {
         };
         let queues = (0..count).map(prepare).collect::<Result<_, _>>();
         let queues = queues.map_err(|e| format!("the system cannot create a ring: {e}"))?;
-        // With less, each large request would need new memory pages.
+        // With a lower limit, each large request would need new memory pages.
         let least = 2 * options.io_len_max as usize;
         Ok(Self { queues, idle_len_max: (options.ring_memory_max / usize::from(count)).max(least) })
     }
@@ -218,7 +218,7 @@ impl<F: Filesystem> QueueThread<F> {
         here.set(usize::from(self.queue.number));
         if let Err(e) = rustix::thread::sched_setaffinity(None, &here) {
             // The processor does not exist, or this process may not use it. Its queue is served from another
-            // one.
+            // processor.
             tracing::debug!(queue = self.queue.number, error = %e, "the thread of a queue is not pinned to its processor");
         }
         self.ring.enable()?;
