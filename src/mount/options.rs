@@ -34,9 +34,9 @@ pub struct MountOptions {
     pub host: String,
     /// Always make a new filesystem, even if another mount of the cluster exists.
     pub separate: bool,
-    /// The names, as in [`settings`](super::status::MountStatus::settings), of the shared options that the
-    /// user gave explicitly. All mounts of a filesystem have the same shared options; where the user gave
-    /// none, the value of the first mount applies.
+    /// The names of the shared options that the user gave explicitly, spelled as in
+    /// [`settings`](super::status::MountStatus::settings). All mounts of a filesystem have the same shared
+    /// options; if the user did not give an option, the value of the first mount applies.
     pub asked: Vec<&'static str>,
     /// Options of the transport.
     pub fuse: fuse::Options,

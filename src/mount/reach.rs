@@ -10,9 +10,10 @@ use crate::types::NodeState;
 use crate::wire::RpcError;
 use crate::wire::message::DataRequest;
 
-/// Longer than an attempt to connect, so that the reason of its failure is known.
+/// How long to wait for a server. This exceeds the timeout of a connection attempt, so that the warning can
+/// say why the attempt failed.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(1500);
-/// The warning names this many servers. More of them usually fail for the same reason.
+/// The maximum number of servers that the warning names. Further servers usually fail for the same reason.
 const NAMED_MAX: usize = 5;
 
 /// A warning that names the data servers which are up, but cannot be reached from here.

@@ -20,7 +20,7 @@ use crate::client::{Client, ClientError, ClientOptions};
 use crate::runtime::{self, Instant, Tasks};
 use crate::types::{Cred, FileKind, InodeId, ROOT_INODE};
 
-/// Written bytes are published at the latest after this time.
+/// The age at which written bytes are published at the latest.
 const FLUSH_AGE: Duration = Duration::from_secs(5);
 /// Takes the place of `FLUSH_AGE` in the write-back mode, where nothing stays unsent for more than a second.
 const WRITE_BACK_AGE: Duration = Duration::from_millis(500);
@@ -76,7 +76,8 @@ impl Service {
             call_timeout: options.timeout,
             connect_timeout: options.connect_timeout,
             channel_count: 2,
-            // A half for blocks in flight and dirty bytes, a half for readers.
+            // Half of the memory is for blocks in flight and dirty bytes, the other half for read-ahead and
+            // the cache.
             memory_max: memory / 8 * 3,
             dirty_max: memory / 8,
             read_ahead_max: memory / 4,
@@ -116,7 +117,7 @@ impl Service {
         let options = &MountOptions { write_back: Some(write_back), atime, ..options.clone() };
         let unreached = super::reach::warning(client).await;
         let may_share = !options.separate && rustix::process::geteuid().is_root();
-        // Held until other mounts can find this one.
+        // Hold the turn until other mounts can find this one.
         let _turn = if may_share { Turn::wait().await } else { None };
         let others = Others::find(client, options).await;
         let (joined, mut warnings) = others.join(dir, options).await;
@@ -145,7 +146,8 @@ impl Service {
         }
     }
 
-    /// The other mount whose program serves this one. This mount then continues after this process has ended.
+    /// The directory of the other mount whose program serves this mount, if there is one. In that case this
+    /// mount continues after this process has ended.
     #[must_use]
     pub fn shares_with(&self) -> Option<&Path> {
         match &self.behind {
@@ -168,8 +170,8 @@ impl Service {
         }
     }
 
-    /// If this process also serves other directories, unmounts only the one with which it started. Returns
-    /// false, and does nothing, if it serves no others.
+    /// If this process serves several directories, unmounts only the directory with which it started. Returns
+    /// false and does nothing if it serves no other directory.
     pub async fn let_go(&self) -> bool {
         let Behind::Own(server) = &self.behind else { return false };
         let (number, dir) = (server.mount.number(), server.mount.dir());
@@ -197,7 +199,8 @@ impl Service {
     }
 }
 
-/// A mount shows the directory of its key, unless it names another one, and is read-only if the key is.
+/// Adapts the options to the client's key. The mount shows the key's directory unless the options name
+/// another directory, and is read-only if the key is read-only.
 fn within_key(client: &Client, mut options: MountOptions) -> MountOptions {
     if let Some(key) = client.key().map(|key| key.info()) {
         options.fuse.read_only |= key.read_only;

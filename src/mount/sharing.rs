@@ -38,14 +38,14 @@ use crate::types::ClusterId;
 /// How long the program of another mount may take to send its descriptor.
 const DEVICE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Longest wait for another mount that is starting. A start takes less, unless its program or the kernel
-/// hangs.
+/// The maximum wait for another mount that is starting. A start takes less time, unless the other program or
+/// the kernel hangs.
 const TURN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Pause between two attempts to lock the file that lets only one mount start at a time ([`Turn`]).
 const TURN_PERIOD: Duration = Duration::from_millis(20);
 
-/// While this exists, no other mount by root can start on this machine.
+/// While this lock exists, root cannot start another mount on this machine.
 #[derive(Debug)]
 pub(super) struct Turn(#[expect(dead_code, reason = "holds the lock")] File);
 
@@ -82,7 +82,7 @@ fn device_socket(mounted: &MountEntry) -> PathBuf {
     status::socket_of(mounted).with_extension("device")
 }
 
-/// Sends the descriptor of a mount to other mounts by root.
+/// Sends the descriptor of a mount to other mounts that root starts.
 #[derive(Debug)]
 pub(super) struct DeviceSocket(UnixSocket);
 
@@ -146,8 +146,8 @@ pub(super) fn settings(options: &MountOptions) -> BTreeMap<String, String> {
 /// The setting that names a bound key.
 pub(super) const KEY: &str = "key";
 
-/// The serial of a client's key, if the key is bound. It matters because a mount that joins another mount
-/// gets that mount's rights.
+/// The serial of a client's key, if the key is bound. The key matters because a mount that joins another
+/// mount gets the rights of that mount.
 pub(super) fn bound_key(client: &Client) -> Option<String> {
     client.key().map(|key| key.info()).filter(|key| key.is_bound()).map(|key| key.serial.to_string())
 }
@@ -231,7 +231,8 @@ impl Other {
         })
     }
 
-    /// A warning, if a mount that joins this filesystem asks for fewer access times than it gets.
+    /// Returns a warning if a joining mount asks for fewer access time updates, but this filesystem has a
+    /// different `atime` setting, which applies instead.
     fn ignored_atime(&self, options: &MountOptions) -> Option<String> {
         let (ours, theirs) = (options.atime.name(), self.status.settings.get("atime")?);
         let is_asked = options.atime != Atime::All && !options.fuse.read_only;
@@ -303,7 +304,7 @@ impl Other {
     }
 }
 
-/// A mount that is served by the program of another one.
+/// A mount that is served by the program of another mount.
 #[derive(Debug)]
 pub(super) struct Joined {
     entry: MountEntry,

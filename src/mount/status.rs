@@ -2,7 +2,7 @@
 //!
 //! A mount listens on a Unix socket in a runtime directory, named after the device number of the mount. Each
 //! connection gets one JSON document. Holds: asking for the status never accesses the mount itself, so it
-//! works even if the mount hangs; a socket left by a killed mount can be told from one that answers.
+//! works even if the mount hangs; a socket left by a killed mount can be distinguished from a live socket.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -92,19 +92,20 @@ pub struct MountStatus {
     pub cache_hits: u64,
     /// Sectors that were not in this cache.
     pub cache_misses: u64,
-    /// Bytes of the records that the mount keeps to answer questions about names and attributes by itself.
+    /// Bytes of the records that the mount keeps to answer queries about names and attributes by itself.
     #[serde(default)]
     pub record_bytes: u64,
     /// Files and directories on which the mount has a lease now. An idle mount lets its leases end.
     #[serde(default)]
     pub leases: u64,
-    /// Questions that were answered from the kept records.
+    /// Queries that were answered from the cached records.
     #[serde(default)]
     pub record_hits: u64,
-    /// Questions for which the metadata leader was asked for records.
+    /// Queries for which the mount asked the metadata leader for records.
     #[serde(default)]
     pub record_misses: u64,
-    /// Files and directories that other clients were about to change: their records were given up.
+    /// Files and directories whose cached records were recalled, because other clients were about to change
+    /// them.
     #[serde(default)]
     pub record_recalls: u64,
     /// Files that this mount has claimed for writing.
@@ -116,7 +117,7 @@ pub struct MountStatus {
     /// Files and directories that the mount owns.
     #[serde(default)]
     pub owned_inodes: u64,
-    /// Owned inodes that the cluster has asked back.
+    /// Owned inodes that the cluster has recalled.
     #[serde(default)]
     pub owned_recalls: u64,
     /// Changes that returned before they were durable.
