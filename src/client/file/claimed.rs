@@ -14,9 +14,11 @@ use futures::future::BoxFuture;
 use super::super::claims::{Claimant, HeldClaim};
 use super::super::{Client, ClientError};
 use super::unpublished::State;
-use super::{File, Inner, SIZE_MAX};
+use super::{File, Inner, SIZE_MAX, attr_of};
 use crate::runtime;
-use crate::types::{Attr, Cred, Extent, ExtentSource, FileKind, FsError, INLINE_LEN_MAX, MakeNode, Update};
+use crate::types::{
+    Attr, Cred, Extent, ExtentSource, FileKind, FsError, INLINE_LEN_MAX, MakeNode, Publish, Update,
+};
 use crate::wire::Applied;
 
 /// A busy writer keeps a recalled claim until the claim is this old. Otherwise two competing writers would
@@ -77,7 +79,8 @@ impl File {
         let mut state = self.0.state.lock().await;
         let is_small =
             (1..=INLINE_LEN_MAX).contains(&data.len()) && offset <= SIZE_MAX - INLINE_LEN_MAX as u64;
-        if is_small && state.unclaimed_writes > 0 && state.claim.is_none() {
+        let is_idle = state.claim.is_none() && state.is_published() && state.outstanding.is_none();
+        if is_small && is_idle && state.unclaimed_writes > 0 {
             return Box::pin(self.write_unclaimed(&mut state, cred, offset, data)).await;
         }
         self.claim(&mut state).await?;
@@ -98,7 +101,8 @@ impl File {
     }
 
     /// Publishes a small write as an update of its own. The bytes are never dirty, so this client does not
-    /// see them earlier than others do.
+    /// see them earlier than others do. No task sends the update: if the caller is dropped, the session must
+    /// give the update up, or it could overwrite later writes.
     async fn write_unclaimed(
         &self,
         state: &mut State,
@@ -106,23 +110,24 @@ impl File {
         offset: u64,
         data: Bytes,
     ) -> Result<(), ClientError> {
-        self.flush_locked(state).await?;
-        self.writable(state).await?;
         let extents = vec![Extent { offset, len: data.len() as u64, source: ExtentSource::Inline(data) }];
-        let began = runtime::now();
-        state.wrote_as(cred);
-        let published = match self.publish(state, extents.clone(), false, 0).await {
-            Err(e) if self.may_begin_anew(&e) => {
-                self.alive(state).await?;
-                self.publish(state, extents, false, 0).await
+        let publish = Publish { inode: self.inode(), extents, grow_to: None, append: false, mtime: None };
+        let (core, began, left) = (self.core(), runtime::now(), std::mem::take(&mut state.unclaimed_writes));
+        let deadline = core.deadline();
+        let attr = loop {
+            self.writable(state).await?;
+            match core.update_in(&self.session(), cred, Update::Publish(publish.clone()), deadline).await {
+                Err(e) if self.may_begin_anew(&e) => {}
+                other => break attr_of(other?)?,
             }
-            other => other,
         };
-        state.writer = None;
-        // A slow write has probably waited for another client's turn as a busy writer. Claim the file for the
-        // next write, because only a claim gives this client an equally long turn.
-        state.unclaimed_writes = if began.elapsed() < TURN / 2 { state.unclaimed_writes - 1 } else { 0 };
-        published.map(drop)
+        state.version = Some(attr.version);
+        self.saw(&attr);
+        // A slow write has probably waited for a busy writer. Only a claim gets a turn of the same length.
+        if began.elapsed() < TURN / 2 {
+            state.unclaimed_writes = left - 1;
+        }
+        Ok(())
     }
 
     /// Waits until the client knows whether its session lives. A process that was stopped may have lost its
