@@ -9,8 +9,9 @@
 //! (`mount`).
 //!
 //! Reading order: `options`, `error`; `metadata` (requests to metadata servers), `blocks` (requests to data
-//! servers), `connection` (all calls pass through it), `names` (directories, attributes, locks), `file` (open
-//! files, whole files), `shortcuts` (calls as in `std::fs`), `workers`.
+//! servers), `connection` (all calls pass through it), `records` (the cache of names and attributes), `names`
+//! (directories, attributes, locks), `file` (open files, whole files), `claims` and `owner` (changes that are
+//! not durable yet), `tokens` and `rights` (confined keys), `shortcuts` (calls as in `std::fs`), `workers`.
 
 mod blocks;
 mod claims;

@@ -1,6 +1,7 @@
 //! Blocks on data servers: storing and reading them, and the memory that they need on the way.
 //!
-//! Reading order: `budget`, `data_servers`, `upload`, `download`, `extents`, `sector_cache`, `stream`.
+//! Reading order: `budget`, `data_servers`, `upload`, `download`, `extents`, `sector_cache`, `stream`,
+//! `known_policies`, `policies`, `copy`.
 //! Not here: when a stored block becomes part of a file (`file`).
 
 pub(super) mod budget;

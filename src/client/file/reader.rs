@@ -32,7 +32,7 @@ use crate::types::{Attr, BlockId, BlockRef, Cred, PAGE_LEN, SECTOR_LEN};
 use super::super::blocks::budget;
 use super::super::blocks::extents::{Piece, Planned, Source};
 use super::super::{ClientError, File};
-use super::LAYER_ROUNDS_MAX;
+use super::{LAYER_ROUNDS_MAX, SIZE_MAX};
 
 /// The first read-ahead window of a sequential reader. Each further plan makes it four times as long.
 const WINDOW_MIN: u64 = 512 << 10;
@@ -47,8 +47,6 @@ const SMALL_MAX: u64 = 128 << 10;
 const BY_PAGES_MAX: u64 = 16 << 10;
 /// Maximum number of extents per query of a plan.
 const AHEAD_EXTENTS: u32 = 64;
-/// Largest size of a file.
-const SIZE_MAX: u64 = i64::MAX as u64;
 /// After this time without a read, a reader's read-ahead data is dropped, because its memory is limited and
 /// other readers need it.
 const IDLE_MIN: Duration = Duration::from_secs(5);

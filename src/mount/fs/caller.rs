@@ -4,7 +4,7 @@
 //! cluster as root, and needs the caller only as the owner of new files. A cluster below format level 3 also
 //! checks whether the caller may make a file. For that the mount reads the supplementary groups from `/proc`.
 //! It reads them each time, because a process may change them between two calls, as a file server does for
-//! each of its users.
+//! each of its users. With a key that is bound to users, the mount asks with the caller's own rights instead.
 
 use std::time::Duration;
 
