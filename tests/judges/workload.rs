@@ -57,6 +57,8 @@ pub struct Work {
     pub ended: Arc<Mutex<BTreeSet<u32>>>,
     /// If true, clients also make symlinks, set extended attributes and truncate.
     has_all_calls: bool,
+    /// If true, clients report their reads of the files, as mounts do.
+    has_access_times: bool,
 }
 
 impl Work {
@@ -81,12 +83,19 @@ impl Work {
             pause_max: time * clients * 2 * BURST / u32::try_from(calls.max(1)).unwrap(),
             ended: Arc::default(),
             has_all_calls: true,
+            has_access_times: false,
         }
     }
 
     /// Leaves out the kinds of calls that were added later, so that runs with older seeds stay the same.
     pub fn with_first_calls(mut self) -> Self {
         self.has_all_calls = false;
+        self
+    }
+
+    /// Lets clients report reads. The history does not record that, and no judge may see a difference.
+    pub fn with_access_times(mut self) -> Self {
+        self.has_access_times = true;
         self
     }
 
@@ -281,6 +290,15 @@ pub async fn connect_with(key: Option<Key>, label: &str, addresses: &[NodeAddres
     }
 }
 
+/// Reports a read of a file and of its directory, as a mount does for their access times.
+pub async fn report_read(client: &Client, dir: InodeId, name: &fs::Name) -> Result<(), ClientError> {
+    let attrs = [client.getattr(dir).await?, client.lookup(dir, name).await?.attr];
+    let at = pohmelfs::runtime::wall_clock();
+    client
+        .report_reads(attrs.map(|attr| fs::Accessed { inode: attr.inode, before: attr.atime, at }).into())
+        .await
+}
+
 struct Worker {
     number: u32,
     dice: StdRng,
@@ -356,6 +374,9 @@ impl Worker {
             if self.dice.random_range(0..3) == 0 {
                 // A failed read shows nothing.
                 drop(file.read(client, &work.clock, number).await);
+                if work.has_access_times {
+                    drop(report_read(client, work.root, &fs::Name::new(file.name).unwrap()).await);
+                }
             } else {
                 self.sequence += 1;
                 let id = RecordId { writer: number, sequence: self.sequence };

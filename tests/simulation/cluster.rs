@@ -17,7 +17,7 @@ use pohmelfs::config::{DataConfig, MetaConfig, MetaLimits, Peer};
 use pohmelfs::data::DataServer;
 use pohmelfs::meta::MetaServer;
 use pohmelfs::net::simulated::{HostId, Network};
-use pohmelfs::types::{KeyRole, NodeAddress, NodeId};
+use pohmelfs::types::{KeyRole, Level, NodeAddress, NodeId};
 use pohmelfs::wire::status::{MetaStatus, StatusSource};
 use tokio::sync::Notify;
 
@@ -28,6 +28,8 @@ use super::roll::Roll;
 /// Metadata servers that found the cluster.
 pub const META: usize = 3;
 pub const DATA: usize = 3;
+/// In some runs, this founder says that it knows only the format levels before leases.
+pub const OLDER: NodeId = NodeId(3);
 /// Time until a server that gave up is started again.
 const RESTART_AFTER: Duration = Duration::from_millis(500);
 
@@ -45,6 +47,8 @@ pub struct Shared {
     repairs_soon: bool,
     /// Files are rewritten while clients write to them.
     rewrites_soon: bool,
+    /// See [`OLDER`].
+    has_older_server: bool,
 }
 
 impl Shared {
@@ -85,9 +89,9 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    pub fn new(repairs_soon: bool, rewrites_soon: bool) -> Self {
+    pub fn new(repairs_soon: bool, rewrites_soon: bool, has_older_server: bool) -> Self {
         let network = Network::install();
-        let shared = Shared { repairs_soon, rewrites_soon, ..Shared::default() };
+        let shared = Shared { repairs_soon, rewrites_soon, has_older_server, ..Shared::default() };
         let mut hosts = Vec::new();
         for i in 0..META {
             let program = meta_program(i, node_of(i), shared.clone());
@@ -321,6 +325,9 @@ fn meta_program(host: HostId, node: NodeId, shared: Shared) -> Program {
         limits: MetaLimits { snapshot_entries: 150, keep_entries: 40, ..MetaLimits::default() },
         ..MetaConfig::example()
     };
+    if shared.has_older_server && node == OLDER {
+        config.program.levels.last = Level::PACKED;
+    }
     if shared.rewrites_soon {
         config.timers.rewrite_ms = 100;
     }

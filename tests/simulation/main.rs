@@ -15,6 +15,7 @@ mod judges;
 mod cluster;
 mod faults;
 mod host;
+mod lease_stories;
 mod members;
 mod model_rules;
 mod moves;
@@ -219,6 +220,14 @@ fn the_same_seed_gives_the_same_trace() {
         assert!(first.contains("trace"), "seed {seed}: {first}");
         assert_eq!(first, second, "seed {seed}");
     }
+}
+
+/// No lease is given while a member runs a program that could not recall it.
+#[test]
+fn a_cluster_with_an_older_server_gives_no_lease() {
+    let seed = (run::FULL_FROM..).find(|seed| run::Plan::of(*seed).has_older_server).unwrap();
+    let output = child(seed, Some(&[]));
+    assert!(output.status.success(), "seed {seed} without its faults:\n{}", printed(&output));
 }
 
 /// Every patch for `scripts/simulate --broken` still applies to the sources.

@@ -38,7 +38,7 @@ struct Cast {
 }
 
 /// True if the story holds.
-type Held = Result<bool, ClientError>;
+pub type Held = Result<bool, ClientError>;
 
 /// Goes through all stories, within about `time`. Returns the rules that were broken.
 pub async fn run(number: u32, seed: u64, time: Duration) -> Vec<String> {
@@ -78,23 +78,23 @@ pub async fn run(number: u32, seed: u64, time: Duration) -> Vec<String> {
     broken
 }
 
-fn name(text: &str) -> Name {
+pub fn name(text: &str) -> Name {
     Name::new(text).unwrap()
 }
 
 /// False if the cluster refuses the call with `refusal`.
-fn succeeds<T>(result: Result<T, ClientError>, refusal: FsError) -> Held {
+pub fn succeeds<T>(result: Result<T, ClientError>, refusal: FsError) -> Held {
     match result {
         Err(error) if error.fs() == Some(refusal) => Ok(false),
         other => other.map(|_| true),
     }
 }
 
-async fn mkdir(client: &Client, parent: InodeId, text: &str) -> Result<InodeId, ClientError> {
+pub async fn mkdir(client: &Client, parent: InodeId, text: &str) -> Result<InodeId, ClientError> {
     Ok(client.mkdir_at(parent, name(text), 0o755).await?.inode)
 }
 
-async fn create(client: &Client, parent: InodeId, text: &str) -> Result<InodeId, ClientError> {
+pub async fn create(client: &Client, parent: InodeId, text: &str) -> Result<InodeId, ClientError> {
     Ok(client.create_at(parent, name(text), 0o644, true).await?.0.inode)
 }
 

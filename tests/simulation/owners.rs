@@ -104,8 +104,13 @@ impl Owners {
                 2 => {
                     self.sync(&client, &mut unsynced).await;
                 }
-                3 | 4 if count > 0 => {
-                    self.look(&client, dice.random_range(count.saturating_sub(6)..count)).await
+                draw @ (3 | 4) if count > 0 => {
+                    let index = dice.random_range(count.saturating_sub(6)..count);
+                    self.look(&client, index).await;
+                    if draw == 4 {
+                        let made = self.0.lock().files[index];
+                        drop(workload::report_read(&client, made.dir, &name_of(made.name)).await);
+                    }
                 }
                 // The name that another client has just made, or the one that it makes next.
                 5 => {

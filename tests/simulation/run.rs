@@ -26,7 +26,7 @@ use super::judges::{Clock, judge, keys};
 use super::owners::{self, Owners};
 use super::roll::Standing;
 use super::workload::{self, Work};
-use super::{members, moves, rewrites, rights};
+use super::{lease_stories, members, moves, rewrites, rights};
 
 /// Time between two looks at the servers.
 const LOOK_EVERY: Duration = Duration::from_millis(25);
@@ -49,6 +49,11 @@ fn has_owners(seed: u64) -> bool {
     seed >= FULL_FROM && seed % 6 == 5
 }
 
+/// True for the runs whose clients report some reads, as mounts do for access times.
+fn has_access_times(seed: u64) -> bool {
+    seed >= FULL_FROM && seed % 5 < 2
+}
+
 /// True for the runs in which all servers and clients have keys.
 pub fn has_keys(seed: u64) -> bool {
     seed >= FULL_FROM && seed % 4 >= 2
@@ -63,6 +68,8 @@ pub struct Plan {
     pub disturbances: Vec<Disturbance>,
     /// True if metadata servers may be added and removed.
     pub has_newcomers: bool,
+    /// True if an older server keeps the cluster below the newest format level.
+    pub has_older_server: bool,
 }
 
 impl Plan {
@@ -88,7 +95,9 @@ impl Plan {
             disturbances.extend((!moves.is_empty()).then_some(moves));
         }
         disturbances.extend(has_owners(seed).then(|| owners::stop_one(seed, FAULTS_FROM, FAULTS_UNTIL)));
-        Self { seed, clients, calls, disturbances, has_newcomers }
+        // These seeds have no keys, moves, rewrites or owners, all of which need the newest level.
+        let has_older_server = seed >= FULL_FROM && seed % 12 == 8 && !has_newcomers;
+        Self { seed, clients, calls, disturbances, has_newcomers, has_older_server }
     }
 }
 
@@ -123,18 +132,13 @@ pub fn run(plan: &Plan) -> Verdict {
     let has_moves = plan.disturbances.iter().flatten().any(|timed| matches!(timed.fault, Fault::Moves(_)));
     let has_rewrites = plan.seed >= FULL_FROM && plan.seed % 2 == 1;
     let mut running = Running {
-        cluster: Cluster::new(has_moves, has_rewrites),
+        cluster: Cluster::new(has_moves, has_rewrites, plan.has_older_server),
         watch: Watch::default(),
         verdict: Verdict::default(),
         trace: DefaultHasher::new(),
         looked: Duration::ZERO,
     };
-    let clock = running.cluster.shared.clock.clone();
-    let clock = Clock::new(move || clock.load(Ordering::Relaxed));
-    let mut work = Work::new(clock, meta_addresses(), ROOT_INODE, plan.clients, plan.calls, FAULTS_UNTIL);
-    if plan.seed < FULL_FROM {
-        work = work.with_first_calls();
-    }
+    let work = work_of(plan, &running.cluster);
     for host in 0..running.cluster.hosts.len() {
         running.cluster.start(host);
     }
@@ -152,6 +156,7 @@ pub fn run(plan: &Plan) -> Verdict {
         running.cluster.add("operator", Box::new(move |_disk| Box::pin(program())));
     }
     let of_bounds = running.start_rights(plan.seed);
+    let of_stories = running.start_lease_stories(plan);
     let mut faults: Vec<Timed> = plan.disturbances.iter().flatten().cloned().collect();
     faults.sort_by_key(|timed| timed.at);
     for Timed { at, fault } in faults {
@@ -180,6 +185,7 @@ pub fn run(plan: &Plan) -> Verdict {
         running.end_moves();
     }
     of_bounds.iter().for_each(|found| running.collect("confined client", found));
+    of_stories.iter().for_each(|found| running.collect("clients of the stories", found));
     running.judge_owners(plan.seed, owners);
     running.judge(&work);
     if plan.has_newcomers {
@@ -187,6 +193,18 @@ pub fn run(plan: &Plan) -> Verdict {
         running.judge_clients();
     }
     running.end(&work)
+}
+
+/// The work that the clients of a run share.
+fn work_of(plan: &Plan, cluster: &Cluster) -> Work {
+    let clock = cluster.shared.clock.clone();
+    let clock = Clock::new(move || clock.load(Ordering::Relaxed));
+    let work = Work::new(clock, meta_addresses(), ROOT_INODE, plan.clients, plan.calls, FAULTS_UNTIL);
+    match plan.seed {
+        ..FULL_FROM => work.with_first_calls(),
+        seed if has_access_times(seed) => work.with_access_times(),
+        _ => work,
+    }
 }
 
 /// The program of client `number`.
@@ -296,6 +314,16 @@ impl Running {
         let program = move || rights::replace_signing_keys(count, FAULTS_UNTIL);
         self.cluster.add("operator", Box::new(move |_disk| Box::pin(program())));
         has_owners(seed).then(|| self.begin("confined client", || rights::use_bounds(FAULTS_UNTIL)))
+    }
+
+    /// Starts the programs of `lease_stories`. Most stories make names that the history does not know, so they
+    /// run only beside owners.
+    fn start_lease_stories(&mut self, plan: &Plan) -> Option<Found> {
+        if plan.has_older_server {
+            return Some(self.begin("stories", lease_stories::beside_older_server));
+        }
+        let seed = plan.seed;
+        has_owners(seed).then(|| self.begin("stories", move || lease_stories::run(seed, FAULTS_UNTIL)))
     }
 
     /// Waits for the end of all moves, and then destroys the data servers that were removed.
