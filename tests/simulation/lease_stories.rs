@@ -20,14 +20,17 @@ use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 
 use super::cluster::{OLDER, meta_addresses, node_of};
-use super::owner_stories::{Held, create, mkdir, name, succeeds};
+use super::distant::DistantReader;
+use super::owner_stories::{Held, mkdir, name, succeeds};
 use super::workload;
 
 /// A story is given up after this time.
 const STORY_MAX: Duration = Duration::from_secs(8);
 /// Longer than a request and its commit take, unless there are faults.
 const MOMENT: Duration = Duration::from_millis(20);
-/// The mode that the writer gives to files.
+/// How long a reader hears nothing: longer than a lease lasts.
+const DEAF_FOR: Duration = Duration::from_millis(500);
+/// The mode that the writer gives to inodes.
 const CHANGED: u32 = 0o600;
 /// The ttl of the sessions that a story lets expire: longer than a replaced leader believes that it leads.
 const TTL: Duration = Duration::from_secs(2);
@@ -38,6 +41,7 @@ const LATE_COUNT: usize = 80;
 
 #[derive(Clone, Copy, Debug)]
 enum Story {
+    DeafReader,
     LeaseBeforeApply,
     RecallBeforeGrant,
     WatchBehindRecall,
@@ -51,13 +55,15 @@ enum Story {
 struct Cast {
     reader: Client,
     writer: Client,
+    distant: DistantReader,
 }
 
 /// Goes through all stories, within about `time`. Returns the rules that were broken.
-pub async fn run(seed: u64, time: Duration) -> Vec<String> {
+pub async fn run(seed: u64, time: Duration, distant: DistantReader) -> Vec<String> {
     use Story::*;
     let mut dice = StdRng::seed_from_u64(seed.rotate_left(32));
     let mut stories = [
+        DeafReader,
         LeaseBeforeApply,
         RecallBeforeGrant,
         WatchBehindRecall,
@@ -68,7 +74,7 @@ pub async fn run(seed: u64, time: Duration) -> Vec<String> {
     ];
     stories.shuffle(&mut dice);
     let reader = workload::connect("reader", &meta_addresses()).await;
-    let cast = Cast { reader, writer: workload::connect("writer", &meta_addresses()).await };
+    let cast = Cast { reader, writer: workload::connect("writer", &meta_addresses()).await, distant };
     let (mut broken, mut ended) = (Vec::new(), 0);
     for story in stories {
         runtime::sleep(dice.random_range(Duration::ZERO..time / 8)).await;
@@ -87,16 +93,17 @@ pub async fn run(seed: u64, time: Duration) -> Vec<String> {
 /// older program could not recall it. Only its format levels are simulated, so the judge counts the leases.
 pub async fn beside_older_server() -> Vec<String> {
     let client = workload::connect("reader", &meta_addresses()).await;
-    let mut broken = Vec::new();
+    let mut had_lease = false;
     for leader in [node_of(0), OLDER] {
         drop(hand_over(&client, Some(leader)).await);
-        if client.getattr(ROOT_INODE).await.is_ok() && client.lease_count() > 0 {
-            broken.push("a client has a lease although a member runs an older program".to_owned());
-            break;
+        // More than once, because nobody gets a lease on the root while other clients change it.
+        for _ in 0..10 {
+            had_lease |= client.getattr(ROOT_INODE).await.is_ok() && client.lease_count() > 0;
+            runtime::sleep(MOMENT * 10).await;
         }
     }
     client.close().await;
-    broken
+    Vec::from_iter(had_lease.then(|| "a client has a lease although a member runs an older program".into()))
 }
 
 /// Asks the leader to let another server lead. Returns the server that led before, if there was one.
@@ -169,66 +176,81 @@ async fn late_keep_alive(client: &Client) -> Held {
 
 impl Cast {
     async fn play(&self, story: Story) -> Held {
-        let Self { reader, writer } = self;
+        let Self { reader, writer, .. } = self;
         let dir = mkdir(writer, ROOT_INODE, &format!("{story:?}")).await?;
-        let files = try_join_all(["a", "b", "c", "d"].map(|text| create(writer, dir, text))).await?;
+        // Not files: a client that lacks the records of groups asks for a file in spite of its lease.
+        let inodes = try_join_all(["a", "b", "c", "d"].map(|text| mkdir(writer, dir, text))).await?;
         // From here on the reader has leases, and waits for recalls.
         reader.getattr(dir).await?;
         match story {
-            Story::LeaseBeforeApply => self.lease_before_apply(&files).await,
+            Story::DeafReader => Ok(self.deaf_reader(inodes[0]).await),
+            Story::LeaseBeforeApply => self.lease_before_apply(&inodes).await,
             Story::RecallBeforeGrant => {
-                let change = async { self.change(files[0]).await.map(|()| true) };
-                held_up(reader.getattr(files[0]), change).await?;
-                self.sees_changed(&files[..1]).await
+                let change = async { self.change(inodes[0]).await.map(|()| true) };
+                held_up(reader.getattr(inodes[0]), change).await?;
+                self.sees_changed(&inodes[..1]).await
             }
-            Story::WatchBehindRecall => self.watch_behind_recall(&files).await,
+            Story::WatchBehindRecall => self.watch_behind_recall(&inodes).await,
             Story::NewLeader | Story::SameLeaderAgain => {
-                reader.getattr(files[0]).await?;
+                reader.getattr(inodes[0]).await?;
                 let first = hand_over(writer, None).await?;
-                self.change(files[0]).await?;
+                self.change(inodes[0]).await?;
                 if matches!(story, Story::SameLeaderAgain) {
                     hand_over(writer, first).await?;
                 }
-                // A lease on another file must not bring the old leases back.
-                reader.getattr(files[1]).await?;
-                self.sees_changed(&files[..1]).await
+                // A lease on another inode must not bring the old leases back.
+                reader.getattr(inodes[1]).await?;
+                self.sees_changed(&inodes[..1]).await
             }
             Story::LateReplyToUnlink => self.late_reply_to_unlink(dir).await,
             Story::LateKeepAlive => late_keep_alive(writer).await,
         }
     }
 
-    async fn change(&self, file: InodeId) -> Result<(), ClientError> {
+    async fn change(&self, inode: InodeId) -> Result<(), ClientError> {
         let set = SetAttr { mode: Some(CHANGED), ..SetAttr::default() };
-        self.writer.setattr_at(file, set, false).await.map(drop)
+        self.writer.setattr_at(inode, set, false).await.map(drop)
     }
 
-    async fn sees_changed(&self, files: &[InodeId]) -> Held {
-        let attrs = try_join_all(files.iter().map(|file| self.reader.getattr(*file))).await?;
+    async fn sees_changed(&self, inodes: &[InodeId]) -> Held {
+        let attrs = try_join_all(inodes.iter().map(|inode| self.reader.getattr(*inode))).await?;
         Ok(attrs.iter().all(|attr| attr.mode & 0o7777 == CHANGED))
     }
 
-    /// The reader asks for each file while the change of that file is on its way, each time a little later.
-    async fn lease_before_apply(&self, files: &[InodeId]) -> Held {
-        for (file, millis) in files.iter().zip(1..) {
+    /// A reader has a lease, and does not hear of its recall. The change must wait until the lease is over.
+    async fn deaf_reader(&self, inode: InodeId) -> bool {
+        self.distant.getattr(inode).await;
+        self.distant.set_deaf(true);
+        let look = async {
+            self.change(inode).await.ok()?;
+            self.distant.getattr(inode).await
+        };
+        let seen = runtime::timeout(DEAF_FOR, look).await;
+        self.distant.set_deaf(false);
+        seen.ok().flatten().is_none_or(|attr| attr.mode & 0o7777 == CHANGED)
+    }
+
+    /// The reader asks for each inode while the change of that inode is on its way, each time a little later.
+    async fn lease_before_apply(&self, inodes: &[InodeId]) -> Held {
+        for (inode, millis) in inodes.iter().zip(0..) {
             let read = async {
                 runtime::sleep(Duration::from_millis(millis)).await;
-                self.reader.getattr(*file).await
+                self.reader.getattr(*inode).await
             };
-            futures::try_join!(self.change(*file), read)?;
+            futures::try_join!(self.change(*inode), read)?;
         }
-        self.sees_changed(files).await
+        self.sees_changed(inodes).await
     }
 
     /// Recalls follow each other so closely that the watch which confirms one arrives after the next.
-    async fn watch_behind_recall(&self, files: &[InodeId]) -> Held {
-        try_join_all(files.iter().map(|file| self.reader.getattr(*file))).await?;
-        let changes = files.iter().zip(0..).map(|(file, millis)| async move {
+    async fn watch_behind_recall(&self, inodes: &[InodeId]) -> Held {
+        try_join_all(inodes.iter().map(|inode| self.reader.getattr(*inode))).await?;
+        let changes = inodes.iter().zip(0..).map(|(inode, millis)| async move {
             runtime::sleep(Duration::from_millis(millis)).await;
-            self.change(*file).await
+            self.change(*inode).await
         });
         try_join_all(changes).await?;
-        self.sees_changed(files).await
+        self.sees_changed(inodes).await
     }
 
     /// One thread of the reader removes a name, and gets its reply late. Once the writer misses the name,
@@ -237,6 +259,6 @@ impl Cast {
         finds(&self.reader, dir, "a").await?;
         let look =
             async { Ok(finds(&self.writer, dir, "a").await? || !finds(&self.reader, dir, "a").await?) };
-        held_up(self.reader.unlink_at(dir, name("a")), look).await
+        held_up(self.reader.rmdir_at(dir, name("a")), look).await
     }
 }

@@ -13,6 +13,7 @@
 mod judges;
 
 mod cluster;
+mod distant;
 mod faults;
 mod host;
 mod lease_stories;

@@ -94,7 +94,7 @@ pub async fn mkdir(client: &Client, parent: InodeId, text: &str) -> Result<Inode
     Ok(client.mkdir_at(parent, name(text), 0o755).await?.inode)
 }
 
-pub async fn create(client: &Client, parent: InodeId, text: &str) -> Result<InodeId, ClientError> {
+async fn create(client: &Client, parent: InodeId, text: &str) -> Result<InodeId, ClientError> {
     Ok(client.create_at(parent, name(text), 0o644, true).await?.0.inode)
 }
 

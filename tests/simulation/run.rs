@@ -17,6 +17,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::cluster::{Cluster, DATA, META, address_of, meta_addresses};
+use super::distant::DistantReader;
 use super::faults::{self, Disturbance, Fault, Timed};
 use super::host::Program;
 use super::judges::invariants::{
@@ -323,7 +324,8 @@ impl Running {
             return Some(self.begin("stories", lease_stories::beside_older_server));
         }
         let seed = plan.seed;
-        has_owners(seed).then(|| self.begin("stories", move || lease_stories::run(seed, FAULTS_UNTIL)))
+        let distant = has_owners(seed).then(|| DistantReader::start(&mut self.cluster))?;
+        Some(self.begin("stories", move || lease_stories::run(seed, FAULTS_UNTIL, distant.clone())))
     }
 
     /// Waits for the end of all moves, and then destroys the data servers that were removed.
