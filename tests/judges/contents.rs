@@ -94,6 +94,11 @@ impl FileLog {
     /// Notes that the record was acknowledged.
     pub fn put_done(&mut self, put: PutId, ns: u64) {
         let at = self.moment(ns);
+        self.put_done_at(put, at);
+    }
+
+    /// Notes that the record was acknowledged at an earlier [moment](Self::moment).
+    pub fn put_done_at(&mut self, put: PutId, at: Moment) {
         self.puts[put.0].returned = Some(at);
     }
 
@@ -120,7 +125,8 @@ impl FileLog {
         &self.gots
     }
 
-    fn moment(&mut self, ns: u64) -> Moment {
+    /// A moment that comes after all that the log has noted so far.
+    pub fn moment(&mut self, ns: u64) -> Moment {
         self.order += 1;
         Moment { ns, order: self.order }
     }

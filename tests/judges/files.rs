@@ -17,6 +17,7 @@ use rand::rngs::StdRng;
 
 use super::Clock;
 use super::contents::{FileLog, check_appends};
+use super::history::Moment;
 use super::overwrites::check_overwrites;
 use super::records::{RecordId, record};
 
@@ -97,15 +98,16 @@ impl Written {
         };
         let put = self.log.lock().put(id, len, offset, clock.now());
         let bytes = record(id, len).into();
+        let now = || self.log.lock().moment(clock.now());
         let visible_from = match offset {
             // Longer records need data servers; while these are away, a writer gives its claim up.
             Some(offset) if may_claim && len <= INLINE_LEN_MAX => {
-                put_claimed(client, clock, inode, offset, bytes).await
+                put_claimed(client, now, inode, offset, bytes).await
             }
-            _ => put_record(client, inode, offset, bytes).await.map(|()| clock.now()),
+            _ => put_record(client, inode, offset, bytes).await.map(|()| now()),
         };
         if let Ok(at) = visible_from {
-            self.log.lock().put_done(put, at);
+            self.log.lock().put_done_at(put, at);
         }
     }
 
@@ -120,20 +122,22 @@ impl Written {
     }
 }
 
-/// Writes a record, and publishes it only after a pause. Returns the time from which others had to see it.
+/// Writes a record, and publishes it only after a pause. Returns the moment from which others had to see it.
 async fn put_claimed(
     client: &Client,
-    clock: &Clock,
+    now: impl Fn() -> Moment,
     inode: InodeId,
     offset: u64,
     bytes: Bytes,
-) -> Result<u64, ClientError> {
+) -> Result<Moment, ClientError> {
     let file = client.open_inode(inode, OpenOptions { create: false, ..OpenOptions::writing() }).await?;
+    let session = client.session_id();
     file.write_coherently(client.cred(), offset, bytes).await?;
-    let claimed_at = (client.claim_use().held > 0).then(|| clock.now());
+    let claimed_at = (client.claim_use().held > 0).then(&now);
     pohmelfs::runtime::sleep(UNPUBLISHED).await;
     file.close().await?;
-    Ok(claimed_at.unwrap_or_else(|| clock.now()))
+    // A claim ends with its session; then others see the record only after the close.
+    Ok(claimed_at.filter(|_| client.session_id() == session).unwrap_or_else(now))
 }
 
 async fn put_record(
