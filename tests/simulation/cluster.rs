@@ -68,6 +68,15 @@ pub struct Look {
     pub meta: MetaStatus,
 }
 
+/// See [`Cluster::begin_ambush`].
+#[derive(Clone, Copy)]
+enum Ambush {
+    /// Waits for a leader of a term after this one.
+    After(u64),
+    /// This leader is cut off.
+    Struck(HostId),
+}
+
 /// All hosts: metadata servers first, then data servers, then hosts that were added.
 pub struct Cluster {
     pub network: Network,
@@ -86,6 +95,7 @@ pub struct Cluster {
     restarts: BTreeMap<HostId, Duration>,
     /// Hosts that stay down until they are started explicitly.
     down: Vec<HostId>,
+    ambush: Option<Ambush>,
 }
 
 impl Cluster {
@@ -115,6 +125,7 @@ impl Cluster {
             struck: BTreeMap::new(),
             restarts: BTreeMap::new(),
             down: Vec::new(),
+            ambush: None,
         }
     }
 
@@ -218,6 +229,29 @@ impl Cluster {
         }
     }
 
+    /// The next leader will be cut off in the moment in which it wins, and the power of the other metadata
+    /// servers will fail. Then only their votes keep them from electing a second leader in that term.
+    pub fn begin_ambush(&mut self) {
+        self.ambush = Some(Ambush::After(self.leader().map_or(0, |look| look.meta.term)));
+    }
+
+    pub fn end_ambush(&mut self) {
+        if let Some(Ambush::Struck(host)) = self.ambush.take() {
+            self.cut_off(host, true, true, false);
+        }
+    }
+
+    fn strike_from_ambush(&mut self) {
+        let Some(Ambush::After(term)) = self.ambush else { return };
+        let Some(winner) = self.leader().filter(|look| look.meta.term > term) else { return };
+        self.ambush = Some(Ambush::Struck(winner.host));
+        self.cut_off(winner.host, true, true, true);
+        for voter in self.looks().into_iter().filter(|look| look.host != winner.host) {
+            self.power_off(voter.host, pohmelfs::runtime::random_u64());
+            self.start(voter.host);
+        }
+    }
+
     fn go_down(&mut self, host: HostId) {
         self.restarts.remove(&host);
         self.shared.sources.lock().remove(&host);
@@ -236,6 +270,7 @@ impl Cluster {
             host.tick(self.at);
         }
         self.supervise();
+        self.strike_from_ambush();
     }
 
     /// Status of all running metadata servers.

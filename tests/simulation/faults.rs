@@ -32,6 +32,9 @@ pub enum Fault {
     Stop(HostId),
     /// The leader is asked to let another server lead.
     Transfer,
+    /// Waits for the next leader: see [`Cluster::begin_ambush`].
+    BeginAmbush,
+    EndAmbush,
     Pause(HostId),
     Resume(HostId),
     Cut(HostId, HostId),
@@ -234,6 +237,40 @@ pub fn forgetful_voter(seed: u64, from: Duration, to: Duration) -> Option<Distur
     Some(faults)
 }
 
+/// Separates the draws for ambushes and for rot from the others.
+const AIMED_STREAM: u64 = 0x6169_6d65_6400_0000;
+
+/// In every eighth run, three elections are ambushed. Faults at random times hardly ever strike between a
+/// vote and the first entry of its term.
+pub fn ambushes(seed: u64, from: Duration, to: Duration) -> Vec<Disturbance> {
+    let mut dice = StdRng::seed_from_u64(seed ^ AIMED_STREAM);
+    let third = (to - from) / 3;
+    let ambush = |round: u32| {
+        let end = from + third * (round + 1);
+        let at = end - dice.random_range(third / 2..third * 3 / 4);
+        let events = [(at, Fault::BeginAmbush), (at, Fault::Transfer), (end, Fault::EndAmbush)];
+        events.map(|(at, fault)| Timed { at, fault }).into()
+    };
+    (0..if seed % 8 == 2 { 3 } else { 0 }).map(ambush).collect()
+}
+
+/// In every eighth run, bits flip in many blocks, because a single damaged replica is seldom read. `rotten`
+/// is the data server on which bits flip already, if any.
+pub fn much_rot(seed: u64, rotten: Option<HostId>, from: Duration, to: Duration) -> Option<Disturbance> {
+    let mut dice = StdRng::seed_from_u64(seed ^ AIMED_STREAM);
+    let host = rotten.unwrap_or_else(|| dice.random_range(META..META + DATA));
+    let flip = |_| Timed { at: dice.random_range(from..to), fault: Fault::Rot(host, dice.random()) };
+    (seed % 8 == 6).then(|| (0..12).map(flip).collect())
+}
+
+/// The data server on which bits flip, if any.
+pub fn rotten(plan: &[Disturbance]) -> Option<HostId> {
+    plan.iter().flatten().find_map(|timed| match timed.fault {
+        Fault::Rot(host, _) => Some(host),
+        _ => None,
+    })
+}
+
 /// Carries out a fault.
 pub fn strike(cluster: &mut Cluster, fault: &Fault) {
     match *fault {
@@ -242,6 +279,8 @@ pub fn strike(cluster: &mut Cluster, fault: &Fault) {
         Fault::Start(host) => cluster.start(host),
         Fault::Stop(host) => cluster.stop(host),
         Fault::Transfer => transfer(cluster),
+        Fault::BeginAmbush => cluster.begin_ambush(),
+        Fault::EndAmbush => cluster.end_ambush(),
         Fault::Rot(host, draw) => rot(cluster, host, draw),
         Fault::Pause(host) => cluster.hosts[host].is_paused = true,
         Fault::Resume(host) => cluster.hosts[host].is_paused = false,

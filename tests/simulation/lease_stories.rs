@@ -219,6 +219,8 @@ impl Cast {
 
     /// A reader has a lease, and does not hear of its recall. The change must wait until the lease is over.
     async fn deaf_reader(&self, inode: InodeId) -> bool {
+        // Twice, because a client keeps nothing of the first answer of a leader.
+        self.distant.getattr(inode).await;
         self.distant.getattr(inode).await;
         self.distant.set_deaf(true);
         let look = async {

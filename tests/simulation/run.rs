@@ -86,10 +86,10 @@ impl Plan {
         if seed >= FULL_FROM {
             disturbances.extend(faults::cut_clients(seed, clients, FAULTS_FROM, FAULTS_UNTIL));
             disturbances.extend(faults::forgetful_voter(seed, FAULTS_FROM, FAULTS_UNTIL));
-            let rotten = disturbances.iter().flatten().find_map(|timed| match timed.fault {
-                Fault::Rot(host, _) => Some(host),
-                _ => None,
-            });
+            disturbances.extend(faults::ambushes(seed, FAULTS_FROM, FAULTS_UNTIL));
+            let rot = faults::much_rot(seed, faults::rotten(&disturbances), FAULTS_FROM, FAULTS_UNTIL);
+            disturbances.extend(rot);
+            let rotten = faults::rotten(&disturbances);
             let moves = moves::plan(seed, rotten, FAULTS_FROM, FAULTS_UNTIL).into_iter();
             let moves: Disturbance =
                 moves.map(|(at, event)| Timed { at, fault: Fault::Moves(event) }).collect();
