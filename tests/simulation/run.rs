@@ -317,8 +317,8 @@ impl Running {
         has_owners(seed).then(|| self.begin("confined client", || rights::use_bounds(FAULTS_UNTIL)))
     }
 
-    /// Starts the programs of `lease_stories`. Most stories make names that the history does not know, so they
-    /// run only beside owners.
+    /// Starts the programs of `lease_stories`. Most stories make names that the history does not know, so
+    /// they run only beside owners.
     fn start_lease_stories(&mut self, plan: &Plan) -> Option<Found> {
         if plan.has_older_server {
             return Some(self.begin("stories", lease_stories::beside_older_server));
