@@ -519,7 +519,7 @@ impl Service {
                 self.allow_records(&holder)?;
                 self.recalls.watch(holder, Duration::from_millis(wait_ms.into()), prolongs).await
             }
-            MetaRequest::KeepAlive(keep_alive) => self.keep_alive(&leader, &keep_alive),
+            MetaRequest::KeepAlive(keep_alive) => self.keep_alive(&leader, &keep_alive).await,
             MetaRequest::Register { spec, cluster } => {
                 self.data_servers.register(&leader, spec, cluster).await
             }
@@ -556,7 +556,7 @@ impl Service {
         self.upkeep.read().clone().ok_or(RpcError::NoLeader)
     }
 
-    fn keep_alive(&self, leader: &Leader, keep_alive: &KeepAlive) -> Result<MetaReply, RpcError> {
+    async fn keep_alive(&self, leader: &Leader, keep_alive: &KeepAlive) -> Result<MetaReply, RpcError> {
         if keep_alive.handles.len() > BLOCKS_MAX {
             return Err(RpcError::Refused { reason: "too many handles in one keep-alive".into() });
         }
@@ -568,6 +568,10 @@ impl Service {
         }
         let ask = leader.keep_alive(session, &keep_alive.handles, runtime::now());
         let ask = ask.ok_or_else(|| RpcError::NotReady { reason: "the session is being ended".into() })?;
+        // A replaced leader must confirm nothing: its successor has already begun to count the ttl.
+        if !self.consensus.leads_until(runtime::now()) {
+            self.consensus.read_index().await?;
+        }
         Ok(MetaReply::KeptAlive { ask, epoch })
     }
 

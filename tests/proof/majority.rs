@@ -4,7 +4,9 @@
 use std::time::Duration;
 
 use pohmelfs::client::{ClientError, ClientOptions};
+use pohmelfs::wire::message::{KeepAlive, MetaRequest};
 
+use crate::common::raw::Raw;
 use crate::common::{Cluster, LONG, Load};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -45,6 +47,22 @@ async fn majority_loss_stops_writes_and_heals_by_itself() {
     stopped.compare(&cluster).await.assert_clean("load around the majority loss");
     cluster.same_state().await;
     assert_eq!(cluster.check().await, Vec::<String>::new());
+}
+
+/// For a second, a leader without a majority still believes that it leads. Another server may lead by then,
+/// and count the ttl of every session from its own start.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_without_a_majority_confirms_no_session() {
+    let mut cluster = Cluster::start(3, 0).await;
+    let leader = cluster.leader().await;
+    let mut raw = Raw::connect(&cluster.nodes[leader].address).await.unwrap();
+    let session = raw.open_session().await.unwrap();
+    let keep_alive = MetaRequest::KeepAlive(KeepAlive { session, handles: Vec::new() });
+    cluster.meta_indexes().filter(|&i| i != leader).for_each(|i| cluster.nodes[i].kill());
+    // Longer than followers wait for their leader.
+    tokio::time::sleep(Duration::from_millis(450)).await;
+    let answer = raw.ask(&keep_alive).await;
+    assert!(answer.is_err(), "{answer:?}");
 }
 
 fn is_exchange(error: &ClientError) -> bool {
