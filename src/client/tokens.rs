@@ -158,7 +158,7 @@ impl Tokens {
         told.values().map(|(token, _)| *token).filter(is_due).collect()
     }
 
-    /// Sets the tokens to renew. They are attached to the next requests for the token of a session.
+    /// Sets the tokens to renew. The client attaches them to each later `RightsRequest::Tokens`.
     pub(super) fn set_renewing(&self, tokens: &[Token]) {
         self.kept.lock().renewing = tokens.to_vec();
     }

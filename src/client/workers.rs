@@ -82,7 +82,7 @@ async fn keep_alive(core: Arc<Core>, stop: StopSignal) {
         };
         tokio::select! {
             () = stop.stopped() => break,
-            // Nothing is lost: the pause begins again.
+            // Only a stop cancels this sleep, and no work is lost with it.
             () = runtime::sleep(pause.max(Duration::from_millis(50))) => {}
         }
         let Some(session) = core.live_session() else { continue };

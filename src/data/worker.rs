@@ -157,7 +157,7 @@ impl Worker {
         self.call();
     }
 
-    /// Waits for a call, at most for `pause`.
+    /// Waits until [`Self::call`] wakes the worker or `stop` is signalled, but no longer than `pause`.
     pub(super) async fn rest(&self, pause: Duration, stop: &StopSignal) -> Woken {
         let pause = pause.min(*self.echo.lock());
         // If another branch wins, no call is lost: the call ends the next rest.

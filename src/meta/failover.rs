@@ -36,7 +36,7 @@ pub(super) async fn while_leading<T>(
 
 /// Returns when the leader in `known` changes, or after [`LEADER_POLL`] at the latest.
 pub(super) async fn another_leader(mut known: watch::Receiver<Option<Leader>>) {
-    // Nothing is lost in a branch that is dropped: the caller looks again.
+    // Cancelling either branch loses nothing, because the caller reads the leader again.
     tokio::select! {
         Ok(()) = known.changed() => {}
         () = runtime::sleep(LEADER_POLL) => {}

@@ -32,7 +32,7 @@ const FILE: &str = "pohmelfs-meta";
 const TEMP: &str = "pohmelfs-meta.tmp";
 const MAGIC: [u8; 8] = *b"PMFSMETA";
 const VERSION: u32 = 1;
-/// The version of a file that holds a format level.
+/// The version that the identity file has if it includes a format level.
 const VERSION_LEVEL: u32 = 2;
 const BODY_LEN: usize = 40;
 const LEVEL_LEN: usize = 4;

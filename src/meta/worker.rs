@@ -84,7 +84,7 @@ async fn follow_members(service: Arc<Service>, stop: StopSignal) {
         if members.addresses.contains_key(&service.node) {
             service.peers.follow(&members.addresses);
         }
-        // Nothing is lost: the newest members are looked at again.
+        // Cancelling `changed` loses no change: each round of the loop reads the newest members.
         tokio::select! {
             () = stop.stopped() => return,
             changed = changes.changed() => if changed.is_err() { return },

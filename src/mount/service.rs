@@ -146,8 +146,8 @@ impl Service {
         }
     }
 
-    /// The directory of the other mount whose program serves this mount, if there is one. In that case this
-    /// mount continues after this process has ended.
+    /// If the process of another mount serves this mount too, returns the directory of that other mount. This
+    /// mount then stays after the current process has ended.
     #[must_use]
     pub fn shares_with(&self) -> Option<&Path> {
         match &self.behind {

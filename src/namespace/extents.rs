@@ -282,7 +282,7 @@ impl<'r, 'v> Edit<'r, 'v> {
     }
 }
 
-/// Adds and removes references to a block that do not come from extents.
+/// Changes the reference count of a block by `gained` and `lost`, for references that are not extents.
 pub(super) fn count_references(
     records: &Overlay<'_>,
     block: BlockRef,

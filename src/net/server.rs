@@ -170,7 +170,8 @@ pub(super) struct Counted {
 }
 
 impl Counted {
-    /// `None` if the counter has reached `max`.
+    /// Adds one to the counter that `of` selects, and returns the guard. `None` if the counter has already
+    /// reached `max`.
     pub(super) fn below(max: usize, shared: &Arc<Shared>, of: fn(&Shared) -> &AtomicUsize) -> Option<Self> {
         let counter = of(shared);
         if counter.fetch_add(1, Ordering::Relaxed) >= max {

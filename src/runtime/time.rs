@@ -74,7 +74,7 @@ pub struct SeenTime {
 }
 
 impl SeenTime {
-    /// Longest time between two calls of [`SeenTime::passed`] that counts in full.
+    /// A gap between two calls of [`SeenTime::passed`] counts as at most this long.
     const STEP_MAX: Duration = Duration::from_secs(1);
 
     /// Begins to count now.

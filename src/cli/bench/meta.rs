@@ -186,7 +186,7 @@ impl Window {
     }
 }
 
-/// Creates `each` names in every place.
+/// Creates names in all `places`; `each` is the number of names for one place.
 async fn fill(places: &[Place], each: u64, made: &indicatif::ProgressBar) -> Result<(), ClientError> {
     let names = (0..each).flat_map(|number| places.iter().map(move |place| Ok((place, number))));
     stream::iter(names)
@@ -216,7 +216,7 @@ async fn creates(place: Place, time: Duration) -> Result<Samples, ClientError> {
     }
 }
 
-/// Looks up random names among the `each` names that exist in `place`.
+/// Looks up random names that exist in `place`; `each` is the number of these names.
 async fn lookups(place: Place, each: u64, time: Duration) -> Result<Samples, ClientError> {
     let (window, mut samples) = (Window::of(time), Samples::default());
     loop {

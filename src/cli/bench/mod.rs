@@ -46,8 +46,8 @@ pub(super) async fn run(global: &Global, args: &BenchArgs) -> Result<ExitCode, F
     Ok(ExitCode::SUCCESS)
 }
 
-/// Attempts to remove the directory. During the first attempts, requests that were in flight when a bench was
-/// interrupted may still create files in the directory.
+/// Maximum number of attempts to remove the directory. During the first attempts, requests that were in
+/// flight when a bench was interrupted may still create files in the directory.
 const REMOVALS_MAX: usize = 10;
 /// Pause between two of these attempts.
 const REMOVAL_PAUSE: Duration = Duration::from_millis(100);

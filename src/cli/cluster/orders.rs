@@ -95,7 +95,7 @@ pub(in crate::cli) async fn workers(global: &Global, args: &WorkersArgs) -> Resu
 async fn look(operator: &mut Operator) -> Result<UpkeepStatus, Failure> {
     let began = runtime::now();
     while began.elapsed() < LEADERLESS_MAX {
-        // A new leader has no line for repairs before its first round.
+        // Wait until the status lists the repair job: a new leader lists it only after its first round.
         if let Some(upkeep) = operator.look().await?.upkeep.filter(|u| u.of(Job::Repair.name()).is_some()) {
             return Ok(upkeep);
         }

@@ -151,7 +151,7 @@ pub(super) async fn run(global: &Global, args: &DumpArgs) -> Result<ExitCode, Fa
 /// The destination of a dump.
 struct Target<'a> {
     file: &'a Path,
-    /// The file until it is complete. `None`: the dump goes to standard output.
+    /// The path that the dump is written to until it is complete. `None`: the dump goes to standard output.
     temporary: Option<PathBuf>,
     begun: bool,
 }

@@ -49,7 +49,8 @@ pub(super) fn is_new(file: &Path, machine: &Machine) -> Result<bool, Failure> {
     if file.symlink_metadata().is_err() {
         return Ok(true);
     }
-    // Loading resolves the path of the key.
+    // `Machine::load` resolves the key's path against the directory of `file`. Do the same for `machine`, so
+    // that the two configurations can be compared.
     let key = machine.servers().map(|server| server.key_file).find(|key| !key.as_os_str().is_empty());
     let loaded = machine.clone().with_key(&key.map(|key| file.with_file_name(key)).unwrap_or_default());
     match Machine::load(&Source { file: Some(file.to_owned()), ..Source::default() }) {

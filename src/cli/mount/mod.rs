@@ -171,7 +171,8 @@ async fn serve(dir: &Path, tell: bool, options: MountOptions) -> Result<ExitCode
     let mut starting = Box::pin(Service::start(dir, options));
     // Dropping an unfinished start leaves nothing mounted.
     let mut service = tokio::select! {
-        // Prefer a finished start to a signal: such a mount is unmounted below, and that is no failure.
+        // If the start has finished and a signal has arrived too, take the start. The code below then
+        // unmounts the directory, and the command does not fail.
         biased;
         started = &mut starting => started.map_err(Failure::new)?,
         _ = term.recv() => return Err(Failure::new("a signal stopped the mount: nothing is mounted")),

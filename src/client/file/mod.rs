@@ -254,10 +254,10 @@ impl File {
         *self.0.overlay.lock()
     }
 
-    /// The unpublished writes within `from..to`, as in [`State::layers`], and the number of updates sent so
-    /// far. The caller reads the published contents afterwards and lays these writes over them. The result is
-    /// right only if no update was sent meanwhile: after a truncate or a later write, it could show contents
-    /// that the file never had.
+    /// Returns the number of updates sent so far, the end of the last unpublished write, and the unpublished
+    /// writes within `from..to` (see [`State::layers`]). The caller then reads the published contents and
+    /// lays these writes over them. The combined bytes are right only if no update was sent meanwhile: after
+    /// a truncate or a later write, they could show contents that the file never had.
     pub(super) async fn layers(&self, from: u64, to: u64) -> (u64, u64, Vec<Piece>) {
         let state = self.0.state.lock().await;
         let (end, pieces) = state.layers(from, to);

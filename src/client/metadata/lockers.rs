@@ -157,9 +157,10 @@ impl Asked {
         self.locker(|locker| locker.requests.insert(self.number, None));
     }
 
-    /// The ranges to release of a lock that was granted after its caller had left: those that the owner does
-    /// not hold by another request. `None` while the owner requests some of these bytes again, because the
-    /// lock on them will belong to the new request. The caller must hold the [`Asked::turn`].
+    /// Returns the ranges to release when a lock was granted after its caller had left. Ranges that the owner
+    /// holds through another request are left out. Returns `None` while the owner requests some of these
+    /// bytes again, because the lock on them will belong to the new request. The caller must hold the
+    /// [`Asked::turn`].
     pub(in crate::client) fn stray(&self) -> Option<Vec<LockRange>> {
         self.locker(|locker| {
             let is_asked_for = locker.requests.values().flatten().any(|range| range.overlaps(self.range));

@@ -510,9 +510,10 @@ impl Client {
         Some((one(reply.ok()?).ok()?, ttl))
     }
 
-    /// A page of a directory; true if nothing follows. Afterwards [`Client::shown_child_from_here`] has the
-    /// attributes of most entries. The call waits for no other client, so the attributes in the page may lack
-    /// unpublished writes.
+    /// Returns a page of a directory, and a flag that is true for the last page. Afterwards
+    /// [`Client::shown_child_from_here`] has the attributes of most entries. If another client owns the
+    /// directory, the call recalls the directory. It recalls no entry, so the attributes in the page may lack
+    /// unpublished writes, and changes that owners have not sent yet.
     ///
     /// # Errors
     /// Those of [`Client::readdir_page`].

@@ -237,7 +237,8 @@ impl Client {
             let session = self.core.session(self.core.deadline()).await?;
             let asked = session.lockers().ask(lock.inode, lock.owner, lock.range);
             tokio::select! {
-                // Poll the turn first: a lock that is granted at once is taken even if a signal has arrived.
+                // Poll `asked.turn()` before `interrupted`, so that the caller gets a free lock even if a
+                // signal has already arrived.
                 biased;
                 // Wait until no lock of this owner is being given back. The guard itself is not needed.
                 turn = asked.turn() => drop(turn),

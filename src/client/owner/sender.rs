@@ -168,7 +168,8 @@ impl Core {
         (state.log.batch(None), None)
     }
 
-    /// Sends an update of the grant until it is answered. Returns the unused ids.
+    /// Sends an update of the grant until the cluster answers. Returns the ids that the owner may still give
+    /// to new inodes.
     async fn send_as_owner(
         &self,
         session: &Arc<Session>,

@@ -249,7 +249,8 @@ impl KeptRecords {
         let mut asked = state.asked();
         if state.until.is_some_and(|until| asked.at < until) {
             match state.part.answer_with(owned, cred, query) {
-                // The claim may have ended, so the record is fetched again.
+                // The cached record says that another session has claimed a file in the reply. That claim may
+                // have ended, so fetch the record again.
                 Ok((reply, _)) if state.part.meets_claim(owned, &reply, state.session) => {}
                 Ok((reply, footprint)) if state.own.are_in_the_way(&footprint, &reply) => {
                     return Local::Other;

@@ -75,7 +75,7 @@ pub(super) struct Directory {
     condition: Mutex<Condition>,
     /// True once the index knows that copies in this directory no longer count.
     distrusted: AtomicBool,
-    /// Bytes ever given to this directory: new blocks are distributed in proportion to free space.
+    /// Bytes of all writes begun here. `put` picks the directory where this is lowest relative to free space.
     given_bytes: AtomicU64,
     taken: Mutex<Taken>,
     /// The lock of the directory, unless its watchdog holds it.

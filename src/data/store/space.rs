@@ -79,7 +79,8 @@ impl BlockStore {
         }
         let copies = u64::from(self.config.mode.copy_count());
         let block_count = self.index.lock().len();
-        // Writers choose a server by its free space, so a full index reports none.
+        // A store that has reached `block_count_max` reports no free space, because writers choose a server
+        // by its free space.
         let is_crowded = self.is_crowded(block_count);
         let free = room(filesystems.values().map(|of| (of.free, of.healthy_count)), copies);
         Capacity {

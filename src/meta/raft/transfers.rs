@@ -13,7 +13,7 @@ use tokio::sync::watch;
 
 use crate::runtime::{self, Instant};
 
-/// Longest time that a new snapshot waits for those on their way.
+/// Longest time that this node delays a new snapshot while it sends older snapshots to other servers.
 const HELD_MAX: Duration = Duration::from_secs(30 * 60);
 
 /// The snapshots on their way. Clones share them.

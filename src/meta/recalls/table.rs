@@ -101,8 +101,9 @@ pub(super) struct Table {
 }
 
 impl Table {
-    /// Notes the state that a client reports. Returns the life of its leases (`fresh` if the client was not
-    /// known in this `term`), and whether the client has confirmed a recall.
+    /// Notes the state that a client reports. Returns the [`Holder::life`] of the client's leases, and
+    /// whether the client has confirmed a recall. A client that was not known in this `term` gets `fresh` as
+    /// its life.
     pub(super) fn heard(
         &mut self,
         told: &message::Holder,

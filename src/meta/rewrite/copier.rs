@@ -108,7 +108,8 @@ impl Copier<'_> {
             let turn = recalls.recall_touched(touched, None).await?;
             match proposer.submit_in_turn(Op::Rewrite(step), turn).await? {
                 Ok(_) => {}
-                // No file uses what the earlier steps have swapped in, so the new block is being deleted.
+                // Earlier steps swapped the new block in, but no file uses the block any more, so it is being
+                // deleted.
                 Err(FsError::BadExtent) => return Ok(Outcome::Outdated),
                 Err(error) => return Ok(Outcome::Failed(format!("block {} was refused: {error}", block.id))),
             }

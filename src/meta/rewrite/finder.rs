@@ -242,7 +242,8 @@ impl Finder {
                 }
                 return Ok(Some(scan));
             }
-            // If a crawl is adopting files now, that crawl scans this file afterwards.
+            // A crawl must adopt this file first. Ask for one, unless a crawl is adopting files now: that
+            // crawl scans this file afterwards.
             Looked::File(_) | Looked::Unadopted if !is_adopting => {
                 self.has_unadopted = true;
                 self.agenda.want_crawl(runtime::now());

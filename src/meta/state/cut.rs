@@ -37,7 +37,7 @@ pub(super) struct Disk {
 /// How far a cut has been read.
 #[derive(Default)]
 pub(super) struct Cut {
-    /// Keys up to this one are read. No record has the empty key, so a fresh cut has read none.
+    /// The last key that the cut has read. A fresh cut starts at the empty key, which no record has.
     done: Key,
     /// Values, as of the cut, of records after `done` that have changed since. None: the record did
     /// not exist then.

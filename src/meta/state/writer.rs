@@ -90,7 +90,8 @@ struct Waiting {
 
 /// Sets on their way into sled.
 pub(super) struct Queue {
-    /// When this many bytes are queued, callers that apply wait. From half of that on, nothing is held back.
+    /// When this many bytes are queued, callers that apply changes must wait. When half as many are queued,
+    /// the writer stops holding change sets back and writes them at once.
     bytes_max: u64,
     waiting: Mutex<Waiting>,
     /// `work` wakes the writer if it is a thread, `woken` if it is a task.

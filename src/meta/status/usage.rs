@@ -29,8 +29,8 @@ struct Pending {
     inode: InodeId,
     after: Cookie,
     path: String,
-    /// The index of the top directory's entry that contains this directory; `None` for the top directory
-    /// itself.
+    /// This directory lies in one entry of the top directory; this is the index of that entry. `None` for the
+    /// top directory itself.
     entry: Option<usize>,
 }
 

@@ -23,7 +23,7 @@ pub(super) fn before_upgrade() -> Vec<WorkStatus> {
     MOVING.map(|job| WorkStatus { waits_for: waits_for.into(), ..line(job.name(), "waiting") }).into()
 }
 
-/// The lines of the jobs that move groups.
+/// The status lines of the jobs that move groups.
 pub(super) fn of_moves(map: &ClusterMap, facts: &Facts, plan: &Plan, table: &Table) -> Vec<WorkStatus> {
     // A group that moves without a leaver is getting one more replica.
     let moving = map.groups.values().filter(|group| table.is_moving(group.group));

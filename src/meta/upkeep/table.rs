@@ -268,7 +268,8 @@ impl Table {
         if !(facts.lost.contains(&node) || (gives_up && server.state == NodeState::Down)) {
             return Some(Wait::Away(node));
         }
-        // A block that was published after its group had moved may be on this server alone.
+        // A block that was published after its group had moved may be on this server alone. So wait until the
+        // other servers have compared their blocks and lack none.
         let others = map.grouped().into_iter().filter_map(|other| map.data.get(&other));
         others.filter_map(|other| self.wait_for(other, since, |c| c.incomplete.is_empty())).max()
     }

@@ -130,8 +130,8 @@ impl MountFs {
         ForOwner { caller, cred: self.client().cred().clone(), is_owner: false }
     }
 
-    /// True if a change gives the inode to another user, and the kernel has allowed that for the current
-    /// owner. Root may always do it.
+    /// True if `to` differs from the owner that the kernel knows, and the kernel's permission check still
+    /// holds: either the caller is root, or the inode still has the owner and group that the kernel knows.
     async fn gives_away(
         &self,
         caller: &Caller,

@@ -421,7 +421,7 @@ impl Filesystem for MountFs {
                 self.shared.files.get(*handle).is_none_or(|open| open.file.overlay().is_empty())
             }
             Op::Read { len, .. } => *len <= BRIEF_READ_MAX,
-            // Operations on blocks, pages of directories, and locks.
+            // The rest is not brief: operations on blocks, on pages of directories, and on locks.
             _ => false,
         }
     }

@@ -157,7 +157,8 @@ pub(super) fn note_clone(txn: &Txn<'_>, files: [InodeId; 2]) -> Result<(), ViewE
     Ok(())
 }
 
-/// The `parent` of an inode of this kind whose only name is in `dir`.
+/// The value for the `parent` field of an inode whose only name is in `dir`. This is `dir` for a directory,
+/// and for a regular file from [`Level::POLICIES`] on; otherwise it is `NO_DIR`.
 pub(super) fn parent_in(txn: &Txn<'_>, kind: FileKind, dir: InodeId) -> Result<InodeId, ViewError> {
     let knows = kind == FileKind::Dir || (kind == FileKind::File && level::is_reached(txn, Level::POLICIES)?);
     Ok(if knows { dir } else { NO_DIR })

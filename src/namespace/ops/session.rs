@@ -99,8 +99,8 @@ pub(crate) fn admit(
 
 /// The lowest request id that the session has not announced as answered, for a `request` that has no reply.
 ///
-/// Whether `request` is below the result is the same on every voter. The result itself is not: it may be
-/// higher than the stored state shows.
+/// All voters agree on whether `request` is below the result. But the result itself may differ between
+/// voters, because the memo may know a higher id than the stored state shows.
 fn announced(
     txn: &mut Txn<'_>,
     session: SessionId,

@@ -34,8 +34,9 @@ pub struct Rewrite {
 }
 
 impl Rewrite {
-    /// Updates the plan with the groups that hold its old blocks now; none if a clone has made the plan
-    /// useless. Call this once, right before the copy.
+    /// Updates the plan with the groups that hold its old blocks now. Returns `None` if a clone has made the
+    /// plan useless, or if the plan is for a shared block and the planned bytes have changed. Call this once,
+    /// right before the copy.
     ///
     /// # Errors
     /// When the view cannot be read.

@@ -16,7 +16,8 @@ use crate::types::NodeAddress;
 
 /// Shortest time after which a lost packet is sent again, in nanoseconds: the minimum of Linux.
 const RESEND_AFTER: u64 = 200_000_000;
-/// How long unanswered keepalive probes take after the silence, in nanoseconds.
+/// How long an end sends keepalive probes without an answer before it breaks the connection, in nanoseconds.
+/// The probes begin when the other end has been silent for longer than `silence`.
 const PROBES: u64 = 3_000_000_000;
 /// First port number for outgoing connections.
 const FIRST_PORT: u16 = 40_000;

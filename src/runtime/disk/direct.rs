@@ -152,7 +152,8 @@ struct Run<'a> {
     in_place: bool,
 }
 
-/// Cuts the parts into runs; those written in place are whole pages, in memory and in the file.
+/// Cuts the parts into runs. A run that is written in place begins and ends at page boundaries, both in
+/// memory and in the file.
 fn runs<'a>(parts: &[&'a [u8]]) -> Vec<Run<'a>> {
     let mut runs = Vec::new();
     let mut offset = 0_usize;

@@ -32,8 +32,9 @@ const CANCEL_GRACE: Duration = Duration::from_secs(1);
 /// Longest wait for closes that are giving locks back.
 const ENDING_MAX: Duration = Duration::from_secs(1);
 
-/// Closes of one file that are giving locks back. The kernel reports the last close of an open file after
-/// `close(2)` has returned, so a program may request such a lock before it is free.
+/// Tracks the closes of one file that are still giving locks back. The kernel tells the mount of the last
+/// close only after `close(2)` has returned. So a program may request a lock that such a close has not freed
+/// yet.
 #[derive(Debug, Default)]
 pub(super) struct Endings {
     running: Mutex<Running>,
@@ -362,7 +363,7 @@ impl MountFs {
             () = caller::dying_unheard(pid) => return Err(Errno::INTR),
         }
         let had_before = self.holder(&open, &call).is_some();
-        // The latest close that must end before the next request.
+        // The next lock request waits until all closes up to this number have ended.
         let mut last_close = 0;
         loop {
             let wanted = wanted(&open, self.locking(&open, &call), &call, true);
