@@ -1,6 +1,7 @@
 //! docs/protocol.md agrees with the code: constants, positions of variants, codes of errors.
 //!
 //! Positions are read from the sources, because the compiler does not tell the order of an enum's variants.
+//! Not here: the frozen bytes of each type (`src/golden.rs`).
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 

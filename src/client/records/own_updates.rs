@@ -98,7 +98,7 @@ impl OwnUpdates {
         self.slots.contains_key(&dir)
     }
 
-    /// True if one of them may make an answer untrue.
+    /// True if an update in flight may make an answer untrue.
     pub(super) fn are_in_the_way(&self, footprint: &Footprint, reply: &FsResult<QueryReply>) -> bool {
         if self.inodes.is_empty() && self.slots.is_empty() {
             return false;
