@@ -152,7 +152,7 @@ impl Table {
             let is_cooling = self.cooling.get(&inode).is_some_and(|until| *until > now);
             let is_changing = self.marked.get(&inode).is_some_and(|marked| marked.by != Some(client));
             match self.holders.get_mut(&client) {
-                // The client has the lease already. An update by another client would have recalled that lease.
+                // An update by another client would have recalled the lease that this client has.
                 Some(holder) if holder.inodes.contains(&inode) => {}
                 Some(holder) if !is_cooling && !is_changing && self.lease_count < LEASES_MAX => {
                     holder.inodes.insert(inode);
