@@ -238,6 +238,8 @@ async fn window(plan: &Plan, nemesis: &mut Nemesis, verdict: &mut Verdict) {
         let lines = lines.chain(found.doubled.iter().map(|l| format!("doubled: {l}")));
         verdict.broken.extend(lines.map(|line| format!("window {number}, {what}: {line}")));
     }
+    // A metadata server may end some seconds after a fault of its disk, when it next writes its view.
+    nemesis.calm().await;
     judge_window(number, &works, &nemesis.cluster, verdict).await;
     nemesis.cluster.same_state().await;
     eprintln!(
