@@ -25,8 +25,8 @@ const LEASES_MAX: usize = 1_000_000;
 /// Maximum number of recalls that a client may leave unconfirmed. A client with more is forgotten once its
 /// leases have ended.
 const RECALLS_MAX: usize = 4096;
-/// For this long after a recall, nobody gets a lease on the inode. Otherwise clients that change a file or
-/// directory in turns would wait for a recall with every update.
+/// For this long after a recall, no client gets a lease on the inode, except [`Table::name_changers`].
+/// Otherwise a writer would wait for its readers with every update.
 const COOLING: Duration = Duration::from_millis(250);
 /// A client that was silent for longer than this is forgotten.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
@@ -98,6 +98,10 @@ pub(super) struct Table {
     unconfirmed: HashMap<InodeId, Vec<Wait>>,
     /// See [`COOLING`].
     cooling: HashMap<InodeId, Instant>,
+    /// Clients whose change of a name has lately caused a recall of an inode, and until when they get a lease
+    /// on it in spite of [`COOLING`]. A kernel asks for the directory several times before each such change,
+    /// so one recall costs less than these questions.
+    name_changers: HashMap<(InodeId, u64), Instant>,
 }
 
 impl Table {
@@ -149,7 +153,7 @@ impl Table {
     ) -> Vec<InodeId> {
         let mut refused = Vec::new();
         for inode in inodes {
-            let is_cooling = self.cooling.get(&inode).is_some_and(|until| *until > now);
+            let is_cooling = self.is_cooling(inode, client, now);
             let is_changing = self.marked.get(&inode).is_some_and(|marked| marked.by != Some(client));
             match self.holders.get_mut(&client) {
                 // An update by another client would have recalled the lease that this client has.
@@ -163,6 +167,12 @@ impl Table {
             }
         }
         refused
+    }
+
+    fn is_cooling(&self, inode: InodeId, client: u64, now: Instant) -> bool {
+        let lasts = |until: &Instant| *until > now;
+        self.cooling.get(&inode).is_some_and(lasts)
+            && !self.name_changers.get(&(inode, client)).is_some_and(lasts)
     }
 
     /// Prolongs the leases of a client, if `until` is given. Returns the recalls that the client has to carry
@@ -265,6 +275,9 @@ impl Table {
             }
             if waits.len() > before {
                 self.cooling.insert(*inode, now + COOLING);
+                if let Some(client) = spared.filter(|_| !marks.names.is_empty()) {
+                    self.name_changers.insert((*inode, client), now + COOLING);
+                }
                 self.unconfirmed.entry(*inode).or_default().extend(&waits[before..]);
             }
         }
@@ -282,6 +295,7 @@ impl Table {
     /// ended. Such a client begins anew when it comes back.
     pub(super) fn forget_silent(&mut self, now: Instant) {
         self.cooling.retain(|_, until| *until > now);
+        self.name_changers.retain(|_, until| *until > now);
         self.unconfirmed.retain(|_, waits| waits.iter().any(|wait| wait.until > now));
         let is_gone = |holder: &Holder| {
             let is_silent = now.saturating_duration_since(holder.heard) > SILENCE_MAX;
@@ -328,6 +342,10 @@ mod tests {
     fn chmod(inode: InodeId) -> Touched {
         let set = SetAttr { mode: Some(0o600), ..SetAttr::default() };
         Touched::by(&Update::SetAttrs(SetAttrs { inode, set, by_handle: false }))
+    }
+
+    fn unlink(name: &str) -> Touched {
+        Touched::by(&Update::Unlink(Unlink { parent: FILE, name: Name::new(name).unwrap(), dir: false }))
     }
 
     fn after(now: Instant, ms: u64) -> Instant {
@@ -425,13 +443,45 @@ mod tests {
         assert_eq!(table.grant(B, [FILE], now + COOLING), [FILE]);
     }
 
+    /// Runs an update of `client` from its marks to its end. Returns how many recalls it waits for.
+    fn change(table: &mut Table, client: u64, touched: &Touched, now: Instant) -> usize {
+        let own = Some((client, &[FILE][..]));
+        let mut marks = table.mark(touched, own).unwrap();
+        let waits = table.recall(&marks, own, now);
+        table.unmark(&mut marks);
+        waits.iter().filter(|wait| wait.client != client).count()
+    }
+
+    #[test]
+    fn clients_that_change_names_in_turns_get_leases_and_readers_do_not() {
+        const READER: u64 = 30;
+        let now = crate::runtime::now();
+        let mut table = shared(now);
+        table.heard(&told(READER, 0, 0), 1, TERM, now);
+        for client in [A, B] {
+            assert_eq!(change(&mut table, client, &unlink("a"), now), 1);
+        }
+        assert_eq!(table.grant(READER, [FILE], now), [FILE]);
+        for client in [A, B] {
+            assert_eq!(table.grant(client, [FILE], now), []);
+        }
+        assert!(change(&mut table, A, &unlink("a"), after(now, 200)) > 0);
+        assert_eq!(table.grant(B, [FILE], now + COOLING), [FILE], "B has only read since");
+    }
+
+    #[test]
+    fn clients_that_change_one_file_in_turns_get_no_lease() {
+        let now = crate::runtime::now();
+        let mut table = shared(now);
+        for client in [A, B] {
+            assert_eq!(change(&mut table, client, &chmod(FILE), now), 1);
+        }
+        assert_eq!([A, B].map(|client| table.grant(client, [FILE], now)), [[FILE]; 2]);
+    }
+
     #[test]
     fn updates_of_one_name_take_turns() {
         let mut table = Table::default();
-        let unlink = |text: &str| {
-            let name = Name::new(text).unwrap();
-            Touched::by(&Update::Unlink(Unlink { parent: FILE, name, dir: false }))
-        };
         let mut marks = table.mark(&unlink("a"), None).unwrap();
         assert!(table.mark(&unlink("a"), None).is_none());
         let mut other = table.mark(&unlink("b"), None).unwrap();
