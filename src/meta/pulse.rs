@@ -165,7 +165,7 @@ impl Pulses {
     fn failed(&self, node: NodeId, error: &RpcError, now: Instant) {
         let mut heard = self.heard.lock();
         if matches!(error, RpcError::Refused { .. } | RpcError::NotReady { .. }) {
-            // The server runs, but its program is too old to answer a pulse.
+            // The server runs. It is still starting, or its program is too old to answer a pulse.
             heard.silent.remove(&node);
         } else {
             heard.silent.entry(node).or_insert(now);

@@ -35,8 +35,8 @@ id! {
     InodeId(u64)
 }
 id! {
-    /// A client's registered session with the cluster. It owns handles, leases, request ids and block ids.
-    /// Never reused.
+    /// A client's registered session with the cluster. It owns handles, locks, claims, and the ids of its
+    /// requests and blocks. Never reused.
     SessionId(u64)
 }
 id! {

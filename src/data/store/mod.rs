@@ -400,8 +400,8 @@ impl BlockStore {
         })
     }
 
-    /// Writes the identities that `change` returns. Succeeds if at least one directory has its identity
-    /// afterwards. A directory that cannot be written is reported as failed.
+    /// Writes the identities that `change` returns. Succeeds if at least one directory was written or needed
+    /// no change. A directory with a disk error is taken out of use.
     fn change_records(
         &self,
         change: impl Fn(&Record, &Directory) -> Result<Option<Record>, StoreError>,

@@ -13,8 +13,7 @@ use parking_lot::Mutex;
 
 use crate::runtime::{self, Instant};
 
-/// The mount assumes that a thread receives its answer within this time. Recalls of leases wait equally long
-/// A thread has taken its answer after this time, even on a busy machine.
+/// The mount assumes that a thread receives its answer within this time, even on a busy machine.
 const TAKEN_AFTER: Duration = Duration::from_secs(1);
 /// The number that the kernel sends for every thread of another PID namespace.
 const UNKNOWN_THREAD: u32 = 0;
