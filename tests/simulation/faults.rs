@@ -45,6 +45,8 @@ pub enum Fault {
     Clean,
     /// The wall clock of a host changes by this many milliseconds.
     ClockJump(HostId, i64),
+    /// From now on, the clocks of a host run 1 % fast.
+    FastClock(HostId),
     /// The call to the disk after this many others fails.
     DiskError(HostId, u64, Errno),
     DiskFull(HostId),
@@ -169,7 +171,7 @@ pub fn cut_clients(seed: u64, clients: u32, from: Duration, to: Duration) -> Vec
     let mut cut = |_| {
         let client = META + DATA + dice.random_range(0..clients) as usize;
         let at = dice.random_range(from..to);
-        let end = (at + Duration::from_millis(dice.random_range(50..12_000))).min(to);
+        let end = at + Duration::from_millis(dice.random_range(50..15_000));
         // Cut off from one server, from all but one, or from all.
         let one = dice.random_range(0..META + DATA);
         let which = dice.random_range(0..3);
@@ -189,6 +191,31 @@ pub fn cut_clients(seed: u64, clients: u32, from: Duration, to: Duration) -> Vec
         faults
     };
     (0..count).map(&mut cut).collect()
+}
+
+/// Separates the draws for stopped clients and for clocks from the others.
+const TIME_STREAM: u64 = 0x7469_6d65_0000_0000;
+
+/// In every other run, one or two clients are stopped: for longer than their leases last, and some for longer
+/// than their sessions live.
+pub fn stop_clients(seed: u64, clients: u32, from: Duration, to: Duration) -> Vec<Disturbance> {
+    let mut dice = StdRng::seed_from_u64(seed ^ TIME_STREAM);
+    let count = if dice.random() { dice.random_range(1..=2) } else { 0 };
+    let mut stop = |_| {
+        let client = META + DATA + dice.random_range(0..clients) as usize;
+        let at = dice.random_range(from..to);
+        let longest = if dice.random_range(0..4) == 0 { 15_000 } else { 2_000 };
+        let end = at + Duration::from_millis(dice.random_range(20..longest));
+        vec![Timed { at, fault: Fault::Pause(client) }, Timed { at: end, fault: Fault::Resume(client) }]
+    };
+    (0..count).map(&mut stop).collect()
+}
+
+/// The clocks of about half of the first `hosts` hosts run 1 % faster than the others, from the start.
+pub fn fast_clocks(seed: u64, hosts: usize) -> Disturbance {
+    let mut dice = StdRng::seed_from_u64(!seed ^ TIME_STREAM);
+    let fast = (0..hosts).filter(|_| dice.random());
+    fast.map(|host| Timed { at: Duration::ZERO, fault: Fault::FastClock(host) }).collect()
 }
 
 /// Separates the draws for combined faults from the others.
@@ -291,6 +318,7 @@ pub fn strike(cluster: &mut Cluster, fault: &Fault) {
         Fault::Lossy => cluster.network.set_quality(quality(0, 3, 100)),
         Fault::Clean => cluster.network.set_quality(quality(0, 2, 0)),
         Fault::ClockJump(host, millis) => cluster.hosts[host].skew += millis * 1_000_000,
+        Fault::FastClock(host) => cluster.hosts[host].is_fast = true,
         Fault::DiskError(host, calls, error) => cluster.hosts[host].disk.fail_call(calls, error),
         Fault::DiskFull(host) => cluster.hosts[host].disk.set_total(0),
         Fault::DiskRoom(host) => cluster.hosts[host].disk.set_total(1 << 40),

@@ -16,8 +16,11 @@ use pohmelfs::types::Timestamp;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
 
-/// How far a host advances at a time; no message between hosts takes less time than this.
-pub const TICK: Duration = Duration::from_micros(500);
+/// How far a host advances at a time; no message between hosts takes less time than this. The timers of tokio
+/// round up to whole milliseconds, so with a shorter tick the clocks of hosts would outrun the cluster's.
+pub const TICK: Duration = Duration::from_millis(1);
+/// A fast clock gains one tick in this many.
+const GAINS_EVERY: u128 = 100;
 /// How long a disk takes to sync.
 const DISK_LATENCY: RangeInclusive<Duration> = Duration::from_micros(100)..=Duration::from_millis(3);
 /// The time at which wall clocks start: a day in 2026, in nanoseconds since 1970.
@@ -33,9 +36,11 @@ pub struct Host {
     pub disk: Arc<MemoryDisk>,
     /// Error of its wall clock, in nanoseconds.
     pub skew: i64,
+    /// Its clocks run 1 % faster than the time of the cluster.
+    pub is_fast: bool,
     /// Its processes are stopped (SIGSTOP), but its kernel goes on.
     pub is_paused: bool,
-    /// Time that passed while it was stopped: its clocks catch up when it goes on.
+    /// Time by which its clock jumps before the program goes on: it passed during a stop, or was gained.
     lag: Duration,
     network: Network,
     program: Program,
@@ -49,6 +54,7 @@ impl Host {
             id: network.add_host(name),
             disk: fresh_disk(name.len() as u64),
             skew: 0,
+            is_fast: false,
             is_paused: false,
             lag: Duration::ZERO,
             network: network.clone(),
@@ -83,6 +89,10 @@ impl Host {
     /// Runs the host for one tick; `at` is the time since the start.
     pub fn tick(&mut self, at: Duration) {
         let Some((runtime, _)) = &self.running else { return };
+        if self.is_fast && (at.as_nanos() / TICK.as_nanos()).is_multiple_of(GAINS_EVERY) {
+            self.lag += TICK;
+            self.skew += i64::try_from(TICK.as_nanos()).unwrap();
+        }
         if self.is_paused {
             self.lag += TICK;
             return;
@@ -90,8 +100,14 @@ impl Host {
         self.network.run_as(self.id);
         let since = i64::try_from(at.as_nanos()).unwrap();
         set_wall_clock(Timestamp(EPOCH + since + self.skew));
-        let step = TICK + std::mem::take(&mut self.lag);
-        runtime.block_on(async { tokio::time::sleep(step).await });
+        let lag = std::mem::take(&mut self.lag);
+        runtime.block_on(async {
+            // A sleep would run the tasks at moments that have passed; after SIGCONT they see the present.
+            if !lag.is_zero() {
+                tokio::time::advance(lag).await;
+            }
+            tokio::time::sleep(TICK).await;
+        });
     }
 
     /// Asks its program something that needs no time; none while the host is stopped or down.
@@ -135,4 +151,45 @@ fn fresh_disk(seed: u64) -> Arc<MemoryDisk> {
     disk.set_threads(false);
     disk.set_latency(DISK_LATENCY, seed);
     Arc::new(disk)
+}
+
+/// Runs a host for 10 s, and stops it during `stopped` (in ticks). Returns the milliseconds that its program
+/// has read from its clock, once in each tick.
+fn readings(is_fast: bool, stopped: std::ops::Range<u32>) -> Vec<u128> {
+    let readings = Arc::new(parking_lot::Mutex::new(Vec::new()));
+    let told = readings.clone();
+    let program: Program = Box::new(move |_disk| {
+        let told = told.clone();
+        Box::pin(async move {
+            let began = pohmelfs::runtime::now();
+            loop {
+                pohmelfs::runtime::sleep(TICK).await;
+                told.lock().push(began.elapsed().as_millis());
+            }
+        })
+    });
+    let mut host = Host::new(&Network::install(), "host", program);
+    host.is_fast = is_fast;
+    host.start();
+    for tick in 1..=10_001 {
+        host.is_paused = stopped.contains(&tick);
+        host.tick(TICK * tick);
+    }
+    readings.lock().clone()
+}
+
+#[test]
+fn a_clock_keeps_the_time_of_the_cluster_or_gains_one_percent() {
+    for (is_fast, millis) in [(false, 10_000), (true, 10_100)] {
+        for stopped in [0..0, 2_000..7_000] {
+            let last = *readings(is_fast, stopped.clone()).last().unwrap();
+            assert!(last.abs_diff(millis) <= 1, "{last} ms; fast: {is_fast}, stopped: {stopped:?}");
+        }
+    }
+}
+
+#[test]
+fn a_stopped_program_sees_no_moment_of_its_stop() {
+    let seen = readings(false, 2_000..7_000);
+    assert_eq!(seen.iter().find(|millis| (2_000..6_999).contains(*millis)), None);
 }

@@ -40,9 +40,9 @@ const JUDGE: u32 = 1_000;
 const FAULTS_FROM: Duration = Duration::from_millis(300);
 const FAULTS_UNTIL: Duration = Duration::from_secs(12);
 
-/// Runs with this seed or a higher one have more in them: clients that are cut off, faults that belong
-/// together, and all kinds of calls. Runs with lower seeds stay as they were, so that seeds which once broke
-/// a rule still show it.
+/// Runs with this seed or a higher one have more in them: clients that are cut off or stopped, fast clocks,
+/// faults that belong together, and all kinds of calls. Runs with lower seeds keep their plans, so that seeds
+/// which once broke a rule still meet the same faults.
 pub const FULL_FROM: u64 = 1 << 32;
 
 /// True for the runs whose clients write back, and make the calls of `owners`.
@@ -85,6 +85,8 @@ impl Plan {
         disturbances.extend(changes);
         if seed >= FULL_FROM {
             disturbances.extend(faults::cut_clients(seed, clients, FAULTS_FROM, FAULTS_UNTIL));
+            disturbances.extend(faults::stop_clients(seed, clients, FAULTS_FROM, FAULTS_UNTIL));
+            disturbances.push(faults::fast_clocks(seed, META + DATA + clients as usize));
             disturbances.extend(faults::forgetful_voter(seed, FAULTS_FROM, FAULTS_UNTIL));
             disturbances.extend(faults::ambushes(seed, FAULTS_FROM, FAULTS_UNTIL));
             let rot = faults::much_rot(seed, faults::rotten(&disturbances), FAULTS_FROM, FAULTS_UNTIL);
