@@ -212,3 +212,28 @@ impl Claimant for Inner {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::OpenOptions;
+    use crate::client::testing::{Fake, Fault};
+
+    /// The server keeps the first write until the second one is done.
+    #[tokio::test]
+    async fn an_unclaimed_write_of_a_killed_caller_does_not_overwrite_a_later_one() {
+        const KEPT_MS: u64 = 300;
+        let fake = Fake::start(1, 0).await;
+        let (client, cred) = (fake.client().await, Cred::root());
+        let file = client.open("/f", OpenOptions::writing()).await.unwrap();
+        file.0.state.lock().await.unclaimed_writes = UNCLAIMED_WRITES;
+        fake.meta[0].set(Fault::Waits(KEPT_MS));
+        let killed_after = Duration::from_millis(KEPT_MS / 3);
+        drop(runtime::timeout(killed_after, file.write_coherently(&cred, 0, "old".into())).await);
+        fake.meta[0].set(Fault::None);
+        file.write_coherently(&cred, 0, "new".into()).await.unwrap();
+        file.flush().await.unwrap();
+        runtime::sleep(Duration::from_millis(2 * KEPT_MS)).await;
+        assert_eq!(fake.client().await.read("/f").await.unwrap(), b"new");
+    }
+}
