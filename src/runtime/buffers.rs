@@ -7,8 +7,8 @@
 //! unused for longer than [`IDLE_MAX`]; [`Buffer::freeze`] gives out only the bytes that the owner has
 //! filled; huge pages are requested only where a whole one fits into the buffer, so that no buffer takes more
 //! memory than its length.
-//! Not here: a limit for buffers in use. Their users set it: requests in flight, the memory budget of a
-//! client.
+//! Not here: a limit for buffers in use. The callers set that limit, through the number of requests in flight
+//! or the memory budget of a client.
 
 use std::ops::{Deref, DerefMut};
 use std::time::Duration;
@@ -130,8 +130,8 @@ impl DerefMut for Memory {
     }
 }
 
-/// Memory of a known length, to be filled and then frozen into [`Bytes`]. When the last of those is dropped,
-/// the memory is kept for the next buffer.
+/// Memory of a known length, to be filled and then frozen into [`Bytes`]. When the last `Bytes` that refers
+/// to the memory is dropped, the memory is kept for the next buffer.
 #[derive(Debug)]
 pub struct Buffer {
     memory: Memory,

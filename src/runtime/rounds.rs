@@ -14,7 +14,8 @@ use tokio::sync::oneshot;
 
 use super::{spawn, yield_now};
 
-/// Callers that share rounds. Clones share them too.
+/// Lets concurrent callers share rounds: a round asks one question once, and gives the answer to all of its
+/// callers. All clones of a `Rounds` share the same rounds.
 ///
 /// A caller that is alone runs the round in its own task. All others are served by separate tasks, so a
 /// caller that is dropped, or not polled for a while, keeps no other caller waiting.

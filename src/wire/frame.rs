@@ -1,6 +1,7 @@
 //! Frames, the units that cross a socket: each is a request, a reply, an error or a cancellation.
 //!
-//! `net` encodes and decodes them. All numbers are little endian:
+//! `net` encodes and decodes them. After its header, a frame has two parts: `meta`, the encoded message, and
+//! `payload`, raw bytes that are sent with the message. All numbers are little endian:
 //!
 //! ```text
 //!    0       4         6      8       10         12           20            24         28            32
@@ -24,7 +25,7 @@ use crate::types::codec;
 pub const MAGIC: [u8; 4] = *b"PHMF";
 /// Length of a header, in bytes.
 pub const HEADER_LEN: usize = 44;
-/// The maximum length of meta, in bytes. It equals the limit of the codec.
+/// The maximum length of a frame's `meta` part, in bytes. It equals the limit of the codec.
 #[allow(clippy::cast_possible_truncation, reason = "checked below")]
 pub const META_LEN_MAX: u32 = codec::ENCODED_LEN_MAX as u32;
 const _: () = assert!(META_LEN_MAX as u64 == codec::ENCODED_LEN_MAX);
@@ -45,8 +46,8 @@ impl Flags {
     pub const REQUEST: Self = Self(0);
     /// Answers the request with the same id.
     pub const RESPONSE: Self = Self(1);
-    /// With `RESPONSE`: meta is an encoded [`super::RpcError`]. With request id 0 the error is about the
-    /// whole connection.
+    /// With `RESPONSE`: the `meta` part is an encoded [`super::RpcError`]. With request id 0 the error is
+    /// about the whole connection.
     pub const ERROR: Self = Self(2);
     /// The request with this id is no longer wanted. This frame is not answered.
     pub const CANCEL: Self = Self(4);
@@ -76,7 +77,7 @@ impl Flags {
 pub struct Header {
     /// Protocol version of the sender; in a hello, the newest that it speaks.
     pub version: u16,
-    /// The kind of message that meta encodes.
+    /// The kind of the message in the frame's `meta` part.
     pub kind: u16,
     /// The flags of the frame.
     pub flags: Flags,
@@ -85,11 +86,11 @@ pub struct Header {
     pub id: u64,
     /// Milliseconds from sending until the caller stops waiting.
     pub deadline_ms: u32,
-    /// Length of meta, in bytes.
+    /// Length of the `meta` part, in bytes.
     pub meta_len: u32,
     /// Length of the payload, in bytes.
     pub payload_len: u32,
-    /// crc32c of meta.
+    /// crc32c of the `meta` part.
     pub meta_crc: u32,
     /// crc32c of the payload.
     pub payload_crc: u32,
@@ -110,7 +111,7 @@ pub enum FrameError {
     /// Flags that do not exist, or that exclude each other.
     #[error("its flags {0:#x} are not valid")]
     Flags(u16),
-    /// Meta is longer than allowed.
+    /// The `meta` part is longer than allowed.
     #[error("its meta of {len} bytes is longer than the {max} allowed for kind {kind:#x}")]
     MetaTooLong {
         /// Kind of the frame.
@@ -130,7 +131,7 @@ pub enum FrameError {
         /// The largest length allowed.
         max: u32,
     },
-    /// Meta was changed on its way.
+    /// The `meta` part was changed on its way.
     #[error("the checksum of its meta is wrong")]
     MetaChecksum,
     /// The payload was changed on its way.
@@ -482,7 +483,7 @@ mod tests {
         decoder.leave_payloads();
         let frame = decoder.next(&mut bytes.clone()).unwrap().unwrap();
         assert_eq!(frame.payload[..], bytes[end + 1 - payload.len()..]);
-        // Meta is verified nevertheless.
+        // The `meta` part is verified nevertheless.
         bytes[HEADER_LEN] ^= 1;
         let mut decoder = Decoder::new(widest);
         decoder.leave_payloads();
