@@ -219,7 +219,7 @@ impl Core {
     }
 }
 
-/// The shard of a coded block for each server of its target; empty for other blocks.
+/// For a coded block, the shard that each server of the [`Target`] gets; empty for other blocks.
 type Shards = HashMap<NodeId, (BlockRef, Bytes)>;
 
 async fn shards(target: &Target, block: BlockRef, bytes: &Bytes) -> Result<Shards, ClientError> {
@@ -234,8 +234,8 @@ async fn shards(target: &Target, block: BlockRef, bytes: &Bytes) -> Result<Shard
 }
 
 /// Sends the block to the servers of the target, and to the spare ones if those fail or take long. Returns
-/// when all have answered, or when the time for the rest is over. Waits beyond `deadline` only while bytes
-/// move.
+/// when all servers have answered, or when the wait for the silent ones has timed out. Waits beyond
+/// `deadline` only while bytes move.
 async fn store(
     target: &Target,
     block: BlockRef,
@@ -375,7 +375,7 @@ mod tests {
         file.write_at(0, data.to_vec().into()).await.unwrap();
         assert_eq!(file.flush().await.unwrap_err().fs(), Some(FsError::NoSpace));
 
-        // Full servers still serve reads, and get new blocks again without a delay.
+        // Once the servers have room again, the client reads from them and stores new blocks at once.
         let mut back = Vec::new();
         fake.data.values().for_each(|d| d.set(Fault::None));
         client.get("/one-is-full", &mut back).await.unwrap();

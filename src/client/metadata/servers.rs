@@ -328,7 +328,7 @@ impl MetaServers {
         self.list.read().clone()
     }
 
-    /// The server at which a new call that changes nothing begins.
+    /// The list position of the first server to ask in a call that changes nothing.
     ///
     /// Shortly after an update this is the leader, which has applied the update. The other servers learn of
     /// its commit only with the next entry.
@@ -337,8 +337,8 @@ impl MetaServers {
         if updated_lately { self.start_of_update() } else { self.next_turn() }
     }
 
-    /// The server at which an update begins: the leader, because any other server would only forward the
-    /// update to it.
+    /// The list position of the first server to ask in an update. This is the leader, because any other
+    /// server would only forward the update to it.
     pub(in crate::client) fn start_of_update(&self) -> usize {
         if !self.needs_leader.load(Ordering::Relaxed) {
             self.needs_leader.store(true, Ordering::Relaxed);
@@ -400,8 +400,8 @@ impl MetaServers {
         }
     }
 
-    /// The server for attempt `attempt` (from 0) of a call that began at `start`: the next in order that is
-    /// not suspect, or, when all are suspect, the next in order.
+    /// The server for attempt `attempt` (from 0) of a call that began at list position `start`: the next in
+    /// order that is not suspect, or, when all are suspect, the next in order.
     pub(in crate::client) fn pick(&self, start: usize, attempt: usize) -> Arc<MetaServer> {
         let list = self.list.read();
         let first = start.wrapping_add(attempt);
@@ -410,8 +410,9 @@ impl MetaServers {
         healthy.unwrap_or_else(|| at(0)).clone()
     }
 
-    /// The server for the first attempt of a call that began at `start`, and as many others as make a
-    /// majority with it. None while too few servers answer or have named themselves as nodes of the same
+    /// Chooses the servers for a majority read: the first server from list position `start` on that is not
+    /// suspect, and enough witnesses to make a majority with it. Returns `None` if there are too few
+    /// witnesses. A witness must not be suspect, and must have identified itself as a node of the same
     /// cluster.
     pub(in crate::client) fn majority(&self, start: usize) -> Option<Majority> {
         let list = self.list.read();

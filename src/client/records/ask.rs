@@ -24,7 +24,8 @@ use super::{Asked, Local};
 const PATIENCE: Duration = Duration::from_millis(50);
 /// Pause after an answer that came too late or not at all, because an election may be under way.
 const SILENT_PAUSE: Duration = Duration::from_millis(500);
-/// Pause after the cluster refused: an older server is a member, or the records are newer than this program.
+/// Pause after the cluster refused to give records: one of its servers runs an older version, or the format
+/// of the records is too new for this program.
 const REFUSED_PAUSE: Duration = Duration::from_secs(5);
 
 /// How long a watch request waits at the leader: a third of a lease, so that the lease survives one lost

@@ -1,10 +1,10 @@
 //! Cached records under a lease. The client answers queries from them without asking the cluster.
 //!
 //! ```text
-//!   question ──> known here, lease holds? ── yes ──> answer
-//!                        └── no ──> the leader: records, lease ──> kept for the next question
-//!   another client's update ──> the leader recalls the lease first ──> forgotten here, acknowledged
-//!   own update ──> the cluster answers for what it touches, until the reply brings the new records
+//!   query ──> are its records cached and leased? ── yes ──> answer from the cache
+//!                        └── no ──> fetch records and a lease from the leader ──> cache them
+//!   another client's update ──> the leader recalls the lease first ──> forget the records, confirm
+//!   own update ──> queries about the touched records go to the cluster, until the reply brings new records
 //! ```
 //!
 //! Holds: a lease ends here before it ends at the leader, because the client counts its time from before the
@@ -71,7 +71,7 @@ struct State {
     pause: Option<Instant>,
     /// The number of the last event. This logical clock tells which of two events came first.
     clock: u64,
-    /// By inode: the last event in which its records were recalled or changed by this client.
+    /// By inode: the last event in which the leader recalled its records, or this client changed them.
     changed: HashMap<InodeId, u64>,
     /// By directory: the last event in which this client changed a name in it.
     renamed: HashMap<InodeId, u64>,
@@ -377,7 +377,7 @@ impl KeptRecords {
         if holds { state.part.inode_count() as u64 } else { 0 }
     }
 
-    /// How the records are used.
+    /// Statistics of the cache.
     pub(super) fn usage(&self) -> RecordUse {
         let state = self.state.read();
         RecordUse {

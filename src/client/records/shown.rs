@@ -3,8 +3,8 @@
 //! A mount gives the kernel names and attributes with a short time to live, so that one system call does not
 //! ask for the same directory several times. The mount cannot invalidate them without kernel locks that other
 //! calls hold. So a recall of such records is confirmed only when their time to live is over. For a while
-//! after that, the kernel must not cache any name or attribute from this directory. Otherwise clients that
-//! change it in turns would wait for each other's kernels at every update.
+//! after that, the kernel must not cache any name or attribute from the directory of the recalled inode.
+//! Otherwise clients that change the directory in turns would wait for each other's kernels at every update.
 
 use std::collections::HashMap;
 use std::time::Duration;

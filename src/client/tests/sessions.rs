@@ -37,7 +37,8 @@ async fn an_append_that_was_given_up_does_not_take_effect_later() {
     assert_eq!(contents(&client, "/f").await, "line;");
 }
 
-/// When an earlier publish is answered late, the size of the file comes from the cluster again.
+/// Once the late answer to a publish has arrived, the open file stops counting these writes in its size. It
+/// reports the cluster's size, even if another client has truncated the file.
 #[tokio::test]
 async fn after_a_late_answer_the_size_comes_from_the_cluster_again() {
     let fake = Fake::start(1, 0).await;
