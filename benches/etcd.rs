@@ -23,11 +23,11 @@ use grpc::{SendRequest, field};
 #[path = "../tests/common/grpc.rs"]
 mod grpc;
 
-/// Connections to each member at most: more callers share them, as the streams of HTTP/2 are meant to.
+/// Maximum number of connections to each member. Further callers share them, each as a stream of HTTP/2.
 const CONNECTIONS_MAX: usize = 16;
-/// About what a small file's records take.
+/// Size of a value: about the size of a small file's records.
 const VALUE_LEN: usize = 128;
-/// Before the gets.
+/// Pause before the gets.
 const REST: Duration = Duration::from_secs(4);
 /// Keys that gets choose from.
 const KEY_COUNT: u64 = 10_000;
@@ -48,7 +48,7 @@ async fn main() {
             "--endpoints" => endpoints = value().split(',').map(str::to_owned).collect(),
             "--callers" => callers = value().split(',').map(|c| c.parse().unwrap()).collect(),
             "--seconds" => seconds = value().parse().unwrap(),
-            // `cargo bench` and `cargo test --benches` say so to every target.
+            // `cargo bench` and `cargo test --benches` pass these flags to every target.
             "--bench" | "--test" => {}
             other => panic!("unknown argument {other}"),
         }
@@ -58,7 +58,7 @@ async fn main() {
         return;
     }
     fill(&endpoints).await;
-    // As `pohmelfs bench meta` does: what puts leave to be written behind is not measured with gets.
+    // Pause, as `pohmelfs bench meta` does, so that the background writes of the puts do not slow the gets.
     tokio::time::sleep(REST).await;
     for op in [Op::Get, Op::Put] {
         for &count in &callers {
@@ -71,7 +71,7 @@ async fn connect(address: &str) -> SendRequest<Bytes> {
     grpc::connect(address).await.unwrap()
 }
 
-/// One call; its answer is taken whole, and its status must be 0.
+/// Makes one call and reads the whole answer, whose status must be 0.
 async fn call(send: &SendRequest<Bytes>, op: Op, key: &str, value: &[u8]) {
     let mut message = BytesMut::new();
     field(&mut message, 1, key.as_bytes());
@@ -87,7 +87,7 @@ async fn call(send: &SendRequest<Bytes>, op: Op, key: &str, value: &[u8]) {
     assert!(!answer.is_empty(), "etcd answered nothing");
 }
 
-/// Makes the keys that gets read.
+/// Creates the keys that the gets will read.
 async fn fill(endpoints: &[String]) {
     let send = connect(&endpoints[0]).await;
     let next = Arc::new(AtomicU64::new(0));

@@ -28,9 +28,9 @@ use pohmelfs::client::{Client, ClientOptions, Spread};
 use pohmelfs::types::{InodeId, Name, NodeAddress};
 use rand::RngExt as _;
 
-/// As many as keep three servers busy.
+/// Default number of callers: enough to keep three servers busy.
 const CALLERS: u64 = 128;
-/// A directory of a size that people make.
+/// Files in each directory: a size that is common in practice.
 const DIR_LEN: u64 = 1_000;
 
 /// What the command line asked for.
@@ -42,7 +42,7 @@ struct Asked {
     creates: u64,
     lookups: u64,
     callers: u64,
-    /// Directories that creates go to; 0: all.
+    /// Number of directories in which `--creates` makes files; 0: all.
     dirs: u64,
 }
 
@@ -60,7 +60,7 @@ impl Asked {
                 "--lookups" => asked.lookups = value().parse().unwrap(),
                 "--dirs" => asked.dirs = value().parse().unwrap(),
                 "--callers" => asked.callers = value().parse().unwrap(),
-                // `cargo bench` and `cargo test --benches` say so to every target.
+                // `cargo bench` and `cargo test --benches` pass these flags to every target.
                 "--bench" | "--test" => {}
                 other => panic!("unknown argument {other}"),
             }
@@ -79,7 +79,7 @@ async fn main() {
     let servers: Vec<NodeAddress> = asked.cluster.split(',').map(|a| NodeAddress(a.to_owned())).collect();
     let options = ClientOptions { label: "fill".into(), spread: Spread::Even, ..ClientOptions::default() };
     let client = Client::connect(&servers, options).await.unwrap();
-    // A part that is measured begins where the tree does.
+    // A measurement uses the whole tree, so it ignores `--from`.
     let measured = asked.creates > 0 || asked.lookups > 0;
     let first = if measured { 0 } else { asked.from / DIR_LEN };
     let mut dirs: Vec<InodeId> = Vec::new();
@@ -138,7 +138,7 @@ async fn measure(client: &Client, dirs: &Arc<Vec<InodeId>>, asked: &Asked) {
         .map(|caller| {
             let (client, dirs, took) = (client.clone(), dirs.clone(), took.clone());
             let (creates, to) = (asked.creates > 0, asked.to);
-            // Creates go to every so many-th directory.
+            // Creates use only the directories whose index is a multiple of `every`.
             let every = (dirs.len() as u64).checked_div(asked.dirs).unwrap_or(1).max(1);
             tokio::spawn(async move {
                 let (mut own, mut count) = (Vec::new(), 0_u64);

@@ -7,9 +7,9 @@
 //!
 //! The kernel caches nothing (times to live of zero, direct I/O), so each call is one request or more: a
 //! create is a lookup, a create, a flush and a release. "Waiting handler" is the same stat with a handler
-//! that yields once, as a handler does that asks a server: the cost of continuing in another thread. The
-//! clients in the kernel and this process share the processors: the figures compare transports on one
-//! machine.
+//! that yields once, like a handler that asks a server; it shows the cost of continuing in another thread.
+//! The callers, the kernel and the handlers share the processors, so the figures only compare transports on
+//! one machine.
 
 #![allow(clippy::unwrap_used, reason = "a measurement that fails is no measurement")]
 
@@ -30,12 +30,12 @@ use pohmelfs::mount::fuse::{
 };
 
 const WORKERS: [usize; 3] = [1, 4, 16];
-/// One for each worker that there can be.
+/// An array with one element for each worker, at the largest number of workers.
 const WORKERS_MAX: [(); 16] = [(); 16];
 /// Size of the file that is read and written.
 const FILE_LEN: usize = 64 << 20;
 
-/// A filesystem whose handlers give way once.
+/// A filesystem whose handlers yield to the scheduler once.
 struct Waiting(Memory);
 
 impl Filesystem for Waiting {
@@ -69,7 +69,8 @@ fn main() {
         if let Err(e) = with_mount(transport, plain, |dir| {
             row(&mut table, "create", rates(time, |w, i| create(dir, w, i)));
             row(&mut table, "stat", rates(time, |w, i| stat(dir, w, i)));
-            // Counted through all measurements: each goes on where the one before left the names.
+            // The counters last through all measurements, because each measurement starts with the names that
+            // the previous one left.
             let renames = WORKERS_MAX.map(|_| AtomicU64::new(0));
             let rename = |w: usize| rename(dir, w, renames[w].fetch_add(1, Ordering::Relaxed));
             row(&mut table, "rename", rates(time, |w, _| rename(w)));
@@ -109,8 +110,8 @@ fn with_mount<F: Filesystem>(
     runtime.block_on(mount.unmount())
 }
 
-/// Calls a second at each number of workers. `call` gets its worker, and how many calls that worker has made
-/// before in this measurement.
+/// Measures calls per second for each number of workers. `call` gets the index of its worker, and the number
+/// of calls that this worker has already made in this measurement.
 fn rates(time: Duration, call: impl Fn(usize, u64) + Sync) -> Vec<String> {
     let rate = |workers: usize| {
         let (stop, total) = (AtomicBool::new(false), AtomicU64::new(0));
@@ -137,7 +138,7 @@ fn rates(time: Duration, call: impl Fn(usize, u64) + Sync) -> Vec<String> {
 }
 
 fn create(dir: &Path, worker: usize, call: u64) {
-    // A number that earlier measurements did not use either.
+    // The counter is static, so that no name from an earlier measurement is used again.
     static NEXT: AtomicU64 = AtomicU64::new(0);
     let number = if call < 2 { call } else { 2 + NEXT.fetch_add(1, Ordering::Relaxed) };
     let path = dir.join(format!("{worker}/{number}"));

@@ -1,9 +1,9 @@
-//! Load for mounts and for what they are compared with. Measures metadata calls, small files, large files,
-//! and what people do with a tree.
+//! A benchmark for mounts, and for other filesystems to compare them with. It measures metadata calls, small
+//! files, large files, and common commands on a tree.
 //!
 //! Every figure is measured in all directories, one right after the other, in each of several runs; medians
-//! are printed as Markdown. Before a cold measurement the caches of the whole machine are dropped, so it
-//! needs root. Only threads and calls of the standard library are used: the compiler builds it in seconds.
+//! are printed as Markdown. Before a cold measurement the program drops the caches of the whole machine, so
+//! it needs root. The program uses only threads and calls of the standard library, so it compiles in seconds.
 //! Not here: the cluster and the mounts (`scripts/bench-mount`).
 //!
 //! ```text
@@ -24,9 +24,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 const WORKERS: [usize; 2] = [1, 16];
-/// What is listed, and what is stat'ed.
+/// Number of files in the directory that is listed and stat'ed.
 const LISTED: usize = 10_000;
-/// Files of the tree that is unpacked and searched, and how many a directory has.
+/// Number of files in the tree that is unpacked and searched, and in each of its directories.
 const TREE: usize = 5_000;
 const TREE_WIDTH: usize = 100;
 const MIB: usize = 1 << 20;
@@ -45,11 +45,11 @@ const PARTS: [(&str, Part); 7] = [
     ("programs", programs),
 ];
 
-/// How much is done.
+/// How much work the benchmark does.
 struct Plan {
-    /// Of a figure that counts calls.
+    /// Length of a measurement that counts calls.
     time: Duration,
-    /// Of the large file.
+    /// Size of the large file.
     mebibytes: usize,
     /// How many of the listed files are stat'ed by `workers`.
     stats: fn(workers: usize) -> usize,
@@ -61,19 +61,19 @@ struct Row {
     what: String,
     workers: usize,
     unit: &'static str,
-    /// Of each side.
+    /// For each side, the figure of each run.
     figures: Vec<Vec<f64>>,
 }
 
 /// The directories, and the table as it grows.
 struct Bench {
-    /// The others, then the base, then ours.
+    /// The directories to compare: all of `--other`, then `--base`, then all of `--here`.
     sides: Vec<PathBuf>,
     /// The heading of each side's column.
     names: Vec<String>,
     /// The index of the side to which ratios refer.
     base: usize,
-    /// On the disk that is below all of them.
+    /// A directory for temporary files, on the disk that all sides use.
     scratch: PathBuf,
     rows: RefCell<Vec<Row>>,
 }
@@ -82,7 +82,8 @@ impl Bench {
     /// Takes one figure on all sides. Higher is better, always.
     fn figure(&self, what: &str, workers: usize, unit: &'static str, measure: impl Fn(&Path) -> f64) {
         let measure = |side: &PathBuf| {
-            // All sides are on one disk: the next one would wait for the writes of the one before.
+            // All sides are on one disk. Without this sync, a side would wait for the writes of the previous
+            // side.
             run(&mut Command::new("sync"));
             measure(side)
         };
@@ -144,7 +145,7 @@ fn main() {
                     runs: 1,
                 };
             }
-            // `cargo bench` and `cargo test --benches` say so to every target.
+            // `cargo bench` and `cargo test --benches` pass these flags to every target.
             "--bench" | "--test" => {}
             other => panic!("unknown argument {other}"),
         }
@@ -159,7 +160,7 @@ fn main() {
     let bench = Bench { sides, names, base: others.len(), scratch, rows: RefCell::default() };
     for run in 0..plan.runs {
         eprintln!("run {} of {}", run + 1, plan.runs);
-        // Every run has directories of its own, that are empty.
+        // Every run starts with empty directories of its own.
         let root = format!("run-{run}");
         for side in &bench.sides {
             fs::create_dir(side.join(&root)).unwrap();
@@ -167,7 +168,7 @@ fn main() {
         for (_, part) in PARTS.iter().filter(|(name, _)| only.as_ref().is_none_or(|only| name == only)) {
             part(&bench, &plan, &root);
         }
-        // What the last run leaves goes with the cluster.
+        // The files of the last run stay: they are deleted together with the cluster.
         if run + 1 < plan.runs {
             for side in &bench.sides {
                 fs::remove_dir_all(side.join(&root)).unwrap();
@@ -203,7 +204,8 @@ fn metadata(bench: &Bench, plan: &Plan, root: &str) {
                 true
             })
         });
-        // What create made, save the one that was renamed; it may be done before the time is.
+        // Removes the files that the creates made, except the renamed one. The files may run out before the
+        // time is over.
         bench.figure("unlink", workers, "1/s", |dir| {
             rate(workers, plan.time, |worker, call| {
                 match fs::remove_file(place(dir, worker).join(format!("f{}", call + 1))) {
@@ -222,7 +224,7 @@ fn metadata(bench: &Bench, plan: &Plan, root: &str) {
     }
 }
 
-/// A directory of many files, seen cold: one by one, and as `ls -l` does.
+/// Reads the attributes of many files in one directory with cold caches: one by one, and with `ls -l`.
 fn listing(bench: &Bench, plan: &Plan, root: &str) {
     let name = format!("{root}/listed");
     let file = |dir: &Path, index: usize| dir.join(&name).join(format!("file-{index}"));
@@ -248,7 +250,7 @@ fn listing(bench: &Bench, plan: &Plan, root: &str) {
 fn small_files(bench: &Bench, plan: &Plan, root: &str) {
     let bytes = noise(4096, 1);
     for workers in WORKERS {
-        // The kernel lets creates in one directory run only one after the other.
+        // Each worker has its own directory, because the kernel serializes the creates in one directory.
         let place = |dir: &Path, worker: usize| dir.join(format!("{root}/small-{workers}/{worker}"));
         for side in &bench.sides {
             (0..workers).for_each(|worker| fs::create_dir_all(place(side, worker)).unwrap());
@@ -305,7 +307,7 @@ fn large_file(bench: &Bench, plan: &Plan, root: &str) {
     }
     bench.figure("random read of 4 KiB in 16 MiB, warm", 1, "1/s", |dir| {
         let (file, pages) = (File::open(dir.join(&name)).unwrap(), 16 * MIB / 4096);
-        // Backwards, so that nothing takes these reads for a stream.
+        // Warm the cache backwards, so that these reads are not taken for a sequential stream.
         (0..pages as u64).rev().for_each(|index| file.read_exact_at(&mut [0; 4096], index * 4096).unwrap());
         read_pages(&file, 1, pages)
     });
@@ -328,7 +330,7 @@ fn lines(bench: &Bench, plan: &Plan, root: &str) {
 
 fn tree(bench: &Bench, plan: &Plan, root: &str) {
     let (name, archive) = (format!("{root}/tree"), archive(&bench.scratch));
-    // Files a second, of a shell command that goes through the whole tree.
+    // Runs a shell command that goes through the whole tree, and returns files per second.
     let through = |dir: &Path, command: &str| {
         let began = Instant::now();
         run(Command::new("sh").args(["-c", command, "sh"]).arg(&archive).current_dir(dir.join(&name)));
@@ -338,14 +340,15 @@ fn tree(bench: &Bench, plan: &Plan, root: &str) {
         fs::create_dir(dir.join(&name)).unwrap();
         through(dir, r#"tar -xf "$1""#)
     });
-    // The words are in no file: grep reads every one to its end, and ends with 1.
+    // No file has these words, so grep reads every file to its end, and exits with 1.
     let grep = "grep -rq 'needle in a haystack' dir-*; test $? = 1";
     bench.figure("`grep -r` in them, cold", 1, "files/s", |dir| {
         drop_caches();
         through(dir, grep)
     });
     for side in &bench.sides {
-        // An index without objects: `git status` needs none, and storing them takes longer than all figures.
+        // Make an index without objects: `git status` needs none, and storing them would take longer than all
+        // measurements together.
         through(side, "git init -q && git update-index --add --info-only dir-*/*");
     }
     for (what, command) in
@@ -385,7 +388,8 @@ fn programs(bench: &Bench, plan: &Plan, root: &str) {
         fs::create_dir_all(dir.join("src")).unwrap();
         let manifest = "[package]\nname = \"small\"\nedition = \"2024\"\n[workspace]\n";
         fs::write(dir.join("Cargo.toml"), manifest).unwrap();
-        // The crate is this program. It includes a file of this name, which may be empty there.
+        // The crate is a copy of this program. The next line includes `mount.rs`, so the copy needs a file of
+        // that name too; an empty one is enough.
         fs::write(dir.join("src/main.rs"), include_str!("mount.rs")).unwrap();
         fs::write(dir.join("src/mount.rs"), "").unwrap();
         let mut cargo = Command::new("cargo");
@@ -411,7 +415,7 @@ fn source_name(index: usize) -> String {
     format!("dir-{}/file-{index}.rs", index / TREE_WIDTH)
 }
 
-/// An archive of text files as sources are: most are small.
+/// Makes an archive of text files that resemble source files: most are small.
 fn archive(scratch: &Path) -> PathBuf {
     let source = scratch.join("source");
     for index in 0..TREE {
@@ -426,8 +430,9 @@ fn archive(scratch: &Path) -> PathBuf {
     archive
 }
 
-/// Calls a second of so many workers. A call gets its worker, and how many calls that worker has made before.
-/// A call that returns false was not made, and its worker has nothing more to do.
+/// Measures the calls per second of `workers` threads. `call` gets the index of its worker, and the number of
+/// calls that this worker has already made. If `call` returns false, its worker has run out of work: that
+/// call is not counted, and the measurement ends.
 fn rate(workers: usize, time: Duration, call: impl Fn(usize, u64) -> bool + Sync) -> f64 {
     let (stop, total, began) = (AtomicBool::new(false), AtomicU64::new(0), Instant::now());
     let ended = std::thread::scope(|scope| {
@@ -438,7 +443,7 @@ fn rate(workers: usize, time: Duration, call: impl Fn(usize, u64) -> bool + Sync
                     let mut calls = 0;
                     while began.elapsed() < time && !stop.load(Ordering::Relaxed) {
                         if !call(worker, calls) {
-                            // The others would go on alone: that is no figure of so many workers.
+                            // Stop the other workers too, or the figure would be that of fewer workers.
                             stop.store(true, Ordering::Relaxed);
                             break;
                         }
@@ -456,7 +461,7 @@ fn rate(workers: usize, time: Duration, call: impl Fn(usize, u64) -> bool + Sync
     total.into_inner() as f64 / ended.as_secs_f64()
 }
 
-/// Calls a second of so many workers that share a number of calls among themselves.
+/// Divides `count` calls among `workers` threads, and returns the calls per second.
 fn share(workers: usize, count: usize, call: impl Fn(usize) + Sync) -> f64 {
     let began = Instant::now();
     std::thread::scope(|scope| {
@@ -472,7 +477,7 @@ fn per_second(count: usize, began: Instant) -> f64 {
     count as f64 / began.elapsed().as_secs_f64()
 }
 
-/// Writes out what is dirty and drops names, attributes and pages, of the kernel's own filesystems too.
+/// Writes dirty data, then drops cached names, attributes and pages, also those of local filesystems.
 fn drop_caches() {
     run(&mut Command::new("sync"));
     fs::write("/proc/sys/vm/drop_caches", "3").expect("dropping caches needs root");

@@ -1,4 +1,4 @@
-//! How many creates and lookups a second one thread applies: `cargo bench --bench namespace`.
+//! How many creates and lookups one thread applies per second: `cargo bench --bench namespace`.
 //!
 //! The view is a `BTreeMap`, so this measures the namespace alone. The aim is 150,000 creates a second in
 //! batches of 64: several times what consensus delivers, so that a cluster never waits for `apply`.
@@ -17,7 +17,7 @@ const DIRS: u64 = 100;
 const FILES: u64 = 400_000;
 const BATCH: usize = 64;
 
-/// Applies commands in batches and stores them; the inode made last.
+/// Applies commands in batches and stores their changes. Returns the inode that was made last.
 fn run(view: &mut MemoryView, commands: &[Command]) -> Option<InodeId> {
     let mut last = None;
     for batch in commands.chunks(BATCH) {
@@ -99,7 +99,7 @@ fn main() {
         dirs.extend(run(&mut view, &[command]));
         index += 1;
     }
-    // mkdir by root leaves 0777 as asked: everyone may create.
+    // Root made the directories with mode 0777, so every user may create files in them.
     let creates: Vec<Command> = (0..FILES)
         .map(|f| {
             index += 1;

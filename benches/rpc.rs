@@ -1,4 +1,5 @@
-//! Calls a second of one channel and one server in one process over loopback, and the rate of 4 MiB payloads.
+//! Measures calls per second, and the throughput of 4 MiB payloads, between one channel and one server. Both
+//! are in one process and talk over loopback.
 //!
 //! `cargo bench --bench rpc`. Callers ask small questions, one after the other, all over one connection; the
 //! handler answers either at once or after a turn of the scheduler.
@@ -33,7 +34,7 @@ impl Handler for Echo {
     }
 }
 
-/// Calls a second of `callers` callers.
+/// Measures the calls per second that `callers` callers make together.
 async fn rate(channel: &Channel, callers: usize, kind: u16, meta: usize, payload: &Bytes) -> f64 {
     let until = now() + RUN;
     let began = now();

@@ -1,7 +1,7 @@
 //! Load of two clients that share one directory or one file, so that each needs what the other has cached.
 //!
-//! Prints a table in Markdown: the calls a second of both clients together, the share of the client that made
-//! fewer calls, and the longest call. Uses the standard library alone.
+//! Prints a table in Markdown: the calls per second of both clients together, the share of the client that
+//! made fewer calls, and the longest call. Uses the standard library alone.
 //! Not here: the cluster and the mounts (`scripts/bench-mount`).
 //!
 //! ```text
@@ -69,7 +69,7 @@ impl Side {
     }
 }
 
-/// How the calls of the two clients follow each other, for a given time.
+/// Runs the calls of the two clients in a certain order, for a given time.
 type Order = fn(&mut [Side; 2], Work, Duration);
 const ORDERS: [(&str, Order); 3] = [
     ("call by call", |sides, work, time| in_turns(sides, work, time, 1)),

@@ -14,7 +14,7 @@ use pohmelfs::types::LogIndex;
 
 type Failure = Box<dyn std::error::Error>;
 
-/// Changes in one set: what raft hands over at some tens of concurrent creates.
+/// Changes in one change set: about as many as raft applies at once with some tens of concurrent creates.
 const SET: usize = 64;
 
 fn resident_mib() -> u64 {
@@ -23,7 +23,7 @@ fn resident_mib() -> u64 {
     line.split_whitespace().nth(1).and_then(|kib| kib.parse::<u64>().ok()).unwrap_or(0) / 1024
 }
 
-/// Like an inode or a dentry: a short key with a common head, about 120 bytes of value.
+/// A short key with a common prefix, like that of an inode or a dentry. Its value has 120 bytes.
 fn key(n: u64) -> Bytes {
     Bytes::from(
         [b"d", &(n / 1000).to_be_bytes()[..], &n.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes()].concat(),

@@ -58,7 +58,7 @@ impl Operator {
         Self { channels: status::channels(servers, key.as_ref()), key }
     }
 
-    /// With the servers and the key of a command line.
+    /// As [`Operator::new`], with the servers and the key that the command line names.
     pub(in crate::cli) fn of(global: &Global) -> Result<Self, Failure> {
         Ok(Self::with_key(&global.servers()?, global.key()?))
     }

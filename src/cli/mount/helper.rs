@@ -9,8 +9,8 @@ use std::ffi::OsString;
 
 /// The names under which mount(8) runs this program.
 const NAMES: [&str; 2] = ["mount.pohmelfs", "mount.fuse.pohmelfs"];
-/// The options that mount(8) means unless `nosuid` or `nodev` is given. Up to version 2.38, the library of
-/// mount(8) does not pass them on to a helper.
+/// The options that mount(8) implies unless `nosuid` or `nodev` is given. Up to version 2.38, the library of
+/// mount(8) does not pass these options on to a helper.
 const MEANT: &str = "suid,dev";
 /// The default port of a metadata server.
 const PORT: &str = "7000";
