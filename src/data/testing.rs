@@ -32,7 +32,8 @@ pub(super) struct Namespace {
     pub(super) queue: BTreeSet<BlockId>,
     pub(super) pending: BTreeSet<BlockId>,
     pub(super) reclaimed: Vec<BlockId>,
-    /// The grace period after a restore, and what a data server last reported to keep for it.
+    /// The grace period after a restore, and the amount that a data server keeps because of it, as last
+    /// reported.
     pub(super) grace: Option<Grace>,
     pub(super) kept: Option<Kept>,
     /// Clusters whose state was restored into this one.

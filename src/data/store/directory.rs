@@ -50,7 +50,8 @@ pub(super) const NO_ANSWER: &str = "does not answer: check its disk, or the prog
 /// the other, the first is sent while the next is read. The wait is limited, because a disk that takes longer
 /// for a block is the bottleneck anyway, or works better with several requests at a time.
 const TURN_PATIENCE: Duration = Duration::from_millis(10);
-/// The timeout for a filesystem to report its space. It answers from memory, or asks its own program.
+/// The timeout for a filesystem to report its space. A filesystem answers from memory, or asks the program
+/// that serves its mount.
 const SPACE_PATIENCE: Duration = Duration::from_secs(3);
 /// The timeout to read, write or delete a block on a busy disk. Clients try another server much sooner.
 pub(super) const BLOCK_PATIENCE: Duration = Duration::from_secs(10);

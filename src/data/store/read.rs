@@ -50,8 +50,8 @@ impl BlockStore {
         Ok(bytes)
     }
 
-    /// As [`BlockStore::get`], for a task: reads the copy that `get` would try first, while no thread waits
-    /// for it. None: that copy cannot be read, or the disk has no threads; call `get` instead.
+    /// As [`BlockStore::get`], for an async task: reads the copy that `get` would try first, without blocking
+    /// the caller's thread. None: that copy cannot be read, or the disk has no threads; call `get` instead.
     pub async fn get_first(&self, id: BlockId, range: Range<u32>) -> Option<Bytes> {
         let entry = self.index.lock().get(id)?;
         let Range { start, end } = range;

@@ -16,7 +16,7 @@ use super::log::{EntryId, EntryKind, Log, READ_LEN_MAX, ReadError, StoredEntry, 
 use super::types::{Commands, LogId, Membership, Payload, RaftEntryOf, TypeConfig, Vote};
 use crate::types::codec;
 
-/// The log as openraft calls it.
+/// Wraps [`Log`] to implement openraft's log traits.
 #[derive(Clone)]
 pub(super) struct LogStore(pub(super) Log);
 
@@ -100,8 +100,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
         }
     }
 
-    /// Reads entries for a peer. None if the first one was purged meanwhile: openraft then makes requests
-    /// without entries, and `network` ends their stream.
+    /// Reads entries for a peer. Returns no entries if the first one was purged meanwhile: openraft then
+    /// makes requests without entries, and `network` ends their stream.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<RaftEntryOf>, io::Error> {
         match self.0.read(start, end, READ_LEN_MAX).await {
             Ok(entries) => entries.into_iter().map(raft_entry).collect(),
@@ -157,8 +157,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let is_promised = self.0.hard().vote.is_some_and(|v| (v.term, v.node) == (vote.term, vote.node));
         if is_promised {
             // The disk already holds the vote of this node in this term, and the new record promises nothing
-            // more: it adds that the candidate won. It stands in the same file before the first entry of the
-            // term. A node that loses it in a crash learns it again.
+            // more: it only adds that the candidate won. The record precedes the first entry of the term in
+            // the same file. A node that loses the record in a crash learns the winner again.
             return self.0.update(|hard| hard.vote = Some(vote), None);
         }
         self.0.update_durably(|hard| hard.vote = Some(vote)).await

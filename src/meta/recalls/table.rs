@@ -98,9 +98,9 @@ pub(super) struct Table {
     unconfirmed: HashMap<InodeId, Vec<Wait>>,
     /// See [`COOLING`].
     cooling: HashMap<InodeId, Instant>,
-    /// Clients whose change of a name has lately caused a recall of an inode, and until when they get a lease
-    /// on it in spite of [`COOLING`]. A kernel asks for the directory several times before each such change,
-    /// so one recall costs less than these questions.
+    /// Clients that recently caused a recall of an inode by changing a name, and until when they get a lease
+    /// on that inode in spite of [`COOLING`]. A kernel asks for the directory several times before each such
+    /// change, so one recall costs less than these requests.
     name_changers: HashMap<(InodeId, u64), Instant>,
 }
 
@@ -183,8 +183,8 @@ impl Table {
         holder.recalls.iter().copied().collect()
     }
 
-    /// A signal for the next recall from this client. `None` if the client has not heard of the newest recall
-    /// yet, or is unknown.
+    /// A signal that fires when the next recall is queued for this client. `None` if the client has not heard
+    /// of the newest recall yet, or is unknown.
     pub(super) fn news(&self, told: &message::Holder) -> Option<Arc<Notify>> {
         let holder = self.holders.get(&told.client)?;
         let is_known = holder.recalls.back().is_none_or(|recall| recall.number <= told.told);

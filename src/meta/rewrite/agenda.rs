@@ -12,7 +12,7 @@ use crate::types::InodeId;
 
 /// Maximum number of changed files that are remembered: about 10 MiB.
 const CHANGED_MAX: usize = 200_000;
-/// A file that keeps changing is due this many times `delay` after its first change.
+/// A file that keeps changing is due anyway once `delay` times this factor has passed since its first change.
 const RESTLESS: u32 = 10;
 /// The pause after a crawl is this many times as long as the crawl spent reading the state.
 const CRAWL_REST: u32 = 100;

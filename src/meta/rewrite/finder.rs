@@ -228,7 +228,7 @@ impl Finder {
         Ok(())
     }
 
-    /// None if the file needs nothing, or if its policy is not certain yet.
+    /// Begins the scan of a file. None if the file needs nothing, or if its policy is not certain yet.
     async fn begin_scan(&mut self, file: InodeId) -> Result<Option<FileScan>, RpcError> {
         let clock = runtime::wall_clock();
         let looked = self.read(|view| FileScan::begin(view, file, clock)).await?;
@@ -253,7 +253,8 @@ impl Finder {
         Ok(None)
     }
 
-    /// The next blocks to write. Those of single files are planned anew, from the state as it is now.
+    /// The next blocks to write. Blocks that belong to a single file are planned anew, from the current
+    /// state.
     pub(super) async fn batch(&mut self) -> Result<Vec<Rewrite>, RpcError> {
         let mut batch: Vec<Rewrite> = self.shared.drain(..self.shared.len().min(BATCH_BLOCKS / 2)).collect();
         let mut part_count = 0;

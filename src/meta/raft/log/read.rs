@@ -1,7 +1,7 @@
 //! Reading entries: the newest from memory, the others from the segment files.
 //!
 //! Holds: a read returns entries without a gap, beginning with the one that was asked for. If that one is
-//! purged, the read fails: a caller that took the next entries for an answer would skip commands.
+//! purged, the read fails: if it returned later entries instead, the caller would skip commands.
 
 use std::io;
 use std::sync::Arc;
@@ -43,8 +43,8 @@ impl From<ReadError> for io::Error {
 }
 
 impl Log {
-    /// The entries `from..to`, in order: as many as fit into `len_max` bytes, but at least one. None if the
-    /// log ends before `from`.
+    /// The entries `from..to`, in order: as many as fit into `len_max` bytes, but at least one. The result is
+    /// empty if the log ends before `from`.
     pub(in super::super) async fn read(
         &self,
         from: u64,

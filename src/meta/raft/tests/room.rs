@@ -22,8 +22,8 @@ async fn until_room(cluster: &Cluster, room: Room) {
     .await;
 }
 
-/// Without room for a snapshot, none is built, and the cluster works on. Voters often have disks of one size,
-/// so a snapshot that fails for lack of room would end them all at once.
+/// Without room for a snapshot, none is built, and the cluster keeps working. Voters often have disks of the
+/// same size, so a snapshot that fails for lack of room would stop all voters at once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_room_there_is_no_snapshot_and_the_cluster_works_on() {
     let often = |config: &mut RaftConfig| (config.snapshot_every, config.log_keep) = (50, 5);
@@ -40,8 +40,8 @@ async fn without_room_there_is_no_snapshot_and_the_cluster_works_on() {
     cluster.until_purged(LogIndex(200)).await;
 }
 
-/// Otherwise a cluster that was emptied would soon refuse files again, because its older snapshot still holds
-/// all removed ones.
+/// A server deletes its older snapshot before the free space falls to the reserve. Otherwise a cluster that
+/// was emptied would soon refuse new files again, because that snapshot still holds all removed files.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_older_snapshot_goes_before_the_reserve_is_reached() {
     let cluster = Cluster::running(|_: &mut RaftConfig| {}).await;
@@ -52,7 +52,7 @@ async fn the_older_snapshot_goes_before_the_reserve_is_reached() {
     until("more room", || (cluster.consensus(1).room() == Some(room(5 << 30))).then_some(())).await;
 }
 
-/// A log is cut by its bytes, not only by its number of entries: entries may be long.
+/// A log is purged when it has too many bytes, not only when it has too many entries: entries may be long.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_log_that_is_too_long_is_cut() {
     let rarely = |config: &mut RaftConfig| {

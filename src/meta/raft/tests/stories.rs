@@ -104,7 +104,8 @@ async fn founders_that_race_make_one_cluster() {
     }
 }
 
-/// A cluster is made only after all founders have said that there is none: a silent one may hold it.
+/// A cluster is made only after all founders have said that no cluster exists: a silent founder may already
+/// belong to one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_of_three_do_not_make_a_cluster() {
     let cluster = Cluster::new(plain);
@@ -168,7 +169,7 @@ async fn a_wiped_server_gives_no_vote_before_it_has_caught_up_by_snapshot() {
     while !cluster.propose("with the one that was wiped").await {}
 }
 
-/// Elections that do not happen during a test.
+/// Election timeouts so long that no election happens during a test.
 fn patient(config: &mut RaftConfig) {
     config.timers.election_min = Duration::from_secs(600);
     config.timers.election_max = Duration::from_secs(601);
@@ -324,7 +325,7 @@ async fn reads_through_leader_changes(ask: Ask) {
     assert!(reads > 0, "no read succeeded");
 }
 
-/// Timers that hold on a machine busy with other tests.
+/// Timeouts that are long enough for a machine that is busy with other tests.
 fn unhurried(config: &mut RaftConfig) {
     config.timers.heartbeat = Duration::from_millis(250);
     config.timers.election_min = Duration::from_secs(1);
@@ -360,8 +361,8 @@ async fn slow_disks_do_not_replace_the_leader() {
     assert_eq!((status.state, status.term), (RaftState::Leader, term));
 }
 
-/// A leader whose disk hangs hands over. The others commit its entries meanwhile, but sooner or later it
-/// needs a record from that disk, and then all callers wait.
+/// A leader whose disk hangs hands the leadership to another node. The other nodes commit its entries
+/// meanwhile, but sooner or later the leader needs a record from its disk, and then all callers wait.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_disk_hangs_hands_over() {
     let cluster = Cluster::running(plain).await;
@@ -381,7 +382,7 @@ async fn a_leader_whose_disk_hangs_hands_over() {
     while !cluster.propose("after").await {}
 }
 
-/// If the state cannot follow, its server stops and says why. The others continue.
+/// If the state machine fails to apply an entry, its server stops and says why. The other servers continue.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_state_that_fails_stops_only_its_own_node() {
     let cluster = Cluster::running(plain).await;
@@ -442,9 +443,9 @@ async fn a_panic_of_consensus_is_a_failure_of_its_server() {
     while !cluster.propose("the others continue").await {}
 }
 
-/// A leader without followers does not say that it leads. openraft keeps it in office. If it still
-/// reached a client, it would answer that client's keep-alives, while its successor hears nothing of the
-/// session and ends it.
+/// A leader without followers does not say that it leads, although openraft still treats it as the leader.
+/// Otherwise it would answer the keep-alives of a client that still reaches it, while its successor hears
+/// nothing of that client's session and ends the session.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_without_followers_does_not_say_that_it_leads() {
     let cluster = Cluster::running(plain).await;
@@ -466,9 +467,9 @@ async fn a_leader_without_followers_does_not_say_that_it_leads() {
     .await;
 }
 
-/// If the state ends before the log begins, the server gets the state from the leader. This happens
-/// when a power cut takes the view, the newest snapshot is damaged, and the log begins after the end of
-/// the previous one.
+/// If the state ends before the log begins, the server gets the state from the leader. This happens when a
+/// power cut destroys the view, the newest snapshot is damaged, and the log begins after the end of the
+/// previous snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_state_that_is_behind_its_log_comes_back_from_the_leader() {
     let cluster = Cluster::running(small).await;

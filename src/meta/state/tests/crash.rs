@@ -1,5 +1,5 @@
-//! The state on a disk that forgets what was not synced: whenever the machine stops, the next start has
-//! everything in snapshot and log.
+//! The state on a disk that forgets what was not synced: no matter when the machine stops, the next start can
+//! recover everything from the snapshot and the log.
 
 use super::places::without_threads;
 use super::*;
@@ -80,7 +80,7 @@ fn whenever_the_machine_stops_the_next_start_has_what_is_in_snapshot_and_log() {
                 assert_eq!(ended.is_ok(), stop == calls, "{what}: {ended:?}");
                 disk.crash(keeps);
                 come_back(&place, &model, kept, &what);
-                // Closed in order, the state needs no rebuild.
+                // After a clean close, the state needs no rebuild.
                 disk.crash(CrashKeeps::Nothing);
                 let state = place.open();
                 assert_eq!(state.status().rebuilt, None, "{what}");
@@ -156,7 +156,8 @@ fn a_journal_that_is_cut_anywhere_is_the_state_of_its_whole_batches() {
     });
 }
 
-/// The writer's task writes what its thread would. It is alone in its runtime, as in a simulation.
+/// A writer that runs as a task writes the same as one that runs as a thread. The task is alone in its
+/// runtime, as in a simulation.
 #[tokio::test]
 async fn the_task_writes_what_is_due() {
     let place = Place::on(Arc::new(MemoryDisk::new()));

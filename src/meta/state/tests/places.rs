@@ -22,7 +22,7 @@ impl Place {
     }
 
     pub(super) fn config(&self) -> StateConfig {
-        // A disk in memory knows its own boots.
+        // A disk in memory supplies its own boot id.
         let boot_id = self.disk.is_the_systems().then(|| "boot-1".into());
         StateConfig { disk: self.disk.clone(), boot_id, ..config(&self.dir) }
     }
