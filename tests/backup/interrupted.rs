@@ -93,8 +93,8 @@ async fn a_restore_goes_on_after_any_server_dies() {
         |number: u32| RestoreStep::Part { dump: hash, number, records: parts[number as usize].clone() };
     assert_eq!(step(&cluster, part(0)).await.next, 1);
 
-    // Half of the state is there. Every question is answered with that news, so a data server that asks what
-    // to delete deletes nothing.
+    // Only a part of the state is there. The servers answer every request with "being restored", so a data
+    // server that asks what to delete deletes nothing.
     until("all servers to know of the restore", async || {
         let (status, _) = cluster.meta_status(0).await?;
         let told = String::from_utf8_lossy(&cluster.command(&["status"]).stdout).into_owned();

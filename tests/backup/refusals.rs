@@ -50,7 +50,7 @@ async fn a_cluster_that_is_not_empty_stays_as_it_is() {
     assert_eq!((&verified["state_hash"], &verified["index"]), (&value["state_hash"], &value["index"]));
     assert!(run(&cluster, &["dump", "--verify", &file(&good)]).unwrap().contains("3 data servers (data-1"));
 
-    // Into the cluster that the dump was taken from, which still works.
+    // A restore into the cluster that the dump was taken from is refused: that cluster still works.
     let words = ["not empty", "files and directories", "3 data servers", "nothing was changed", "empty ones"];
     refused(&cluster, &["restore", &file(&good)], &words);
 
@@ -86,7 +86,8 @@ async fn a_cluster_that_is_not_empty_stays_as_it_is() {
     refused(&cluster, &["restore", &file(&bad)], &["bad.dump", "has format level 9", "use a later version"]);
     refused(&cluster, &["restore", "/nowhere/at.all"], &["/nowhere/at.all", "No such file"]);
 
-    // A data server of a cluster that this one does not descend from, although its hello names no cluster.
+    // A data server of an unrelated cluster (not one whose dump was restored here) is refused, even if its
+    // hello names no cluster.
     let spec = NodeSpec {
         node: NodeId(109),
         name: "data-9".into(),

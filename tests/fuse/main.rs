@@ -175,7 +175,7 @@ fn large_reads_and_writes_arrive_whole() {
             |_| Memory { direct_io, ..Memory::default() },
             |fixture| {
                 let path = fixture.path("large");
-                // A prime length, so that no two pages of it are equal.
+                // The pattern has a prime period, so that pages near each other differ.
                 let bytes: Vec<u8> = (0..5_000_011u32).map(|i| u8::try_from(i % 251).unwrap()).collect();
                 fs::write(&path, &bytes).unwrap();
                 assert!(fs::read(&path).unwrap() == bytes);
@@ -295,7 +295,7 @@ fn flock_and_fcntl_locks_do_not_see_each_other() {
         let open = || File::options().read(true).write(true).open(&path).unwrap();
         let (one, two) = (open(), open());
         flock(&one, FlockOperation::NonBlockingLockExclusive).unwrap();
-        // Another open file conflicts with flock; fcntl of the same process does not see it.
+        // A flock through another open file conflicts with this flock; an fcntl lock does not.
         assert_eq!(flock(&two, FlockOperation::NonBlockingLockExclusive), Err(rustix::io::Errno::AGAIN));
         fcntl_lock(&two, FlockOperation::NonBlockingLockExclusive).unwrap();
         // Closing an open file gives its flock back.
@@ -329,7 +329,7 @@ fn a_process_that_waits_dies_at_once_and_leaves_no_request_behind() {
             let mut child = start_child(what, &fixture.path(name));
             fixture.until_waiting(1);
             child.kill().unwrap();
-            // While its request waits, the process could not be reaped.
+            // The child can be reaped only after its waiting request has been interrupted.
             child.wait().unwrap();
             fixture.until_waiting(0);
         }

@@ -24,8 +24,8 @@ const LINES_MAX: usize = 20;
 /// show it; none if the first was acknowledged before the second began.
 type Befores = BTreeMap<(usize, usize), Option<(usize, u64, u64)>>;
 
-/// What the reads show that no order of the writes explains, one in each line. Zeros are right where no write
-/// was acknowledged yet.
+/// Returns a line for each finding in the reads that no order of the writes explains. Zeros are right where
+/// no write was acknowledged yet.
 pub fn check_overwrites(log: &FileLog) -> Vec<String> {
     let mut lines = log.check_sizes();
     let puts = log.puts();
@@ -80,7 +80,7 @@ pub fn check_overwrites(log: &FileLog) -> Vec<String> {
     lines
 }
 
-/// A part of a read whose bytes come from one write; none if no write has touched it.
+/// A part of a read whose bytes come from one write, `put`. That is none if no write has touched the part.
 struct Stretch {
     start: u64,
     end: u64,
@@ -173,7 +173,8 @@ fn ring(count: usize, befores: &Befores) -> Option<Vec<usize>> {
         }
         None
     };
-    // A write that must come before no other is in no ring: for most files, this settles the question.
+    // A write that no other must precede is in no ring. Such writes are removed one by one; for most files,
+    // none is left.
     let mut waits: Vec<usize> = vec![0; count];
     befores.keys().for_each(|(_, b)| waits[*b] += 1);
     let mut free: Vec<usize> = (0..count).filter(|put| waits[*put] == 0).collect();

@@ -1,4 +1,5 @@
-//! What a full table of leases costs the leader, and an update that none of these leases covers.
+//! Measures what a full table of leases costs: the leader's memory, and the time of an update that conflicts
+//! with none of the leases.
 
 use std::time::{Duration, Instant};
 

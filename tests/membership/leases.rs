@@ -1,5 +1,4 @@
-//! What a client was told to keep for some time stays true for that time: a change to it is acknowledged only
-//! afterwards.
+//! A leased answer stays true until its lease ends: a conflicting update is acknowledged only afterwards.
 //!
 //! The test compares moments on one clock, not durations: an update must not return before the end of a lease
 //! on what it changed.

@@ -125,7 +125,7 @@ async fn each_mistake_is_refused_with_advice() {
 async fn a_second_change_is_refused_and_names_the_first() {
     let mut cluster = Cluster::of(Shape::default().meta_only()).await;
     let (fourth, address) = stranger(&mut cluster, 4).await;
-    // The server accepts the connection, but does not answer: the leader asks it before it adds it.
+    // The leader asks a new server before adding it. This one accepts the connection, but does not answer.
     cluster.nodes[fourth].pause();
     let addresses: Vec<&str> = cluster.meta().iter().take(3).map(|n| n.address.as_str()).collect();
     let add = || {
@@ -140,8 +140,8 @@ async fn a_second_change_is_refused_and_names_the_first() {
             other if first.try_wait().unwrap().is_none() => return Err(format!("{other:?}")),
             _ => {}
         }
-        // Either the first command came while the other ran, and was refused, or the leader has given up the
-        // silent server.
+        // Either `add` came while `remove` ran, and was refused, or the leader has given up the silent
+        // server.
         first = add();
         Err("the first change is over".to_owned())
     })

@@ -1,5 +1,5 @@
-//! A machine that is lost for good is replaced by another one. A new server that loses its disk is as careful
-//! as an old one.
+//! A machine that is lost for good is replaced by another one. An added server recovers from the loss of its
+//! disk in the same way as a founder.
 
 use crate::common::{Cluster, Load, Shape};
 use crate::{cluster_command, done, noticed, stranger, with_role};
@@ -32,8 +32,8 @@ async fn a_killed_server_is_replaced_under_load() {
     assert_eq!(cluster.check().await, Vec::<String>::new());
 }
 
-/// Members are known from the log, not from the configurations: that of the new server does not list all
-/// members, and the others do not list the new one.
+/// Servers learn the members from the log, not from their configurations: the new server's configuration does
+/// not list all members, and the other configurations do not list the new server.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_voter_that_is_wiped_comes_back_and_so_does_an_old_one() {
     let mut cluster = Cluster::of(Shape::default().meta_only()).await;

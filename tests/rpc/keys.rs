@@ -47,7 +47,7 @@ fn channel_to(address: NodeAddress, key: impl Into<Option<Key>>) -> Channel {
     Channel::new(address, Hello::new(Role::Client, "test"), Class::Bulk, options)
 }
 
-/// What the server knows of the caller, or why one of them refuses the other.
+/// What the server knows of the caller, or why one side refuses the connection.
 async fn outcome(channel: &Channel) -> String {
     match echo(channel, PROOF, "").await {
         Ok(reply) => String::from_utf8(reply.meta.to_vec()).unwrap(),
@@ -111,7 +111,7 @@ async fn a_caller_with_a_bad_key_is_told_the_cause() {
     expect(&setup, key(KeyInfo { expires: in_secs(-DAY), ..client() }), "which has expired").await;
     expect(&setup, key(KeyInfo { begins: in_secs(DAY), ..client() }), "compare the clocks").await;
     expect(&setup, Authority::new().unwrap().key(&client()).unwrap(), "another authority").await;
-    // This one believes the server, so it is the server that refuses.
+    // This foreign key trusts the server's authority, so the refusal comes from the server.
     let foreign = Authority::new().unwrap().issue(&client()).unwrap() + &authority.certificates();
     expect(&setup, Key::from_text(foreign).unwrap(), "which is from another authority").await;
     expect(&setup, key(client()), "laptop").await;

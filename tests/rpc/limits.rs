@@ -27,8 +27,8 @@ async fn large_replies_are_made_only_as_fast_as_they_are_read() {
             (1..=COUNT as u64).flat_map(|id| frame(Flags::REQUEST, kind, id, b"", b"")).collect();
         raw.send_bytes(&flood).await;
         until(|| setup.rig.0.made.load(Ordering::SeqCst) > 0).await;
-        // All requests have arrived. While another caller is served, the server has time for as many replies
-        // as it would make.
+        // All requests have arrived. The calls of another caller give the server time to make all the large
+        // replies that its limit allows.
         let other = setup.channel();
         for _ in 0..50 {
             echo(&other, ECHO_LATER, "beside").await.unwrap();

@@ -86,8 +86,8 @@ impl Hosts {
         Self { abilities: Abilities::default(), missing: vec![why.to_owned()], all }
     }
 
-    /// Machines with as much of their own as this one allows, and their files below `root`. Call it within
-    /// separate namespaces.
+    /// Gives each host its own network, clock and disk, as far as this machine allows, with its files below
+    /// `root`. The caller must run in network and mount namespaces of its own.
     pub async fn apart(count: usize, root: &Path) -> Self {
         let mut hosts = Self::plain(count, "");
         hosts.missing.clear();
@@ -176,7 +176,7 @@ impl Hosts {
         for host in &self.all {
             let name = name(host.number);
             call(&["ip", "netns", "exec", &name, "nft", "flush", "chain", "ip", "siege", "in"])?;
-            // An error means that there was none.
+            // An error means that the link was not slowed down.
             drop(call(&["ip", "netns", "exec", &name, "tc", "qdisc", "del", "dev", "eth0", "root"]));
         }
         Ok(())

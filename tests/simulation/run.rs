@@ -117,7 +117,7 @@ pub struct Verdict {
     pub reads: usize,
     /// Virtual time that the run took.
     pub took: Duration,
-    /// Looks at metadata servers.
+    /// Number of statuses of metadata servers that were checked.
     pub looks: u64,
     /// Orders of operators, and their outcome.
     pub orders: Vec<String>,
@@ -308,7 +308,8 @@ impl Running {
     }
 
     /// Starts the programs of `rights` in a run with keys. The confined client changes names that the history
-    /// does not know, so it runs only beside owners. There one replacement leaves its tokens valid.
+    /// does not know, so it runs only beside owners. In those runs the signing key is replaced only once,
+    /// which leaves that client's tokens valid.
     fn start_rights(&mut self, seed: u64) -> Option<Found> {
         if !has_keys(seed) {
             return None;

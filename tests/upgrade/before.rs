@@ -1,7 +1,8 @@
 //! A cluster that was made by a real older program is upgraded server by server, and can go back until the
 //! format level is raised.
 //!
-//! Not among the usual tests, because it needs the older program (decision 0018):
+//! Not among the usual tests, because it needs the older program (decision 0018). Set `POHMELFS_BEFORE` to
+//! its path and pass `--ignored`, as `scripts/before-release` does.
 
 use std::path::{Path, PathBuf};
 

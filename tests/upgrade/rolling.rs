@@ -75,7 +75,7 @@ async fn servers_are_upgraded_one_by_one_and_the_level_follows_the_last() {
     // With an empty disk, it learns the level from the other servers.
     let kept = cluster.nodes[late].dir.with_extension("kept");
     std::fs::rename(&cluster.nodes[late].dir, &kept).unwrap();
-    // If they are too busy to answer, it waits, and learns the level later.
+    // If the others are too busy to answer, the server waits, and learns the level later.
     let told = fails_as(&mut cluster, late, Some(OLDER)).await;
     says(&told, &["format level 3", "knows level 1"]);
     if cluster.nodes[late].dir.exists() {

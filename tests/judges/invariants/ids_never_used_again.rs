@@ -27,9 +27,9 @@ impl Removed {
                 self.known.insert(*node, (status.applied, server.to_owned()));
             }
         }
-        // A status has the members as consensus last reported them, but the removals as they are applied,
-        // which may be a moment further. A real return to the cluster lasts, so it must show in two statuses
-        // in a row.
+        // A status takes the members from the last report of consensus, and the removals from the applied
+        // state, which may be slightly newer. So a removed server counts as a member again only if two
+        // statuses in a row show it as one.
         let again =
             status.members.iter().map(|member| member.node).find(|node| status.removed.contains(node));
         let before = match again {

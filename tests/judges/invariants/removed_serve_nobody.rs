@@ -42,7 +42,7 @@ pub async fn broken(removed: &[(NodeId, NodeAddress)]) -> Vec<String> {
                 Err(error) => Err(RpcError::Refused { reason: error.to_string() }),
             };
             match told.map(|reply| codec::decode::<MetaReply>(&reply.meta)) {
-                // A server that is just starting has not answered.
+                // These errors are not answers: the server may just be starting.
                 Err(RpcError::NotReady { .. } | RpcError::Unreachable { .. }) => {}
                 other => broken.push(format!("{node} was removed and answers {question:?} with {other:?}")),
             }

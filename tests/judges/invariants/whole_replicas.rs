@@ -81,7 +81,7 @@ async fn broken_of(client: &Client, blocks: &[BlockRef]) -> Vec<String> {
     }
     for block in blocks {
         let replicas = good.get(&block.id).map_or(0, Vec::len);
-        // A coded block must be able to lose one more shard, as the others one more replica.
+        // A coded block must be able to lose one more shard, and a replicated block one more replica.
         if replicas + 1 < block.group.class().needed() + DURABLE_MIN {
             problems.push(format!(
                 "block {} has {replicas} good replicas, at {:?}",

@@ -86,7 +86,7 @@ async fn coded_blocks_outlast_rot_two_lost_servers_and_a_drain() {
     assert!(read_bytes(&cluster).await - before < 1 << 20, "a small read took a whole shard");
     file.close().await.unwrap();
 
-    // Readers find the damage of a data shard, and the check that of a parity shard.
+    // Readers find a damaged data shard; the check finds a damaged parity shard.
     let keepers = keepers(&cluster).await;
     rot(&cluster.nodes[keepers[0]].dir);
     for dir in DIRS {
@@ -119,7 +119,8 @@ async fn coded_blocks_outlast_rot_two_lost_servers_and_a_drain() {
     settled(&cluster, STORED - 4).await;
     compare(&cluster, &cluster.client().await, "coded").await;
 
-    // Any writer keeps to the default class, and a class without blocks keeps no server in the cluster.
+    // A writer of any release puts these files into the default class. A class that has no blocks left does
+    // not hold up a drain.
     let local = cluster.root().join("local");
     std::fs::write(&local, [7; 50_000]).unwrap();
     for number in 0..8 {

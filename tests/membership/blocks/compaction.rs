@@ -53,7 +53,8 @@ async fn append(client: &Client, count: usize) -> Vec<u8> {
     bytes
 }
 
-/// The number of extents of a file, and the bytes in its blocks and in the metadata for each of its bytes.
+/// Returns the number of extents of a file, and the bytes stored per byte of the file: in blocks, and in the
+/// metadata.
 async fn layout(client: &Client, path: &str) -> (usize, f64, f64) {
     let (attr, ranges) = client.locate(client.stat(path).await.unwrap().inode).await.unwrap();
     let (mut blocks, mut inline) = (BTreeMap::new(), 0);
@@ -100,7 +101,7 @@ async fn compact(program: PathBuf, len: usize, overwrites: usize, appends: usize
     assert!(layout(&client, "/image").await.1 > 2.0 && layout(&client, "/log").await.0 >= appends / 40);
     run(&cluster, "workers resume rewrite").unwrap();
     let began = Instant::now();
-    // Readers go on meanwhile; with `POHMELFS_BEFORE`, those of an earlier release.
+    // The files are read during the compaction; with `POHMELFS_BEFORE`, by an earlier release.
     let reader = std::env::var_os("POHMELFS_BEFORE").map_or_else(|| program.clone(), PathBuf::from);
     for (path, bytes) in &files {
         until_within(Duration::from_secs(600), "whole blocks", async || {

@@ -62,7 +62,8 @@ async fn a_new_directory_takes_its_share_and_then_replaces_the_old_one() {
     whole(&cluster, 1).await;
 }
 
-/// All three directories are on one disk, so only the order can make one of them get all blocks.
+/// All three directories are on one disk, so only the `replace` command can be the reason that one of them
+/// gets all blocks.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replaced_directory_gives_its_blocks_to_its_successor_after_a_pause_and_a_restart() {
     let mut cluster = Cluster::prepare(shape(1, 1)).await;

@@ -1,4 +1,5 @@
-//! Blocks that an earlier release has stored are repaired, drained and coded, also beside its data servers.
+//! Blocks that an earlier release has stored are repaired, drained and coded. The repair works even while a
+//! data server of that release still runs.
 
 use std::process::Command;
 

@@ -61,12 +61,13 @@ async fn the_scrub_finds_and_mends_every_kind_of_damage() {
     bad[2].truncate(49_000);
     bad[3].clear();
     paths.iter().zip(bad).for_each(|(path, bytes)| std::fs::write(path, bytes).unwrap());
-    // A pass begins at the start.
+    // The scrub begins a pass when the server starts.
     cluster.nodes[1].start();
     until("the old bytes", async || if read() == good { Ok(()) } else { Err("other bytes".into()) }).await;
 }
 
-/// While the server is away, all other replicas rot, and nobody knows. It must not rely on them.
+/// While a server is away, all other replicas rot unnoticed. When the server returns, it must not delete its
+/// own replicas before the others are good again.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_returns_late_gives_up_only_what_is_whole_elsewhere() {
     let mut cluster = start(1, 3).await;

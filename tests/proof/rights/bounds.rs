@@ -1,4 +1,5 @@
-//! A bound key uses what it is bound to, through a failover too, and nothing else, whatever numbers it names.
+//! A bound key can use what it is bound to, also after a failover. It can use nothing else, whatever inode
+//! numbers its requests name.
 
 use pohmelfs::types::*;
 use pohmelfs::wire::Role;
@@ -50,7 +51,7 @@ async fn bound_keys_stay_within_their_bounds() {
     users(&keyed, &admin).await;
     commands(&keyed, &key);
 
-    // An open file needs neither its name nor the leader that told of it.
+    // An open file stays usable after it has lost its name, and after a change of leader.
     let open = photos.open("/home/photos/a", OpenOptions::writing()).await.unwrap();
     admin.unlink("/home/photos/a").await.unwrap();
     let leader = keyed.cluster.leader().await;
@@ -71,7 +72,8 @@ async fn paths(keyed: &Keyed, admin: &Client, photos: &Client) {
     }
     fails(photos.write("/new", "x").await, Errno::ACCESS);
     fails(photos.rmdir("/home/photos").await, Errno::ACCESS);
-    // A second name inside gives access; a directory that moves out takes it away.
+    // A hard link inside the key's directory gives access to a file. A subdirectory that is moved out is no
+    // longer accessible.
     admin.write("/home/secret/shared", CONTENT).await.unwrap();
     admin.link_at(inode(admin, "/home/secret/shared").await, dir, name("shared")).await.unwrap();
     assert_eq!(photos.read("/home/photos/x/y/shared").await.unwrap(), CONTENT);
@@ -201,7 +203,7 @@ async fn users(keyed: &Keyed, admin: &Client) {
         assert_eq!(client.read("/tmp/public").await.unwrap(), CONTENT);
         fails(client.read("/tmp/theirs").await, Errno::ACCESS);
         fails(client.unlink("/tmp/public").await, Errno::PERM);
-        // Calls that take it that the file was opened.
+        // Calls that assume an earlier open, with its permission check, are refused too.
         fails(client.extents_page(inode(&client, "/tmp/roots").await, 0, 9).await, Errno::ACCESS);
         let cut = SetAttr { size: Some(0), ..SetAttr::default() };
         fails(client.setattr_at(inode(&client, "/tmp/public").await, cut, true).await, Errno::ACCESS);
@@ -214,7 +216,7 @@ async fn users(keyed: &Keyed, admin: &Client) {
     }
 }
 
-/// Lets a client that writes back change `dir` until it owns the directory.
+/// Changes `dir` through a write-back client until that client owns the directory.
 async fn take(owner: &Client, dir: &str) {
     let logged = owner.write_back_use().changes;
     until("a logged change", async || {
@@ -247,7 +249,8 @@ async fn a_confined_key_sees_the_changes_of_an_owner_at_once() {
     }
     assert_eq!(photos.read("/photos/a").await.unwrap(), CONTENT);
 
-    // An answer that names grants earns tokens too: a listing does not recall the files in it.
+    // A reply that reports the grants of an owner must carry tokens too, because a listing does not recall
+    // the files that it lists.
     let (caller, dir) =
         (Caller::new(&keyed, 0, &key_for("/photos"), Role::Client), inode(&admin, "/photos").await);
     let (_, tokens) = caller.meta(&query(Query::Lookup { parent: dir, name: name("b") }), &[]).await.unwrap();

@@ -183,7 +183,7 @@ async fn servers_allow_and_refuse_what_the_document_says() {
                     kind::META => &client,
                     kind::DATA => &data,
                     _ if key.role == KeyRole::Server => &peer,
-                    // With either role in the hello.
+                    // Other keys alternate between the client role and the server role in the hello.
                     _ => [&client, &peer][count % 2],
                 };
                 let error = caller.send(*frame, request.clone(), Bytes::new()).await.err();

@@ -1,4 +1,5 @@
-//! A token counts for its bytes, its key and its time only; a revoked key counts nowhere.
+//! A token is valid only for its bytes, with its key, and until it expires. A revoked key is refused
+//! everywhere.
 
 use std::process::Stdio;
 

@@ -1,16 +1,16 @@
 //! Makes things fail, one after the other and at the same time, and ends the faults again.
 //!
-//! There are two lanes, which draw their faults from the seed. One hits metadata servers and one data
-//! servers, each only one server at a time, so that a majority and enough replicas are left. Now and then,
-//! while both lanes rest, a fault hits all servers at once.
+//! There are two lanes, which draw their faults from the seed. One lane hits metadata servers, and the other
+//! hits data servers. Each hits only one server at a time, so that a majority and enough replicas are left.
+//! Now and then, while both lanes rest, a fault hits all servers at once.
 //!
 //! ```text
 //!  rest ──> struck (for some seconds) ──> mending (until the victim has recovered) ──> rest
 //! ```
 //!
 //! Holds: data is lost for good on one disk at a time, and only while all other servers have it; the
-//! processes of veterans are spared. The kinds and times of faults depend only on the seed, but not which
-//! server leads at that moment.
+//! processes of veterans are spared. The seed alone decides the kinds and times of faults; it does not decide
+//! which server leads when a fault strikes.
 //! Not here: the load, and the verdict.
 
 mod moves;
@@ -38,7 +38,7 @@ const STEP: Duration = Duration::from_millis(50);
 const MENDED_WITHIN: Duration = Duration::from_secs(180);
 /// How often a server may end by itself after its fault is over; more often counts as broken.
 const STARTS_MAX: u32 = 6;
-/// Longest log line of such a server in the list of events, in characters.
+/// Maximum characters of a log line that an event quotes from a server that ended by itself.
 const LINE_LEN_MAX: usize = 200;
 
 /// State of a lane.
