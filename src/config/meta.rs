@@ -39,8 +39,8 @@ pub struct MetaConfig {
     /// IP:PORT on which this server serves HTTP. Empty: no HTTP.
     #[serde(default)]
     pub http_listen: String,
-    /// HOST:PORT under which others reach the HTTP of this server. Empty: `http_listen`, with the host under
-    /// which others reach this server if it listens on all addresses.
+    /// HOST:PORT under which others reach the HTTP of this server. Empty means `http_listen`; a wildcard
+    /// host there is replaced by the host under which others reach this server.
     #[serde(default)]
     pub http_advertise: String,
     /// Whether the page lists files. Unless the server requires keys, everybody who reaches the HTTP port

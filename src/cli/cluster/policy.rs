@@ -64,7 +64,7 @@ Examples:
         #[command(flatten)]
         values: Values,
     },
-    /// Let a directory inherit the named values again, or all
+    /// Let a directory inherit values again: those named by flags, or all
     #[command(after_help = "\
 Examples:
   pohmelfs policy unset /scratch
