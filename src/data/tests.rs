@@ -107,7 +107,7 @@ async fn a_data_server_registers_with_any_server_that_answers_and_keeps_its_clus
 }
 
 /// Of two running servers with one id, only the one that registered last sends heartbeats. The other waits,
-/// and takes over when the first is down: otherwise the cluster would be left with none.
+/// and takes over when the active server is down: otherwise the cluster would be left with neither.
 #[tokio::test]
 async fn of_two_servers_with_one_id_only_the_last_to_register_is_active() {
     let place = tempfile::tempdir().unwrap();
@@ -403,7 +403,7 @@ async fn a_server_that_was_away_catches_up_by_itself() {
     assert_eq!(status.state.as_deref(), Some("up"));
     let (late, data) = block(1, 1000);
     Caller::new(&first).put(late, &data).await.unwrap();
-    // The cluster takes the second server for down, and writers leave it out.
+    // The cluster considers the second server down, and writers leave it out.
     fake.refer(late);
     fake.namespace.lock().map.data.get_mut(&node(102)).unwrap().state = NodeState::Down;
     second.fetched(1).await;

@@ -26,8 +26,8 @@ pub(super) fn encoded<T: Serialize>(values: impl IntoIterator<Item = T>) -> Vec<
     values.into_iter().filter_map(|value| codec::encode(&value).ok()).collect()
 }
 
-/// Decodes a stream of frames that arrives in pieces; the first byte of the input is their length. Each
-/// stream is tried as it is, and with the checksums of its first frame corrected.
+/// Decodes a stream of frames that arrives in pieces; the first byte of the input is the length of a piece.
+/// Each stream is tried as it is, and with the checksums of its first frame corrected.
 pub(super) fn frame(input: &[u8]) {
     let Some((&piece, stream)) = input.split_first() else { return };
     for stream in [stream.to_vec(), resealed(stream)] {

@@ -102,7 +102,8 @@ fn judge(
 impl Consensus {
     /// Makes this node part of the cluster. Every server calls this at every start, with the servers of its
     /// configuration, once it listens for its peers. If the node is already part of the cluster, the call
-    /// does nothing. `founds`: if there is no cluster, these servers make it; this node must be one of them.
+    /// does nothing. If `founds` is true and there is no cluster yet, `servers` make a new one. A founder
+    /// must itself be one of `servers`.
     ///
     /// A node with an empty disk asks these servers who the members are. It founds a cluster only after all
     /// of them have answered that there is none, so the first start needs all configured servers at once. A
@@ -135,7 +136,7 @@ impl Consensus {
             return Err(failed(format!("node {me} is not among the configured voters")));
         }
         let stopping = self.shared.tasks.stopping();
-        // Dropping the questions loses nothing.
+        // `ask_until_clear` is safe to cancel.
         let verdict = tokio::select! {
             verdict = self.ask_until_clear(&servers, founds) => verdict,
             () = stopping.stopped() => return Err(failed("stopped".into())),
@@ -277,7 +278,7 @@ impl Consensus {
     /// Runs while this node joins: until it has applied everything that its leader had.
     pub(super) async fn catch_up(self) {
         let stopping = self.shared.tasks.stopping();
-        // A stop drops the questions; the next start asks again.
+        // Stopping cancels the requests to other nodes; this node asks again after its next start.
         tokio::select! {
             () = stopping.stopped() => {}
             () = self.catch_up_with_a_leader() => {}

@@ -159,7 +159,7 @@ impl Consensus {
             || self.leader().is_some_and(|leader| leader.node == self.shared.config.node)
     }
 
-    /// Sets whether this node may stand for election. A copy of a member must not.
+    /// Sets whether this node may stand for election. A second process with the id of a member must not.
     pub fn let_elect(&self, may: bool) {
         let is_member = *self.shared.standing.lock() == Standing::Member && !self.is_removed();
         if let Some(raft) = self.shared.raft.get() {
@@ -327,7 +327,7 @@ impl Consensus {
             let silence = if now.leaving.contains(&me) { SILENCE / 8 } else { SILENCE };
             if !leads && self.shared.heard.silence() >= silence && !known.is_empty() {
                 tracing::debug!(node = %me, "no leader speaks to this node: it asks the others whether it is still a member");
-                // A stop drops the question; the next start asks again.
+                // Stopping cancels the request; this node asks again after its next start.
                 let told = tokio::select! {
                     told = self.told_of_removal(known) => told,
                     () = stopping.stopped() => return,

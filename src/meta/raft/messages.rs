@@ -18,7 +18,7 @@ use super::types::{LogId, SnapshotMeta, TypeConfig, Vote};
 use crate::types::codec;
 use crate::wire::RpcError;
 
-/// Kinds of frames, within the band of consensus.
+/// Kinds of frames, from the range of numbers that is reserved for consensus.
 pub mod kind {
     use crate::wire::message::kind::{RAFT_FIRST, RAFT_LAST};
 

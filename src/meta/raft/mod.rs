@@ -183,12 +183,12 @@ struct Shared {
 
 impl Consensus {
     /// Opens the log and continues where this node stopped. With an empty directory, nothing happens
-    /// before [`Consensus::bootstrap`]. `tasks` own the tasks that watch; openraft's own tasks end
-    /// with [`Consensus::shutdown`].
+    /// before [`Consensus::bootstrap`]. The background tasks of this module run in `tasks`; openraft's own
+    /// tasks end with [`Consensus::shutdown`].
     ///
     /// # Errors
     /// The log is damaged or cannot be read (the text names the file and says what to do),
-    /// or the state cannot follow.
+    /// or the state cannot be brought up to date from the log.
     pub async fn start(
         mut config: RaftConfig,
         machine: Arc<dyn Machine>,
@@ -560,8 +560,8 @@ impl Consensus {
         self.shared.leader.subscribe()
     }
 
-    /// Becomes Some when consensus stopped because a disk failed or the state could not follow. The process
-    /// should then end: it can no longer serve anything.
+    /// Becomes Some when consensus stopped because a disk failed or the state could not apply the log. The
+    /// process should then end: it can no longer serve anything.
     #[must_use]
     pub fn watch_failure(&self) -> watch::Receiver<Option<StoreError>> {
         self.shared.failure.subscribe()

@@ -1,7 +1,7 @@
 //! Handles what peers send: decodes it, checks whether this node may answer, hands it
 //! to openraft, and replies.
 //!
-//! `service` calls it for each frame of the consensus band. Holds: a node that does not know yet
+//! `service` calls it for each frame with a consensus message. Holds: a node that does not know yet
 //! whether it is a member answers only probes and questions for the roster; a node that joins with an
 //! empty disk gives no vote.
 

@@ -48,7 +48,7 @@ pub(in crate::meta) struct Tools {
 /// How a rewrite has ended.
 pub(super) enum Outcome {
     Done,
-    /// The files, a policy or the orders have changed since it was planned.
+    /// The files, a policy or the operator's orders have changed since the rewrite was planned.
     Outdated,
     /// It cannot be done now; the text says what it waits for.
     Waits(String),
@@ -181,7 +181,8 @@ impl Copier<'_> {
         if has_group { self.refusing.lock().get(&class).cloned() } else { Some(self.servers(class)) }
     }
 
-    /// Counts the bytes that the rewrite reads and writes against the limit. Returns when it may begin.
+    /// Counts the bytes that the rewrite reads and writes against the rate limit. Returns the moment at which
+    /// the rewrite may begin.
     fn charge(&self, rewrite: &Rewrite, rate_max: u64) -> Instant {
         let len = u64::from(rewrite.len).max(CHARGED_MIN);
         let takes =

@@ -31,7 +31,7 @@ use crate::runtime::disk::{self, Disk, DiskFile};
 
 /// Bytes by which a segment file grows: room for about a thousand entries of a single caller.
 const PAD_LEN: u32 = 256 << 10;
-/// A disk writes this many bytes at a time, on every machine.
+/// The length of a disk block, in bytes. The same value is assumed on every machine.
 const BLOCK_LEN: u32 = 4096;
 /// Pause between two attempts to write to a full disk.
 const FULL_PAUSE: Duration = Duration::from_millis(100);

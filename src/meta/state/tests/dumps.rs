@@ -3,7 +3,7 @@
 use super::*;
 use crate::types::unpack_records;
 
-/// The blocks of a frozen copy have the records of its index, and sum up to the hash that the state had then.
+/// A frozen copy holds the records as of its log index. These records add up to the state hash at that index.
 #[test]
 fn a_copy_taken_under_load_is_the_state_at_its_index() {
     let place = TempDir::new().unwrap();
