@@ -29,7 +29,7 @@ const CONNECTIONS_MAX: usize = 16;
 const VALUE_LEN: usize = 128;
 /// Pause before the gets.
 const REST: Duration = Duration::from_secs(4);
-/// Keys that gets choose from.
+/// Number of keys that are created for the gets; each get reads a random one.
 const KEY_COUNT: u64 = 10_000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]

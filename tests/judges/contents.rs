@@ -8,7 +8,8 @@
 //! an answer may be there or not.
 //! Not here: truncates, removals and names, which `linearizability` judges.
 //!
-//! The last read must cover the whole file, after all appends: a record that no read covers is not missed.
+//! The last read must cover the whole file, after all appends: if no read covers a record, its loss goes
+//! unnoticed.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -179,7 +180,7 @@ struct Place<'a> {
     end: u64,
 }
 
-/// What the reads show that no order of the appends explains, one in each line.
+/// Returns a line for each finding in the reads that no order of the appends explains.
 pub fn check_appends(log: &FileLog) -> Vec<String> {
     let mut lines = log.check_sizes();
     let content = match joined(&log.gots) {

@@ -3,7 +3,7 @@
 //! `linearizability` makes an explanation from the order that came furthest: the call that cannot be next,
 //! the other calls under way, and the state at that point. Holds: the explanation does not refer to the
 //! search, so it can be kept and printed later.
-//! Not here: a proof. That no other order comes further was found by trying them.
+//! Not here: a proof that no other order comes further. The search found that out by trying the orders.
 
 use std::fmt;
 
@@ -18,7 +18,8 @@ const NAMES_SHOWN_MAX: usize = 40;
 /// The end of the longest order.
 #[derive(Debug)]
 pub struct Explanation {
-    /// Number of returned calls that are placed without a gap.
+    /// Index of the first call that is not placed, among the calls that returned, in the order of their
+    /// returns.
     pub position: usize,
     /// Number of placed calls, and of all calls.
     pub placed: usize,

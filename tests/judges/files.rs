@@ -54,7 +54,7 @@ impl Files {
         &self.0
     }
 
-    /// What the reads have shown that must not be.
+    /// The broken promises that the reads have shown.
     pub fn broken(&self) -> Vec<String> {
         let lines = self.0.iter().flat_map(|file| {
             let log = file.log.lock();
@@ -100,7 +100,8 @@ impl Written {
         let bytes = record(id, len).into();
         let now = || self.log.lock().moment(clock.now());
         let visible_from = match offset {
-            // Longer records need data servers; while these are away, a writer gives its claim up.
+            // Only inline records are written under a claim. Longer ones need data servers, and a writer
+            // gives up its claim while those are away.
             Some(offset) if may_claim && len <= INLINE_LEN_MAX => {
                 put_claimed(client, now, inode, offset, bytes).await
             }

@@ -4,8 +4,8 @@
 //! whose footprints in a state do not meet give the same answers and the same state in either order. A
 //! footprint that is too large costs time; one that is too small would reject good histories.
 
-/// How a call touches a key. Calls that add to the same key do not affect each other; a call that reads it is
-/// affected by both.
+/// How a call touches a key. Calls that add to the same key do not affect each other; a call that reads
+/// the key is affected by adds and by writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Touch {
     Read,

@@ -4,8 +4,8 @@
 //! This is Wing and Gong's search with Lowe's memory of failures (Lowe, "Testing for linearizability", 2017).
 //! Calls are placed in the order of their returns. Calls that are under way, or were never answered, are
 //! placed before the next one only if they meet it (`footprint`): any valid order can be brought into this
-//! form, because calls that do not meet can be swapped. From a failure the search learns which calls it
-//! depended on, and tries no others again for it.
+//! form, because calls that do not meet can be swapped. The search notes what each failure depended on. When
+//! it backtracks, it tries no alternatives to a step that touched none of that.
 //!
 //! ```text
 //!  placed ......|  next: the call that returned first     pending: |-- invoked before next returned
@@ -14,7 +14,7 @@
 //!
 //! Holds: `Linearizable` and `NotLinearizable` are final, and do not depend on luck. `GaveUp` says nothing
 //! about the history.
-//! Not here: the answers of the model, and how it looks (`explanation`).
+//! Not here: the answers of the model, and how a failure is printed (`explanation`).
 
 use std::collections::{HashMap, HashSet, VecDeque};
 
@@ -90,7 +90,8 @@ struct Search<'a> {
     marks: Vec<u64>,
     placed: Vec<bool>,
     path: Vec<usize>,
-    /// Sets of placed calls with states from which the search failed, and what the failures depended on.
+    /// The points from which the search has failed. The key is the set of placed calls and the hash of the
+    /// state; the value is what the failure depended on.
     failed: HashMap<(u64, u64), Reason>,
     work: u64,
     work_max: u64,

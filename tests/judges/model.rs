@@ -129,8 +129,8 @@ impl Model {
         }
     }
 
-    /// Applies a call if `told` is a right answer. Otherwise returns the answer of the model, which must not
-    /// be used any more.
+    /// Applies a call if `told` is a right answer. Otherwise returns the model's own answer; the model must
+    /// not be used after that.
     ///
     /// The first identity that is reported for a node is remembered.
     pub fn accept(&mut self, op: &Op, told: &Outcome) -> Result<(), Outcome> {
@@ -244,7 +244,7 @@ impl Model {
         touched.add(key(b'l', dir, 0), Touch::Add);
     }
 
-    /// The node may be gone afterwards, also for calls that reach it by its identity.
+    /// Notes that the call may remove the node. This also affects calls that reach the node by its identity.
     fn touch_node(&self, touched: &mut Footprint, id: Id) {
         touched.add(key(b'n', id, 0), Touch::Write);
         if let Some(Identity(number)) = self.node(id).identity {

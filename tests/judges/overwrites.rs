@@ -80,7 +80,7 @@ pub fn check_overwrites(log: &FileLog) -> Vec<String> {
     lines
 }
 
-/// A part of a read whose bytes come from one write, `put`. That is none if no write has touched the part.
+/// A part of a read whose bytes come from one write, `put`. `put` is none if no write has touched the part.
 struct Stretch {
     start: u64,
     end: u64,

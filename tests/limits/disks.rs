@@ -67,7 +67,8 @@ async fn a_full_disk_is_read_emptied_and_filled_again() {
         println!("round {round}: {count} files");
         first = first.max(count);
         assert!(count > first / 2 && count > 200, "{count} files in round {round}, {first} before");
-        // Cutting the log may free a little room.
+        // The test asks for the status, not for zero free space, because purging the log may free a little
+        // room.
         let reasons = cluster.cluster_status().await.unwrap().reasons;
         assert!(reasons.iter().any(|r| r.what.contains("the disk of metadata server")), "{reasons:?}");
         for (writer, count) in made.iter().enumerate() {

@@ -26,7 +26,7 @@ async fn lease(address: &str, client: u64, dir: InodeId) -> (Raw, Holder) {
     let Ok(MetaReply::Records(reply)) = raw.ask(&MetaRequest::Records(request)).await else {
         panic!("client {client} gets no records");
     };
-    // The client that made the files keeps a few leases, so the table is full a moment early.
+    // The client that made the files keeps a few leases, so the table may have no room for the last session.
     assert!(reply.refused.is_empty() || client == SESSIONS, "client {client} gets no leases");
     assert!(reply.records.single.len() > FILES as usize);
     (raw, Holder { life: reply.terms.life, ..holder })

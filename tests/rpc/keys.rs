@@ -85,7 +85,7 @@ async fn payloads_of_every_size_arrive_whole_and_the_network_sees_none_of_them()
         let (mut from_caller, mut to_caller) = relay.accept().await.unwrap().0.into_split();
         let (mut from_server, mut to_server) = TcpStream::connect(to).await.unwrap().into_split();
         let _back = spawn("back", async move { tokio::io::copy(&mut from_server, &mut to_caller).await });
-        // An odd length cuts records at all places.
+        // The buffer has an odd length, so that the relay splits TLS records at many different offsets.
         let mut part = vec![0; 5003];
         while let Ok(len @ 1..) = from_caller.read(&mut part).await {
             record.lock().extend_from_slice(&part[..len]);

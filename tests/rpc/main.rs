@@ -351,7 +351,8 @@ async fn a_dropped_call_is_cancelled_and_gives_its_slot_back() {
 async fn a_call_past_its_deadline_is_cancelled_at_the_server_too() {
     let setup = serve().await;
     let channel = setup.channel();
-    // Connected first, because a call that fails before that was certainly not applied.
+    // Connect first: a call that times out before the channel is connected would report that it was not
+    // applied.
     assert!(echo(&channel, ECHO, "").await.is_ok());
     let late = channel.call(GATED, Vec::new(), Bytes::new(), Duration::from_millis(20)).await.unwrap_err();
     assert!(matches!(late, RpcError::TimedOut { applied: Applied::Maybe, .. }), "{late}");

@@ -47,7 +47,7 @@ pub enum Fault {
     ClockJump(HostId, i64),
     /// From now on, the clocks of a host run 1 % fast.
     FastClock(HostId),
-    /// The call to the disk after this many others fails.
+    /// The disk serves this many more calls, and fails the next one.
     DiskError(HostId, u64, Errno),
     DiskFull(HostId),
     DiskRoom(HostId),
@@ -87,7 +87,7 @@ pub fn plan(dice: &mut StdRng, clients: u32, from: Duration, to: Duration) -> Ve
     let rotten = dice.random_range(META..META + DATA);
     let mut plan: Vec<Disturbance> =
         (0..count).map(|_| disturbance(dice, from, to, &mut wiped, rotten)).collect();
-    // The first client creates the files of all, and must stay.
+    // The first client creates the files that all clients use, so it is never killed.
     for client in 1..clients {
         if dice.random_range(0..8) == 0 {
             plan.push(vec![Timed { at: dice.random_range(from..to), fault: Fault::KillClient(client) }]);

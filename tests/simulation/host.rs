@@ -40,7 +40,8 @@ pub struct Host {
     pub is_fast: bool,
     /// Its processes are stopped (SIGSTOP), but its kernel goes on.
     pub is_paused: bool,
-    /// Time by which its clock jumps before the program goes on: it passed during a stop, or was gained.
+    /// Time by which the host's clock jumps before the program goes on: the time that passed during a stop,
+    /// or that a fast clock has gained.
     lag: Duration,
     network: Network,
     program: Program,
@@ -102,7 +103,8 @@ impl Host {
         set_wall_clock(Timestamp(EPOCH + since + self.skew));
         let lag = std::mem::take(&mut self.lag);
         runtime.block_on(async {
-            // A sleep would run the tasks at moments that have passed; after SIGCONT they see the present.
+            // Jump over the lag. A sleep would run the tasks at moments that have passed, but a real process
+            // sees the present after SIGCONT.
             if !lag.is_zero() {
                 tokio::time::advance(lag).await;
             }

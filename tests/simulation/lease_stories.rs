@@ -178,7 +178,8 @@ impl Cast {
     async fn play(&self, story: Story) -> Held {
         let Self { reader, writer, .. } = self;
         let dir = mkdir(writer, ROOT_INODE, &format!("{story:?}")).await?;
-        // Not files: a client that lacks the records of groups asks for a file in spite of its lease.
+        // These are directories, not files: a client that lacks the records of groups asks the server about a
+        // file even if it has a lease.
         let inodes = try_join_all(["a", "b", "c", "d"].map(|text| mkdir(writer, dir, text))).await?;
         // From here on the reader has leases, and waits for recalls.
         reader.getattr(dir).await?;
@@ -244,7 +245,8 @@ impl Cast {
         self.sees_changed(inodes).await
     }
 
-    /// Recalls follow each other so closely that the watch which confirms one arrives after the next.
+    /// Recalls follow each other so closely that the watch request which confirms one recall arrives after
+    /// the next recall.
     async fn watch_behind_recall(&self, inodes: &[InodeId]) -> Held {
         try_join_all(inodes.iter().map(|inode| self.reader.getattr(*inode))).await?;
         let changes = inodes.iter().zip(0..).map(|(inode, millis)| async move {
@@ -255,8 +257,8 @@ impl Cast {
         self.sees_changed(inodes).await
     }
 
-    /// One thread of the reader removes a name, and gets its reply late. Once the writer misses the name,
-    /// another thread of the reader must miss it too.
+    /// One thread of the reader removes a name, and gets its reply late. Once the writer no longer finds the
+    /// name, another thread of the reader must not find it either.
     async fn late_reply_to_unlink(&self, dir: InodeId) -> Held {
         finds(&self.reader, dir, "a").await?;
         let look =

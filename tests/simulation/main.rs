@@ -39,8 +39,9 @@ use rand::RngExt;
 
 /// Seeds that once broke a rule: a read returned half of a write; an added leader was missing from the map; a
 /// removed server knew no server that could tell it so; a judge was wrong about a name in use; a wiped server
-/// was sent entries after others that had been purged meanwhile; a leader that had proposed its own removal
-/// and was cut off kept leading nobody; and a server that was removed before it knew any member asked nobody.
+/// was sent entries whose predecessors had been purged meanwhile; a leader proposed its own removal, was cut
+/// off, and stayed leader without followers; and a server was removed before it knew any member, and then
+/// asked nobody.
 const BROKE_ONCE: [u64; 8] = [
     708_199_578,
     708_200_553,
@@ -125,7 +126,8 @@ fn assert_none_failed((ran, failed): (u64, Vec<(u64, String)>)) {
     for (seed, text) in &failed {
         println!("==== seed {seed}\n{text}");
     }
-    // After a run of hours, failing seeds should be reduced when somebody looks at them.
+    // A run of hours reduces its failing seeds right away, so that they are ready when somebody looks at
+    // them.
     if number("POHMELFS_MINUTES").is_some() {
         failed.iter().take(SHRUNK_MAX).for_each(|(seed, _)| make_smaller(*seed));
     }

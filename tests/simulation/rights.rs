@@ -19,7 +19,7 @@ const SECRET: &str = "/home/secret";
 const CONTENT: &[u8] = &[7; 5000];
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Replaces the signing key `count` times within about `span`. Each token ends with the second replacement.
+/// Replaces the signing key `count` times within about `span`. A token outlasts one replacement, but not two.
 pub async fn replace_signing_keys(count: u32, span: Duration) {
     let client = workload::connect("operator", &meta_addresses()).await;
     for _ in 0..count {

@@ -13,7 +13,8 @@ pub struct Shrunk<T> {
     pub list: Vec<T>,
     /// Number of test runs.
     pub runs: usize,
-    /// True if the list no longer fails without any one of its items. False if `runs_max` was reached first.
+    /// True if every item is needed: the test passes if any one is left out. False if `runs_max` was reached
+    /// first.
     pub minimal: bool,
 }
 

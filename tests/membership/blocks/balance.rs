@@ -118,7 +118,7 @@ async fn a_new_server_takes_its_share_of_a_cluster_that_is_nearly_full() {
     let counts = until("even fullness", async || {
         let counts: Vec<usize> = cluster.data().iter().map(|node| block_files(&node.dir).len()).collect();
         let gap = counts.iter().max().unwrap() - counts.iter().min().unwrap();
-        // Space is reported in blocks of 4 MiB, which shows on small disks.
+        // Servers report their space in units of 4 MiB, so small disks need a wider tolerance.
         let is_even = gap <= (mib / 20).max(12) && counts.iter().sum::<usize>() as u64 == replica_count;
         if is_even { Ok(counts) } else { Err(format!("{counts:?}")) }
     })

@@ -67,7 +67,7 @@ pub fn query(query: Query) -> MetaRequest {
     MetaRequest::Query { cred: Cred::root(), query, epoch: Epoch(0), reading: Reading::Exact }
 }
 
-/// An update of root, under a request id that the session's own client does not reach.
+/// An update with root's credentials. Its request id is higher than any that the session's own client uses.
 pub fn update(session: SessionId, update: Update) -> MetaRequest {
     let (request, lowest_unanswered) = (RequestId(2000), RequestId(0));
     MetaRequest::Update(UpdateRequest { session, request, lowest_unanswered, cred: Cred::root(), update })

@@ -187,7 +187,8 @@ async fn servers_allow_and_refuse_what_the_document_says() {
                     _ => [&client, &peer][count % 2],
                 };
                 let error = caller.send(*frame, request.clone(), Bytes::new()).await.err();
-                // The samples name arbitrary inodes and blocks. `bounds` and `tokens` test those.
+                // The samples name arbitrary inodes and blocks, so a refusal because of the inode or block
+                // does not count here. `bounds` and `tokens` test such refusals.
                 let is_refused = error.as_ref().is_some_and(|e| {
                     e.is_about_key()
                         && e.denial() != Some(Denial::NoToken)
