@@ -1,6 +1,7 @@
 //! The bytes of a file as a value that is cheap to copy, to append to and to compare.
 //!
-//! `history` has it in calls and answers, `model` in files: a search copies states many thousand times.
+//! `history` uses this value in calls and answers, and `model` uses it for files. A search copies states many
+//! thousand times.
 //! Holds: two contents are equal if their lengths and hashes are; the hash of the whole is computed from
 //! those of its pieces.
 //! Not here: which bytes a file may have.

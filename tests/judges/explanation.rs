@@ -75,7 +75,8 @@ impl Explanation {
     }
 }
 
-/// True if two paths of these calls have the same beginning.
+/// True if the calls may be related: a path of one is a prefix of a path of the other, or the two paths start
+/// at different nodes.
 fn meet(a: &Op, b: &Op) -> bool {
     let begins = |a: &Path, b: &Path| {
         a.start != b.start || a.names.starts_with(&b.names) || b.names.starts_with(&a.names)

@@ -137,7 +137,7 @@ async fn put_claimed(
     let claimed_at = (client.claim_use().held > 0).then(&now);
     pohmelfs::runtime::sleep(UNPUBLISHED).await;
     file.close().await?;
-    // A claim ends with its session; then others see the record only after the close.
+    // A claim ends with its session. If the session has ended, others see the record only after the close.
     Ok(claimed_at.filter(|_| client.session_id() == session).unwrap_or_else(now))
 }
 

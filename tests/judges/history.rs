@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use super::content::Content;
 
-/// The name of a dentry or an attribute, or the target of a symlink.
+/// The name of a dentry or of an extended attribute, or the target of a symlink.
 pub type Name = Arc<str>;
 
 /// The answer to a call: a value or an error.
@@ -232,7 +232,7 @@ pub enum Errno {
     NotDir,
     IsDir,
     Invalid,
-    /// EPERM: a second link to a directory, or an attribute of a symlink.
+    /// EPERM: the call makes a hard link to a directory, or sets an extended attribute on a symlink.
     NotOwner,
     NoXattr,
     /// The node at the start of a path no longer exists.

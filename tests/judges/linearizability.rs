@@ -95,7 +95,7 @@ struct Search<'a> {
     failed: HashMap<(u64, u64), Reason>,
     work: u64,
     work_max: u64,
-    /// Maximum number of calls that may be placed before the next one.
+    /// Maximum number of pending calls that may be placed before the next call in `order`.
     early_max: usize,
     newest_first: bool,
     /// True if longer sequences were skipped.
@@ -136,8 +136,8 @@ impl<'a> Search<'a> {
         let pending = |at: usize| {
             let next = calls[order[at]].returned();
             let before = move |i: &usize| Some(calls[*i].invoked) < next;
-            // A client has only one call under way, so the search could stop after as many calls as there are
-            // clients; but this is not guaranteed.
+            // Look at all later calls. If each client had only one call under way, this scan could stop after
+            // finding one call for each client, but a history does not guarantee that.
             let answered = order[at + 1..].iter().copied().filter(before);
             answered.chain(unknown.iter().copied().filter(before)).collect()
         };
@@ -289,7 +289,8 @@ impl<'a> Search<'a> {
         relatives
     }
 
-    /// Adds one call to the sequence before the next one; none if it cannot be there or changes nothing.
+    /// Appends the pending `call` to `step`. None if the model refuses its answer there, or if it has no
+    /// answer and changes nothing.
     fn extend(&mut self, step: &Step, call: usize) -> Option<Step> {
         let Call { op, .. } = &self.calls[call];
         let outcome = self.calls[call].outcome();
@@ -552,7 +553,7 @@ mod tests {
         good(after(&[]));
         good(after(&["a"]));
         bad(after(&["a", "b"]));
-        // It may take effect late, but then it stays.
+        // The create may take effect late, but once a listing has shown the name, the name must stay.
         let twice = |first: &[&str], second: &[&str]| {
             vec![
                 lost(1, 0, create("/a")),

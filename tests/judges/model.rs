@@ -161,8 +161,8 @@ impl Model {
         }
     }
 
-    /// True if `accept` would refuse this answer. Works only for reads, because most failing calls of a
-    /// search are reads; otherwise false.
+    /// True if the call is a read and `accept` would refuse this answer. This shortcut covers only reads,
+    /// because most calls that fail in a search are reads.
     pub fn refuses(&self, op: &Op, told: &Outcome) -> bool {
         op.is_read() && !agree(op, &self.read(op), told)
     }
@@ -397,7 +397,7 @@ impl Model {
         self.enter(to_dir, to_name, Some(moved));
         self.settle(moved, to_dir, from_dir);
         if let Some(target) = to.node.filter(|_| !exchange) {
-            // The parent of `target` has one directory less.
+            // If `target` is a directory, this also lowers the link count of its parent.
             self.drop_link(target);
         }
         Ok(Value::Done)
@@ -557,7 +557,7 @@ fn agree(op: &Op, says: &Outcome, told: &Outcome) -> bool {
         // calls.
         (Err(Errno::NotFound | Errno::Stale), Err(Errno::NotFound | Errno::Stale)) => true,
         // The model drops a node with its last name, but a client that holds the file may still use it, and
-        // no other client sees that. The answer that an attribute is missing is such a use too.
+        // no other client sees that. Such a use may also end with `NoXattr`.
         (Err(Errno::Stale), Ok(_) | Err(Errno::NoXattr)) => {
             let path = op.paths().0;
             path.names.is_empty() && !matches!(op, Op::Link { .. } | Op::Rename { .. })

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::contents::{FileLog, Got, Put};
 use super::records::record;
 
-/// Shorter pieces may be equal by chance.
+/// Minimum number of bytes that identify a write. A shorter piece may match a write by chance.
 const TELLING_LEN: usize = 8;
 
 /// Maximum number of lines of a verdict: more would say nothing new.
@@ -38,7 +38,8 @@ pub fn check_overwrites(log: &FileLog) -> Vec<String> {
             }
         }
     }
-    // The writes that each read has shown, for reads that begin after it.
+    // For each read, the writes that it has shown. A read that begins after it has returned must take these
+    // writes as applied.
     let mut shown: Vec<BTreeSet<usize>> = Vec::new();
     for (at, got) in log.gots().iter().enumerate() {
         let mut there: BTreeSet<usize> =

@@ -40,7 +40,8 @@ pub fn record(id: RecordId, len: usize) -> Vec<u8> {
         bytes.extend(number.to_le_bytes());
     }
     let mut state = u64::from(id.writer) << 32 | u64::from(id.sequence);
-    // One step first, because the start values of neighbouring records are close to each other.
+    // Mix the state once before use, because the start values of neighbouring records are close to each
+    // other.
     state = splitmix64(&mut state);
     while bytes.len() < len {
         bytes.extend(splitmix64(&mut state).to_le_bytes());

@@ -274,7 +274,7 @@ pub async fn connect(label: &str, addresses: &[NodeAddress]) -> Client {
     connect_with(keys::of(KeyRole::Admin), label, addresses).await
 }
 
-/// The same with this key, or without one.
+/// As [`connect`], with this key or without one.
 pub async fn connect_with(key: Option<Key>, label: &str, addresses: &[NodeAddress]) -> Client {
     loop {
         let options = ClientOptions {

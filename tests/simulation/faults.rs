@@ -222,8 +222,9 @@ pub fn fast_clocks(seed: u64, hosts: usize) -> Disturbance {
 const TOGETHER_STREAM: u64 = 0x746f_6765_7468_6572;
 
 /// In every third run, a combination of faults tests what a voter remembers; each alone would be harmless.
-/// Two servers cannot reach each other, so that one is behind and still wants to lead. The third server
-/// decides, and forgets what it can. Messages are slow, so that many are under way.
+/// Two servers cannot reach each other, so that one is behind and still wants to lead. The vote of the third
+/// server decides the election, and that server loses its disk or its power. Messages are slow, so that many
+/// are under way.
 pub fn forgetful_voter(seed: u64, from: Duration, to: Duration) -> Option<Disturbance> {
     let mut dice = StdRng::seed_from_u64(seed ^ TOGETHER_STREAM);
     let millis = Duration::from_millis;

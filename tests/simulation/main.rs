@@ -149,8 +149,8 @@ fn show_what_servers_say() {
 fn a_run() {
     let seed = number("POHMELFS_SEED").expect("POHMELFS_SEED=N");
     if std::env::var("RUST_LOG").is_ok() {
-        // In a thread of its own: hash maps take their keys from the thread, and those of this thread must
-        // come from the seed.
+        // Set up logging in another thread. A thread draws the random keys of its hashers once, at its first
+        // hash map, and this thread must draw them only after the run has seeded `getrandom`.
         std::thread::spawn(show_what_servers_say).join().unwrap();
     }
     let mut plan = run::Plan::of(seed);

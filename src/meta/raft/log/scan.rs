@@ -74,9 +74,9 @@ pub(super) struct Found {
     pub(super) slots: VecDeque<Slot>,
     /// Oldest first. New records go to the last one.
     pub(super) segments: VecDeque<Arc<Segment>>,
-    /// Length of the last segment.
+    /// The offset at which the records of the last segment end.
     pub(super) tail_len: u32,
-    /// What follows its records.
+    /// What follows the records of the last segment.
     pub(super) behind: Behind,
 }
 

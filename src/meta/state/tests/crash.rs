@@ -102,7 +102,7 @@ fn a_view_survives_a_killed_process_but_not_a_reboot() {
         let built = state.build_snapshot().unwrap().position;
         model.grow(&mut rng, 50, 300);
         model.replay(&state);
-        // By now, the writer would have written everything.
+        // The writer task never runs here, so this call writes everything that is queued.
         writer::wait_until_written(state.core()).unwrap_or_else(|_| panic!("it has not ended"));
         let calls = disk.calls();
         drop(state);
