@@ -16,7 +16,7 @@ const PRIME: u64 = (1 << 61) - 1;
 /// that printed hashes can be compared.
 const BASE: u64 = 0x0b5e_ed1e_55c0_ffee;
 
-/// Maximum number of bytes to print; the hash tells the rest.
+/// Maximum number of bytes to print; the printed hash stands for the rest.
 const SHOWN_LEN_MAX: usize = 24;
 
 /// Bytes in pieces that are shared with other contents.

@@ -101,7 +101,7 @@ impl Written {
         let now = || self.log.lock().moment(clock.now());
         let visible_from = match offset {
             // Only inline records are written under a claim. Longer ones need data servers, and a writer
-            // gives up its claim while those are away.
+            // gives up its claim while the data servers are unreachable.
             Some(offset) if may_claim && len <= INLINE_LEN_MAX => {
                 put_claimed(client, now, inode, offset, bytes).await
             }

@@ -6,10 +6,10 @@
 //! never.
 //! Not here: what the answers should have been.
 //!
-//! A call must also be atomic in the system. But a path of several names is first walked and then acted upon,
-//! so if a directory is renamed in between, no order of calls explains the result. Where directories move, or
-//! files are written by name, record the single steps: a `Lookup` that returns an identity, then a call
-//! `Path::within` it.
+//! Each recorded call must be atomic in the system under test. A call on a path of several names is not: the
+//! client first walks the path and then acts on it. If a directory is renamed in between, no order of calls
+//! explains the result. So where directories move, or files are written by name, record the single steps: a
+//! `Lookup` that returns an identity, then a call on a path that starts at this identity (`Path::within`).
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! An identity never names two nodes: inode numbers are not reused, and a node does not change its kind.
 //!
-//! A check beside `linearizability`, which knows an identity only while its node exists. Holds: it needs no
-//! search; each line names the two calls that contradict each other.
+//! This check complements `linearizability`, which knows an identity only while its node exists. Holds: the
+//! check needs no search; each line of its result names the two calls that contradict each other.
 //! Not here: whether a path should have led to that node.
 
 use std::collections::HashMap;

@@ -60,8 +60,9 @@ pub fn check_within(history: &History, start: &Model, work_max: u64) -> Verdict 
     Search::new(history.calls()).run(start, work_max)
 }
 
-/// The searches to make, one after the other: how many calls may be placed before the next one, whether the
-/// newest of them are tried first, and the divisor for the share of the work.
+/// The searches to make, one after the other. Each tuple says how many pending calls may be placed before the
+/// next call, whether the newest of them are tried first, and by what number `work_max` is divided to give
+/// the limit of this search.
 ///
 /// If many calls about few names were never answered, hundreds of sequences of them could come before each
 /// call. So orders that need only short sequences are tried first; and a search that took a wrong turn early
@@ -258,7 +259,7 @@ impl<'a> Search<'a> {
         more
     }
 
-    /// The calls under way that meet the next call, or that meet another one of them.
+    /// The calls under way that meet the next call, directly or through a chain of other calls under way.
     fn relatives(&self, frame: &mut Frame, step: &Step, next: usize) -> Vec<usize> {
         let print = |call: &Call| step.state.footprint(&call.op, call.outcome());
         let mut family = print(&self.calls[next]);

@@ -38,8 +38,8 @@ pub fn check_overwrites(log: &FileLog) -> Vec<String> {
             }
         }
     }
-    // For each read, the writes that it has shown. A read that begins after it has returned must take these
-    // writes as applied.
+    // For each read, the writes that it has shown. Once a read has returned, these writes count as applied
+    // for every read that begins later.
     let mut shown: Vec<BTreeSet<usize>> = Vec::new();
     for (at, got) in log.gots().iter().enumerate() {
         let mut there: BTreeSet<usize> =
@@ -293,7 +293,7 @@ mod tests {
         good(&none);
         read(&mut log, [&of(1)[..50], &of(2)[..50], &of(3)].concat());
         says(&log, "no order of the writes");
-        // Torn at another place than the border of a write.
+        // The read is torn at an offset that is not the border of a write.
         let mut torn = whole;
         read(&mut torn, [&of(1)[..50], &of(2)[..30], &of(1)[80..], &of(2)[50..], &of(3)[50..]].concat());
         says(&torn, "shows bytes in 50..100 that no single write put there");

@@ -43,7 +43,7 @@ pub struct Shared {
     pub sources: Arc<Mutex<BTreeMap<HostId, Arc<dyn StatusSource>>>>,
     /// Tells the server on a host to stop in order.
     stops: Arc<Mutex<BTreeMap<HostId, Arc<Notify>>>>,
-    /// Data servers are replaced after so short a silence that many of them return too late.
+    /// Silent data servers are replaced so soon that many of them come back only after their replacement.
     repairs_soon: bool,
     /// Files are rewritten while clients write to them.
     rewrites_soon: bool,
@@ -229,8 +229,8 @@ impl Cluster {
         }
     }
 
-    /// The next leader will be cut off in the moment in which it wins, and the power of the other metadata
-    /// servers will fail. Then only their votes keep them from electing a second leader in that term.
+    /// The next leader will be cut off the moment it wins, and the power of the other metadata servers will
+    /// fail. Then only their stored votes keep these servers from electing a second leader in that term.
     pub fn begin_ambush(&mut self) {
         self.ambush = Some(Ambush::After(self.leader().map_or(0, |look| look.meta.term)));
     }

@@ -10,7 +10,7 @@ use super::cluster::{Cluster, meta_addresses};
 use super::host::Program;
 use super::workload;
 
-/// An inode, and where its attributes go.
+/// An inode to ask for, and the channel that receives its attributes.
 type Question = (InodeId, oneshot::Sender<Option<Attr>>);
 
 /// Lets programs on other hosts use the reader. Questions and answers do not go through the network.

@@ -53,7 +53,7 @@ pub enum Fault {
     DiskRoom(HostId),
     /// The disk of a metadata server is replaced by an empty one.
     Wipe(HostId),
-    /// A bit flips in a stored block; which one is drawn.
+    /// A bit flips in a randomly drawn stored block.
     Rot(HostId, u64),
     /// A client dies during its calls, and never comes back.
     KillClient(u32),
@@ -324,7 +324,8 @@ pub fn strike(cluster: &mut Cluster, fault: &Fault) {
         Fault::DiskFull(host) => cluster.hosts[host].disk.set_total(0),
         Fault::DiskRoom(host) => cluster.hosts[host].disk.set_total(1 << 40),
         Fault::Wipe(host) => {
-            // A wiped server needs a server that its configuration names, to learn of the others.
+            // A wiped server learns of the others from a voter that its configuration names, so one must
+            // exist.
             let voters = cluster.roll.all(Standing::Voter);
             let named = (0..META).filter(|peer| *peer != host).map(node_of);
             if cluster.roll.may_wipe(host) && named.into_iter().any(|peer| voters.contains(&peer)) {

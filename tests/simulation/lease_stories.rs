@@ -90,7 +90,8 @@ pub async fn run(seed: u64, time: Duration, distant: DistantReader) -> Vec<Strin
 }
 
 /// In a cluster with an older server, that server and a new one lead in turns. Neither may give a lease: the
-/// older program could not recall it. Only its format levels are simulated, so the judge counts the leases.
+/// older program could not recall it. The simulated older server only reports older format levels and
+/// otherwise runs the new code, so the judge counts the leases.
 pub async fn beside_older_server() -> Vec<String> {
     let client = workload::connect("reader", &meta_addresses()).await;
     let mut had_lease = false;
@@ -220,7 +221,7 @@ impl Cast {
 
     /// A reader has a lease, and does not hear of its recall. The change must wait until the lease is over.
     async fn deaf_reader(&self, inode: InodeId) -> bool {
-        // Twice, because a client keeps nothing of the first answer of a leader.
+        // Ask twice, because a client caches nothing from the first answer of a leader.
         self.distant.getattr(inode).await;
         self.distant.getattr(inode).await;
         self.distant.set_deaf(true);

@@ -38,16 +38,16 @@ pub enum Event {
     Promote {
         node: NodeId,
     },
-    /// An operator removes a member that is not needed; which one is drawn.
+    /// An operator removes a randomly drawn member that is not needed.
     Remove {
         draw: u64,
     },
-    /// An operator replaces a voter by a new server; which voter is drawn.
+    /// An operator replaces a randomly drawn voter by a new server.
     Replace {
         draw: u64,
         new: NodeId,
     },
-    /// A voter is lost for good, with its disk; which one is drawn. The server `by` will take its place.
+    /// A randomly drawn voter is lost for good, with its disk. The server `by` will take its place.
     Lose {
         draw: u64,
         by: NodeId,
@@ -200,7 +200,7 @@ impl Drawing {
     }
 
     /// Half of the removed servers are switched off some time later. The others keep running, and have to
-    /// find out by themselves.
+    /// find out by themselves that they were removed.
     fn dismissal(&mut self, at: Duration, change: &mut Disturbance) {
         if self.dice.random() {
             change.push(timed(self.soon(at, 4_000), Event::Dismiss));

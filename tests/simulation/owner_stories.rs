@@ -186,7 +186,8 @@ impl Cast {
             let file = self.owner.open(format!("/{top}/{text}"), OpenOptions::writing()).await?;
             file.write_at(0, PACKED.into()).await?;
             file.truncate(size).await?;
-            // A truncate succeeds even if the data servers have no room for the bytes.
+            // If the data servers have no room, the truncate still succeeds and the bytes stay dirty. The
+            // flush stores them or fails.
             file.flush().await?;
         }
         Ok(self.plain.read(format!("/{top}/b")).await? == PACKED)

@@ -161,7 +161,8 @@ impl Owners {
         Some(files.len() - 1)
     }
 
-    /// A sync that reports no loss vouches for all files since the last report. False without an answer.
+    /// Syncs. If the sync reports no loss, all files made since the last answered sync count as synced.
+    /// Returns false if the sync gets no answer.
     async fn sync(&self, client: &Client, unsynced: &mut Vec<usize>) -> bool {
         match client.sync_changes(ROOT_INODE, &client.sync_mark()).await {
             Ok(()) => unsynced.drain(..).for_each(|index| self.0.lock().files[index].is_synced = true),

@@ -182,8 +182,8 @@ impl Roll {
         }
     }
 
-    /// Loses a voter for good, if that is allowed now; which one is drawn. The server `by` will take its
-    /// place. Returns the lost voter.
+    /// Loses a randomly drawn voter for good, if that is allowed now. The server `by` will take its place.
+    /// Returns the lost voter.
     pub fn lose(&self, draw: u64, by: NodeId) -> Option<NodeId> {
         let mut book = self.0.lock();
         let may = |node: &NodeId| book.may_go(*node) && book.may_lose(*node);
@@ -200,7 +200,7 @@ impl Roll {
         book.servers.iter().find(|(_, server)| lost(server)).map(|(node, _)| *node)
     }
 
-    /// A voter that may be replaced; which one is drawn.
+    /// A drawn voter among those that may be replaced.
     pub fn replaceable(&self, draw: u64) -> Option<NodeId> {
         let book = self.0.lock();
         let candidates: Vec<NodeId> =

@@ -217,8 +217,8 @@ fn client(number: u32, seed: u64, work: &Work, owners: &Owners) -> Program {
         let (work, owners) = shared.clone();
         Box::pin(async move {
             if has_owners(seed) {
-                // The history does not record the calls of owners, so it could not judge other calls next to
-                // them. Therefore the usual workload makes none.
+                // The history does not record the calls of owners, so the judges could not explain other
+                // calls that run beside them. Therefore the usual workload makes no calls.
                 work.stop();
                 Box::pin(owners.run(number, seed, FAULTS_UNTIL)).await;
             }
@@ -397,7 +397,7 @@ impl Running {
         }
     }
 
-    /// Asks removed servers that still run for what only a member may answer.
+    /// Sends requests that only a member may answer to the removed servers that still run.
     fn judge_removed(&mut self) {
         let removed = self.cluster.roll.all(Standing::Removed).into_iter();
         let up = removed.filter(|node| self.cluster.is_in_service(self.cluster.roll.host(*node)));
@@ -408,8 +408,8 @@ impl Running {
         });
     }
 
-    /// A client that knows only the founders must find the current voters, even if as many founders are down
-    /// as the voters can do without.
+    /// A client that knows only the founders must find the current voters, even if founders are down. The
+    /// judge kills as many founders as it can while a majority of the voters stays up.
     fn judge_clients(&mut self) {
         let voters = self.cluster.roll.all(Standing::Voter);
         let is_connected = Arc::new(AtomicBool::new(false));

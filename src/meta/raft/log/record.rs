@@ -82,7 +82,7 @@ pub(crate) enum Standing {
     Blank,
     /// The node joined an existing cluster with an empty disk: it stores entries, but does not vote.
     Joining,
-    /// The node takes part.
+    /// The node is a full member: it stores entries and may vote.
     Member,
 }
 

@@ -30,7 +30,7 @@ fn open(dir: &Path, options: LogOptions) -> Result<Log, StoreError> {
     open_in_boot(dir, options, boot_id())
 }
 
-/// Opens a log with room ahead, as a server has it at every start except the very first.
+/// Opens a log that preallocates its segments, as a server's log does at every start except the very first.
 fn open_in_boot(dir: &Path, options: LogOptions, boot: u128) -> Result<Log, StoreError> {
     let log = Log::open_in_boot(Arc::new(RealDisk), dir, options, boot)?;
     log.room_ahead().unwrap();
@@ -161,8 +161,8 @@ async fn purging_removes_files_and_survives_a_restart() {
     assert_eq!(log.hard().purged, Some(EntryId { term: 4, index: 1000 }));
 }
 
-/// A read of a purged entry fails: callers take the first entry that they get for the one that
-/// they asked for.
+/// A read of a purged entry fails, because callers assume that the first entry returned is the one that they
+/// asked for.
 #[tokio::test]
 async fn a_read_of_purged_entries_fails() {
     let dir = TempDir::new().unwrap();
@@ -305,7 +305,7 @@ async fn a_flip_of_any_byte_is_noticed() {
 
             let rebooted = Log::open_in_boot(disk, dir.path(), SMALL, boot_id() ^ 1);
             if *path == last && at >= before_last {
-                // After the last write there is only room, whose content does not count.
+                // Only preallocated space follows the last write, and damage there loses no entry.
                 let whole = if at < after_last { 20 } else { 21 };
                 assert_eq!(all(&rebooted.unwrap()).await, entries(0..whole));
             } else {
@@ -331,8 +331,8 @@ async fn a_flip_under_a_running_server_is_an_error_of_the_read() {
     assert_eq!(log.read(50, 60, usize::MAX).await.unwrap(), entries(50..60), "others are still there");
 }
 
-/// A write that a kill stopped is cut off. Some pages of its bytes are written, and the zeros from
-/// before follow.
+/// Opening the log cuts off a write that a kill interrupted. The first pages of such a write are in the file,
+/// and the preallocated zeros follow them.
 #[tokio::test]
 async fn a_write_that_stopped_at_a_page_is_cut_in_the_boot_that_wrote_it() {
     const PAGE: usize = 4096;
@@ -385,8 +385,8 @@ async fn a_write_that_stopped_at_a_page_is_cut_in_the_boot_that_wrote_it() {
     }
 }
 
-/// Zeros at the end of a log are damage if no stopped write explains them: they do not begin
-/// where a page does.
+/// Zeros over the end of the last record are damage if they do not begin at a page boundary: an interrupted
+/// write cannot explain them.
 #[tokio::test]
 async fn zeros_that_begin_within_a_page_are_damage() {
     let dir = TempDir::new().unwrap();
@@ -431,8 +431,8 @@ async fn a_file_grows_by_many_entries_at_a_time() {
     }
 }
 
-/// Segments end with their records until the cluster allows room ahead. Then the older ones are
-/// read as they are.
+/// Segments end with their last record until the cluster allows preallocation. After that, the log still
+/// reads the older segments as they are.
 #[tokio::test]
 async fn segments_have_no_room_ahead_until_that_is_allowed() {
     let dir = TempDir::new().unwrap();
@@ -453,7 +453,7 @@ async fn segments_have_no_room_ahead_until_that_is_allowed() {
     assert!(versions.into_iter().all(|version| version == 1));
     assert_eq!(fs::read(&last).unwrap()[8], 2);
     assert_eq!(fs::metadata(&last).unwrap().len(), u64::from(SMALL.segment_len).next_multiple_of(4096));
-    // New segments have room ahead after a restart too.
+    // New segments are preallocated after a restart too.
     let log = plain();
     append(&log, entries(32..60)).await;
     log.close();

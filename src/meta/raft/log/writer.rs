@@ -63,7 +63,7 @@ pub(super) fn run(shared: &Arc<Shared>) {
                 break;
             }
         }
-        // If that thread did not start, the files stay until the log is opened again.
+        // If the unlinking thread did not start, purged files stay until the log is opened again.
         if !write_gathered(shared, |segment| drop(unlink.send(segment))) {
             std::thread::sleep(FULL_PAUSE);
         }

@@ -57,8 +57,8 @@ pub(super) fn on_both(test: impl Fn(&dyn Fn() -> Place)) {
     without_threads(|| test(&|| Place::on(Arc::new(MemoryDisk::new()))));
 }
 
-/// A copy that does not fit on the disk is refused, and the error has the numbers. A dump that filled the
-/// disk would take the room that the log needs.
+/// A frozen copy that does not fit on the disk is refused, and the error says how much space is needed and
+/// how much is free. A dump that filled the disk would take the room that the log needs.
 #[test]
 fn a_copy_that_has_no_room_is_refused_with_the_numbers() {
     without_threads(|| {
