@@ -169,7 +169,7 @@ fn times(a: u64, b: u64) -> u64 {
     u64::try_from(folded % u128::from(PRIME)).unwrap_or_default()
 }
 
-/// The hash with one more byte. Adding one to the byte makes zeros count.
+/// Extends the hash by one byte. One is added to the byte so that zero bytes change the hash too.
 fn step(hash: u64, byte: u8) -> u64 {
     (times(hash, BASE) + u64::from(byte) + 1) % PRIME
 }

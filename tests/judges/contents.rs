@@ -42,7 +42,7 @@ pub struct Got {
 }
 
 impl Got {
-    /// The offset after the last byte of the read.
+    /// The offset after the last byte of the read; 0 if the read returned no bytes.
     pub fn end(&self) -> u64 {
         if self.bytes.is_empty() { 0 } else { self.offset + self.bytes.len() as u64 }
     }

@@ -1,9 +1,9 @@
 //! Says why a history cannot be explained, so that a reader understands it within a minute.
 //!
-//! `linearizability` makes an explanation from the order that came furthest: the call that cannot be next,
-//! the other calls under way, and the state at that point. Holds: the explanation does not refer to the
-//! search, so it can be kept and printed later.
-//! Not here: a proof that no other order comes further. The search found that out by trying the orders.
+//! `linearizability` makes an explanation from the longest valid partial order that it found: the call that
+//! cannot be next, the other calls under way, and the state at that point. Holds: the explanation does not
+//! refer to the search, so it can be kept and printed later.
+//! Not here: a proof that no other order gets further. The search found that out by trying the orders.
 
 use std::fmt;
 

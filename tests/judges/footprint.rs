@@ -1,8 +1,9 @@
 //! What a call touches: if two calls touch nothing in common, a search need not try both orders of them.
 //!
-//! `model` computes what a call touches in a state; `linearizability` asks which calls meet. Holds: two calls
-//! whose footprints in a state do not meet give the same answers and the same state in either order. A
-//! footprint that is too large costs time; one that is too small would reject good histories.
+//! `model` computes the footprint of a call: the keys that it touches in a state. `linearizability` asks
+//! which footprints meet, that is, conflict on a key. Holds: two calls whose footprints in a state do not
+//! meet give the same answers and the same state in either order. A footprint that is too large costs time;
+//! one that is too small would reject good histories.
 
 /// How a call touches a key. Calls that add to the same key do not affect each other; a call that reads
 /// the key is affected by adds and by writes.
@@ -50,8 +51,8 @@ impl Footprint {
     }
 }
 
-/// What a failure depended on: very many footprints in little memory. It may wrongly report a key as seen,
-/// but never misses one.
+/// The keys that a failure depended on: the union of many footprints, as a Bloom filter. It may wrongly
+/// report a key as present, but never misses one.
 #[derive(Clone, Debug, Default)]
 pub struct Reason {
     /// One bit for each key, by its hash: for keys that were read, added to and written.

@@ -118,7 +118,7 @@ pub enum Op {
     Lookup {
         path: Path,
     },
-    /// The attributes; those of a symlink itself.
+    /// Reads the attributes, without following a symlink.
     Stat {
         path: Path,
     },
@@ -242,7 +242,7 @@ pub enum Errno {
 }
 
 /// A moment. Its number among all recorded moments decides what came first; the virtual time is only for
-/// readers.
+/// people who read a history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Moment {
     pub order: u64,

@@ -1,11 +1,12 @@
 //! Decides whether a history can be explained by one order of its calls, in which each call takes effect
 //! between its invocation and its return, and gets the answer of the model.
 //!
-//! This is Wing and Gong's search with Lowe's memory of failures (Lowe, "Testing for linearizability", 2017).
-//! Calls are placed in the order of their returns. Calls that are under way, or were never answered, are
-//! placed before the next one only if they meet it (`footprint`): any valid order can be brought into this
-//! form, because calls that do not meet can be swapped. The search notes what each failure depended on. When
-//! it backtracks, it tries no alternatives to a step that touched none of that.
+//! This is Wing and Gong's search with Lowe's cache of failures (Lowe, "Testing for linearizability", 2017).
+//! The search places calls, that is, appends them to the order, in the order of their returns. It places a
+//! pending call (under way, or never answered) before the next call only if the two meet, which means that
+//! their footprints conflict (`footprint`). Any valid order can be brought into this form, because calls that
+//! do not meet can be swapped. The search notes the keys that each failure depended on. When it backtracks
+//! over a step that touched none of these keys, it tries no alternatives to that step.
 //!
 //! ```text
 //!  placed ......|  next: the call that returned first     pending: |-- invoked before next returned
@@ -23,9 +24,9 @@ use super::footprint::{Footprint, Reason};
 use super::history::{Call, History};
 use super::model::Model;
 
-/// How often a search asks the model before it gives up, unless told otherwise. This takes some ten seconds
-/// in an optimised build, a hundred times as long as 2,000 calls of 8 clients need. The remembered failures
-/// stay below half a GB.
+/// The default for how often a search asks the model before it gives up. This takes about ten seconds in an
+/// optimised build, a hundred times as long as 2,000 calls of 8 clients need. The remembered failures take
+/// less than half a GB.
 pub const WORK_MAX: u64 = 2_000_000;
 
 /// The result of a search.
@@ -64,10 +65,10 @@ pub fn check_within(history: &History, start: &Model, work_max: u64) -> Verdict 
 /// next call, whether the newest of them are tried first, and by what number `work_max` is divided to give
 /// the limit of this search.
 ///
-/// If many calls about few names were never answered, hundreds of sequences of them could come before each
-/// call. So orders that need only short sequences are tried first; and a search that took a wrong turn early
-/// is better restarted in another way. Only the last search, which tries all sequences, can show that there
-/// is no valid order.
+/// If many unanswered calls concern the same few names, hundreds of sequences of them could come before each
+/// call. So orders that need only short sequences are tried first. A search that made a bad choice early is
+/// slow to recover, so it is restarted with other settings. Only the last search, which tries all sequences,
+/// can show that there is no valid order.
 const PASSES: [(usize, bool, u64); 6] =
     [(1, false, 64), (1, true, 32), (2, false, 16), (2, true, 8), (4, false, 4), (usize::MAX, false, 1)];
 
@@ -84,8 +85,8 @@ struct Search<'a> {
     calls: &'a [Call],
     /// The calls that returned, in the order of their returns.
     order: Vec<usize>,
-    /// For each of them, the calls that may come before it although they return later or never. Answered
-    /// calls come first.
+    /// For each call in `order`, the calls that may come before it although they return later or never.
+    /// Answered calls come first.
     pending: Vec<Vec<usize>>,
     /// A random number for each call; a set of calls is represented by the sum of its numbers.
     marks: Vec<u64>,
@@ -315,7 +316,7 @@ impl<'a> Search<'a> {
         Some(longer)
     }
 
-    /// Adds a step if the next call can follow here.
+    /// If the call `next` can follow `step`, adds `step` followed by `next` to the options of `frame`.
     fn close(&mut self, frame: &mut Frame, step: &Step, next: usize) {
         let call = &self.calls[next];
         let print = step.state.footprint(&call.op, call.outcome());

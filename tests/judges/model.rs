@@ -136,8 +136,8 @@ impl Model {
     pub fn accept(&mut self, op: &Op, told: &Outcome) -> Result<(), Outcome> {
         let says = self.apply(op);
         if !agree(op, &says, told) {
-            // The cluster keeps a file without a name until it has asked the sessions about it. Until then, a
-            // link of this file to a name in use fails with `Exists`.
+            // The cluster keeps an orphan until it has asked the sessions whether they have it open. Until
+            // then, linking the orphan to a name in use fails with `Exists`.
             if let (Op::Link { from, to }, Err(Errno::Stale), Err(Errno::Exists)) = (op, &says, told)
                 && from.names.is_empty()
                 && self.walk(to, None).is_ok_and(|spot| spot.node.is_some())

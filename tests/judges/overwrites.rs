@@ -1,9 +1,9 @@
 //! Whether reads of a file show what its writers wrote, for records that were written over each other at
 //! offsets.
 //!
-//! Uses the `FileLog` of `contents`. Each read tells something about the order of the writes: a visible write
-//! is later than any write that is known to be there and is not visible. If a write would have to come before
-//! itself, no order of the writes explains the reads.
+//! Uses the `FileLog` of `contents`. Each read tells something about the order of the writes: if a read shows
+//! write A in a range that write B also covers, and B is known to be applied, then B came before A. If these
+//! constraints form a cycle, no order of the writes explains the reads.
 //! Holds: each line of a verdict is a broken promise, whatever the order of concurrent calls. A write is one
 //! publish: all of it becomes visible at the same moment.
 //! Not here: a proof that an order exists if nothing is found. Between reads that overlap each other, some
@@ -98,7 +98,8 @@ fn covers(put: &Put, start: u64, end: u64) -> bool {
     from <= start && end <= to
 }
 
-/// The file must be at least as long as the known writes, and no longer than all writes that may be there.
+/// The file must reach the end of every write that is known to be applied (`there`), and must not reach
+/// beyond all writes that began before the read returned.
 fn check_end(got: &Got, puts: &[Put], there: &BTreeSet<usize>, lines: &mut Vec<String>) {
     if let Some(last) = there.iter().map(|p| &puts[*p]).find(|put| place(put).1 > got.size_max()) {
         lines.push(format!("{got} ends at {}, although {last} was there", got.size_max()));
@@ -146,7 +147,7 @@ fn seen(got: &Got, puts: &[Put], records: &[Vec<u8>], lines: &mut Vec<String>) -
     seen
 }
 
-/// A ring of writes, each of which must come before the next one.
+/// Finds a ring (a cycle) of writes, each of which must come before the next one.
 fn ring(count: usize, befores: &Befores) -> Option<Vec<usize>> {
     let mut after: Vec<Vec<usize>> = vec![Vec::new(); count];
     befores.keys().for_each(|(a, b)| after[*a].push(*b));
@@ -174,8 +175,8 @@ fn ring(count: usize, befores: &Befores) -> Option<Vec<usize>> {
         }
         None
     };
-    // A write that no other must precede is in no ring. Such writes are removed one by one; for most files,
-    // none is left.
+    // A write without a predecessor cannot be in a ring. Such writes are removed one by one; for most files,
+    // that removes all writes.
     let mut waits: Vec<usize> = vec![0; count];
     befores.keys().for_each(|(_, b)| waits[*b] += 1);
     let mut free: Vec<usize> = (0..count).filter(|put| waits[*put] == 0).collect();

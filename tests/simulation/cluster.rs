@@ -25,7 +25,7 @@ use super::host::{Host, Program, TICK};
 use super::judges::keys;
 use super::roll::Roll;
 
-/// Metadata servers that found the cluster.
+/// Number of founders: the metadata servers that form the cluster at the start.
 pub const META: usize = 3;
 pub const DATA: usize = 3;
 /// In some runs, this founder says that it knows only the format levels before leases.
@@ -41,7 +41,7 @@ pub struct Shared {
     pub gave_up: Arc<Mutex<Vec<(String, String)>>>,
     /// Status of each metadata server, by host.
     pub sources: Arc<Mutex<BTreeMap<HostId, Arc<dyn StatusSource>>>>,
-    /// Tells the server on a host to stop in order.
+    /// Tells the server on a host to shut down cleanly.
     stops: Arc<Mutex<BTreeMap<HostId, Arc<Notify>>>>,
     /// Silent data servers are replaced so soon that many of them come back only after their replacement.
     repairs_soon: bool,
@@ -156,7 +156,7 @@ impl Cluster {
         self.start(host);
     }
 
-    /// Ends a host for good, unless it is enlisted again.
+    /// Kills a host and takes it out of service until it is enlisted again.
     pub fn dismiss(&mut self, host: HostId) {
         self.kill(host);
         self.idle.insert(host);
@@ -196,7 +196,7 @@ impl Cluster {
         self.hosts[host].kill();
     }
 
-    /// Sends SIGTERM: the server stops in order, and is started again after a moment.
+    /// Sends SIGTERM: the server shuts down cleanly, and is started again after a moment.
     pub fn stop(&mut self, host: HostId) {
         if let Some(stop) = self.shared.stops.lock().get(&host) {
             stop.notify_one();
@@ -217,7 +217,8 @@ impl Cluster {
         self.hosts[host].new_disk();
     }
 
-    /// Cuts a host off from all other servers, in one direction or both; or ends that.
+    /// Cuts a host off from all other servers, in one direction or both. If `is_cut` is false, restores these
+    /// links instead.
     pub fn cut_off(&mut self, host: HostId, out: bool, back: bool, is_cut: bool) {
         for other in self.servers().into_iter().filter(|other| *other != host) {
             if out {
@@ -290,7 +291,7 @@ impl Cluster {
         leading.max_by_key(|look| look.meta.term)
     }
 
-    /// Starts servers again that gave up.
+    /// Restarts the servers that gave up.
     fn supervise(&mut self) {
         for id in self.servers() {
             if self.hosts[id].is_running() && self.hosts[id].has_ended() && !self.restarts.contains_key(&id) {

@@ -1,8 +1,8 @@
 //! The faults of a run. They are drawn from its seed beforehand, so that a failing run can be repeated with
 //! fewer of them.
 //!
-//! Holds: every fault ends before the run does; raft can do without the disks that metadata servers lose at
-//! the same time (`roll`); and bits flip on at most one data server.
+//! Holds: every fault ends before the run does; metadata servers never lose more disks at the same time than
+//! raft tolerates (`roll`); and bits flip on at most one data server.
 //! Not here: which members come and go (`members`).
 
 use std::fmt;
@@ -28,7 +28,7 @@ pub enum Fault {
     Kill(HostId),
     PowerOff(HostId, u64),
     Start(HostId),
-    /// The server is stopped in order.
+    /// The server shuts down cleanly, as on SIGTERM.
     Stop(HostId),
     /// The leader is asked to let another server lead.
     Transfer,
@@ -83,7 +83,7 @@ pub type Disturbance = Vec<Timed>;
 pub fn plan(dice: &mut StdRng, clients: u32, from: Duration, to: Duration) -> Vec<Disturbance> {
     let count = dice.random_range(0..=6);
     let mut wiped = false;
-    // The only data server on which bits may flip: the others have what it loses.
+    // The only data server on which bits may flip: the other servers keep good replicas of its blocks.
     let rotten = dice.random_range(META..META + DATA);
     let mut plan: Vec<Disturbance> =
         (0..count).map(|_| disturbance(dice, from, to, &mut wiped, rotten)).collect();
@@ -196,8 +196,8 @@ pub fn cut_clients(seed: u64, clients: u32, from: Duration, to: Duration) -> Vec
 /// Separates the draws for stopped clients and for clocks from the others.
 const TIME_STREAM: u64 = 0x7469_6d65_0000_0000;
 
-/// In every other run, one or two clients are stopped: for longer than their leases last, and some for longer
-/// than their sessions live.
+/// In every other run, one or two clients are paused: mostly for longer than their leases last, and sometimes
+/// for longer than their sessions live.
 pub fn stop_clients(seed: u64, clients: u32, from: Duration, to: Duration) -> Vec<Disturbance> {
     let mut dice = StdRng::seed_from_u64(seed ^ TIME_STREAM);
     let count = if dice.random() { dice.random_range(1..=2) } else { 0 };
@@ -245,7 +245,7 @@ pub fn forgetful_voter(seed: u64, from: Duration, to: Duration) -> Option<Distur
     at += millis(dice.random_range(300..2_000));
     if is_wiped {
         // The voter comes back with an empty disk. Soon after it has found the others, one of them goes down:
-        // often the one that knows more.
+        // often the one with the longer log.
         let gone = if dice.random() { one } else { other };
         faults.push(Timed { at, fault: Fault::Wipe(voter) });
         at += millis(20);

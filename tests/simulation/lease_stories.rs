@@ -1,5 +1,5 @@
-//! Orders of events that random calls seldom produce, each against one rule of decision 0026 or 0028. They
-//! run among the faults of their seed.
+//! Stories: sequences of events that random calls seldom produce. Each tests one rule of decision 0026 or
+//! 0028. The stories run while the faults of their seed strike.
 //!
 //! A story holds if its last call sees the right thing. It proves nothing if a call gets no answer.
 
@@ -124,7 +124,7 @@ async fn finds(client: &Client, dir: InodeId, text: &str) -> Held {
     succeeds(client.lookup(dir, &name(text)).await, FsError::NotFound)
 }
 
-/// Begins `call`, and lets it go on only after `meanwhile`, like a thread that gets no processor.
+/// Begins `call`, and resumes it only after `meanwhile` has finished, like a thread that is not scheduled.
 async fn held_up(call: impl Future, meanwhile: impl Future<Output = Held>) -> Held {
     let mut call = Box::pin(maybe_done(call));
     call.as_mut().now_or_never();

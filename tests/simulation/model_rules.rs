@@ -178,7 +178,8 @@ fn a_node_is_known_by_its_identity_until_it_is_gone() {
     let link = Op::Link { from: Path::of(Identity(7)), to: "/x".into() };
     assert!(model.clone().accept(&link, &ok()).is_err());
     assert_eq!(model.accept(&link, &no(Errno::NotFound)), Ok(()));
-    // The error for a name in use depends on whether the file is still held: both are right.
+    // `Exists` is right only for a name in use. For such a name `Stale` is right too: the error depends on
+    // whether the file is still held.
     assert!(model.clone().accept(&link, &no(Errno::Exists)).is_err());
     let onto = Op::Link { from: Path::of(Identity(7)), to: "/e".into() };
     assert_eq!(model.accept(&onto, &no(Errno::Exists)), Ok(()));

@@ -1,8 +1,8 @@
 //! Blocks move while the other faults strike: data servers join, are drained and are lost for good, and the
 //! number of replicas changes.
 //!
-//! Holds: at most one data server loses replicas, so two durable ones are enough. When all faults have ended,
-//! all moves must end, and the files are judged without the servers that were removed.
+//! Holds: at most one data server loses replicas, so two durable replicas of a block are enough. When all
+//! faults have ended, all moves must end, and the files are judged without the servers that were removed.
 
 use std::time::Duration;
 

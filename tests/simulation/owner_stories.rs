@@ -1,5 +1,5 @@
-//! Orders of events that random calls seldom produce, each against one rule of decision 0031. They run among
-//! the faults of their seed.
+//! Stories: sequences of events that random calls seldom produce. Each tests one rule of decision 0031. The
+//! stories run while the faults of their seed strike.
 //!
 //! A story holds if its last call sees the right thing. It proves nothing if a call gets no answer, or if an
 //! owner loses changes with its session. An owner whose session lives must lose nothing.
@@ -98,7 +98,7 @@ async fn create(client: &Client, parent: InodeId, text: &str) -> Result<InodeId,
     Ok(client.create_at(parent, name(text), 0o644, true).await?.0.inode)
 }
 
-/// Changes `dir` so often that the client's next change takes it.
+/// Changes `dir` often enough that the client takes a grant on `dir` with its next change.
 async fn get_busy(client: &Client, dir: InodeId) -> Result<(), ClientError> {
     for text in ["1", "2", "3"] {
         create(client, dir, text).await?;

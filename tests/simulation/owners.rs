@@ -69,7 +69,7 @@ fn contents(inode: InodeId) -> Bytes {
 }
 
 impl Owners {
-    /// Makes the calls of client `number`, within about `time`. The first two also go through the stories.
+    /// Makes the calls of client `number`, within about `time`. The first two clients also run the stories.
     pub async fn run(&self, number: u32, seed: u64, time: Duration) {
         let stories = async {
             if number < 2 {

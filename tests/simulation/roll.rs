@@ -1,10 +1,10 @@
 //! The role of each metadata server, as an operator with a good memory would know it, and the orders that
 //! operators have given.
 //!
-//! The faults ask here before they take away a disk or a member. Some orders have an unknown outcome;
-//! whatever it is, three rules hold. Fewer than half of the voters lose their disks at the same time; there
-//! are at least three voters; and one founder, which all other servers and clients know, stays. So raft is
-//! never asked for more than it can do, and every order can be carried out in the end.
+//! The faults consult this module before they take away a disk or a member. Some orders have an unknown
+//! outcome; three rules hold for every possible outcome. Fewer than half of the voters lose their disks at
+//! the same time; there are at least three voters; and one founder, which all other servers and clients know,
+//! stays. So the faults never exceed what raft tolerates, and every order can be carried out in the end.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -243,7 +243,8 @@ struct Running {
 }
 
 impl Running {
-    /// Goes on until `is_done`, or for `limit`, and looks at the servers meanwhile. Returns `is_done`.
+    /// Runs the cluster until `is_done`, at most for `limit`, and checks the status of the servers meanwhile.
+    /// Returns the last result of `is_done`.
     fn go_on(&mut self, limit: Duration, is_done: impl Fn() -> bool) -> bool {
         let until = self.cluster.at + limit;
         while self.cluster.at < until && !is_done() {
@@ -376,7 +377,7 @@ impl Running {
                 broken
             }
         });
-        // Without calls, all servers reach the same index, and know their roles.
+        // Now that no client makes calls, all servers must reach the same index and know their roles.
         let mut broken = Vec::new();
         for _ in 0..200 {
             self.go_on(Duration::from_millis(100), || false);

@@ -26,7 +26,8 @@ pub fn shrink<T: Clone>(list: &[T], runs_max: usize, mut fails: impl FnMut(&[T])
     while !list.is_empty() {
         let len = list.len().div_ceil(parts);
         let mut shorter = None;
-        // From the end: the last items are needed least often, and do not change what happened before them.
+        // Start at the end: the last items are needed least often, and leaving them out does not change what
+        // happened before them.
         for start in (0..list.len()).step_by(len).rev() {
             if runs == runs_max {
                 return Shrunk { list, runs, minimal: false };

@@ -109,7 +109,7 @@ struct State {
     behind: Behind,
     queue: Vec<Chunk>,
     queued_len: usize,
-    /// How far the records are in the file (`written`) and on disk (`synced`): segment and length.
+    /// How far the records have reached the file (`written`) and the disk (`synced`): segment and length.
     written: (u64, u32),
     synced: (u64, u32),
     failure: Option<String>,
@@ -256,7 +256,7 @@ impl Log {
         &self.handle.shared
     }
 
-    /// Vote, marks and standing, as of the newest queued record.
+    /// The marks (vote, standing and so on), as of the newest queued record.
     pub(super) fn hard(&self) -> HardState {
         self.shared().state.lock().hard.clone()
     }

@@ -5,8 +5,8 @@ use super::places::without_threads;
 use super::*;
 use crate::runtime::disk::{CrashKeeps, Disk, MemoryDisk};
 
-/// Opens, applies, builds snapshots, closes, opens again and installs, until something fails. `kept`: the
-/// last index that the log may have purged.
+/// Opens a state, applies changes, builds snapshots, reopens the state and installs the snapshot `received`,
+/// until a step fails. Sets `kept` to the last index that the log may have purged.
 fn story(place: &Place, model: &mut Model, received: &[u8], kept: &mut u64) -> Result<(), StoreError> {
     let mut rng = Rng(77);
     let run = |state: &State, model: &mut Model, rng: &mut Rng, sets: usize| {
@@ -30,7 +30,7 @@ fn story(place: &Place, model: &mut Model, received: &[u8], kept: &mut u64) -> R
         .frozen(|_, view| collect(view, b"", b"\xff").map(drop))?
         .map_err(|e| StoreError::new("frozen", e))?;
     run(&state, model, &mut rng, 2)?;
-    // The leader's snapshot belongs to the same log.
+    // The leader's snapshot was built from the same entries as `model`, and five more.
     let incoming = state.incoming_path("other")?;
     let write = || place.disk.create(&incoming)?.write_at(received, 0);
     write().map_err(|e| StoreError::new("receiving", e))?;

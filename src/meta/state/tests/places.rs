@@ -1,4 +1,4 @@
-//! Where a test keeps its states: in a directory of the system, or on a disk in memory without threads.
+//! Where a test keeps its states: in a real directory, or on an in-memory disk that uses no threads.
 
 use super::*;
 use crate::runtime::disk::{Disk, MemoryDisk, RealDisk};
