@@ -113,8 +113,8 @@ fn disturbance(
         18..34 => vec![timed(at, Fault::PowerOff(host, dice.random())), timed(end, Fault::Start(host))],
         34..46 => vec![timed(at, Fault::Pause(host)), timed(end, Fault::Resume(host))],
         46..58 => {
-            // In one direction or both, between two metadata servers, or between one of them and all other
-            // servers.
+            // Cut the link between two metadata servers, or the links between one metadata server and all
+            // other servers. The cut goes in one direction or in both.
             let others = (0..META + DATA).filter(|h| *h != meta);
             let others: Vec<HostId> = if dice.random() { others.collect() } else { vec![(meta + 1) % META] };
             let (out, back) = (dice.random::<bool>(), dice.random::<bool>());
@@ -147,7 +147,7 @@ fn disturbance(
         100..106 => vec![timed(at, Fault::Stop(host))],
         106..112 => vec![timed(at, Fault::Transfer)],
         112..116 => vec![timed(at, Fault::Rot(rotten, dice.random()))],
-        // All servers at once.
+        // All servers lose power at once.
         _ => {
             let mut faults = Vec::new();
             for host in 0..META + DATA {
@@ -172,7 +172,7 @@ pub fn cut_clients(seed: u64, clients: u32, from: Duration, to: Duration) -> Vec
         let client = META + DATA + dice.random_range(0..clients) as usize;
         let at = dice.random_range(from..to);
         let end = at + Duration::from_millis(dice.random_range(50..15_000));
-        // Cut off from one server, from all but one, or from all.
+        // The client is cut off from one server, from all but one, or from all.
         let one = dice.random_range(0..META + DATA);
         let which = dice.random_range(0..3);
         let servers = (0..META + DATA).filter(|server| which == 2 || (*server == one) == (which == 0));
@@ -221,10 +221,10 @@ pub fn fast_clocks(seed: u64, hosts: usize) -> Disturbance {
 /// Separates the draws for combined faults from the others.
 const TOGETHER_STREAM: u64 = 0x746f_6765_7468_6572;
 
-/// In every third run, a combination of faults tests what a voter remembers; each alone would be harmless.
-/// Two servers cannot reach each other, so that one is behind and still wants to lead. The vote of the third
-/// server decides the election, and that server loses its disk or its power. Messages are slow, so that many
-/// are under way.
+/// In every third run, a combination of faults tests what a voter remembers; each fault alone would be
+/// harmless. Two servers cannot reach each other, so that one is behind and still wants to lead. The vote of
+/// the third server decides the election, and that server loses its disk or its power. Messages are slow, so
+/// that many are under way.
 pub fn forgetful_voter(seed: u64, from: Duration, to: Duration) -> Option<Disturbance> {
     let mut dice = StdRng::seed_from_u64(seed ^ TOGETHER_STREAM);
     let millis = Duration::from_millis;
@@ -268,8 +268,9 @@ pub fn forgetful_voter(seed: u64, from: Duration, to: Duration) -> Option<Distur
 /// Separates the draws for ambushes and for rot from the others.
 const AIMED_STREAM: u64 = 0x6169_6d65_6400_0000;
 
-/// In every eighth run, three elections are ambushed. Faults at random times hardly ever strike between a
-/// vote and the first entry of its term.
+/// In every eighth run, faults strike three times just as a server wins an election (see
+/// [`Cluster::begin_ambush`]). Faults at random times hardly ever strike between a vote and the first entry
+/// of its term.
 pub fn ambushes(seed: u64, from: Duration, to: Duration) -> Vec<Disturbance> {
     let mut dice = StdRng::seed_from_u64(seed ^ AIMED_STREAM);
     let third = (to - from) / 3;

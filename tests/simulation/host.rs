@@ -112,7 +112,8 @@ impl Host {
         });
     }
 
-    /// Asks its program something that needs no time; none while the host is stopped or down.
+    /// Runs `question`, which must take no simulated time, on this host. Returns `None` while the host is
+    /// stopped or down.
     pub fn ask<T>(&self, question: impl Future<Output = T>) -> Option<T> {
         let (runtime, _) = self.running.as_ref().filter(|_| !self.is_paused)?;
         self.network.run_as(self.id);

@@ -97,7 +97,7 @@ pub async fn beside_older_server() -> Vec<String> {
     let mut had_lease = false;
     for leader in [node_of(0), OLDER] {
         drop(hand_over(&client, Some(leader)).await);
-        // More than once, because nobody gets a lease on the root while other clients change it.
+        // Ask more than once, because nobody gets a lease on the root while other clients change it.
         for _ in 0..10 {
             had_lease |= client.getattr(ROOT_INODE).await.is_ok() && client.lease_count() > 0;
             runtime::sleep(MOMENT * 10).await;
@@ -157,7 +157,8 @@ async fn lives(client: &Client, session: SessionId) -> Held {
 }
 
 /// Keep-alives arrive one after the other just after the ttl, so that some come while the leader commits the
-/// end of their session. A session that is told that it lives must not be gone a moment later.
+/// end of their session. If the cluster answers that a session is alive, that session must not be gone a
+/// moment later.
 async fn late_keep_alive(client: &Client) -> Held {
     let mut sessions = try_join_all((0..LATE_COUNT).map(|_| open_session(client))).await?;
     sessions.sort_unstable();

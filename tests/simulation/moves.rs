@@ -17,7 +17,7 @@ use super::workload;
 
 /// Separates the draws for moves from the others.
 const STREAM: u64 = 0x6d6f_7665_7300_0000;
-/// Maximum number of looks at the map, one a second; by the last one, the moves must have ended.
+/// How many times the judge reads the cluster map, once a second, before the moves must have ended.
 const LOOKS_MAX: usize = 100;
 
 #[derive(Clone, Copy, Debug)]

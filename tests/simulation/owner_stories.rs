@@ -2,7 +2,7 @@
 //! stories run while the faults of their seed strike.
 //!
 //! A story holds if its last call sees the right thing. It proves nothing if a call gets no answer, or if an
-//! owner loses changes with its session. An owner whose session lives must lose nothing.
+//! owner loses changes with its session. An owner must lose nothing as long as its session stays alive.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use rand::{RngExt, SeedableRng};
 use super::cluster::meta_addresses;
 use super::workload;
 
-/// Too long for the metadata, so these bytes go into the block of a batch.
+/// Too long to be stored inline, so these bytes go into the block of a batch.
 const PACKED: &[u8] = &[7; 5000];
 
 #[derive(Clone, Copy, Debug)]

@@ -2,7 +2,7 @@
 //!
 //! The rules: a file whose close has returned is seen whole by every client, and no name is made twice. The
 //! exception is a file that no sync has covered, if its client died or its session expired; then all later
-//! files of that session are missing too. A client whose sessions live loses nothing.
+//! files of that session are missing too. A client loses nothing as long as its session stays alive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -112,7 +112,7 @@ impl Owners {
                         drop(workload::report_read(&client, made.dir, &name_of(made.name)).await);
                     }
                 }
-                // The name that another client has just made, or the one that it makes next.
+                // Try to create the name that another client has just made, or the one that it makes next.
                 5 => {
                     let (dir, next) = *places.values().nth(dice.random_range(0..places.len())).unwrap();
                     unsynced

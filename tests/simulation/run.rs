@@ -40,8 +40,8 @@ const JUDGE: u32 = 1_000;
 const FAULTS_FROM: Duration = Duration::from_millis(300);
 const FAULTS_UNTIL: Duration = Duration::from_secs(12);
 
-/// Runs with this seed or a higher one have more in them: clients that are cut off or stopped, fast clocks,
-/// faults that belong together, and all kinds of calls. Runs with lower seeds keep their plans, so that seeds
+/// Runs with this seed or a higher one also include clients that are cut off or stopped, fast clocks,
+/// combinations of faults, and all kinds of calls. Runs with lower seeds keep their plans, so that seeds
 /// which once broke a rule still meet the same faults.
 pub const FULL_FROM: u64 = 1 << 32;
 

@@ -245,7 +245,8 @@ async fn two_processes_cannot_share_a_log() {
     assert!(error.contains("another process"), "{error}");
 }
 
-/// Everything reported before a kill is there. A kill in the middle of a write leaves a prefix of that write.
+/// The log keeps every record that it reported as written before a kill. A kill in the middle of a write
+/// leaves a prefix of that write.
 #[tokio::test]
 async fn a_log_cut_at_any_byte_opens_with_the_records_before_the_cut() {
     let dir = TempDir::new().unwrap();
@@ -340,7 +341,7 @@ async fn a_write_that_stopped_at_a_page_is_cut_in_the_boot_that_wrote_it() {
     let log = open(dir.path(), OPTIONS).unwrap();
     append(&log, entries(0..5)).await;
     let start = usize::try_from(last_len(&log)).unwrap();
-    // Bodies that end in zeros, and a header that lies across the end of a page.
+    // The write contains bodies that end in zeros, and a header that crosses a page boundary.
     let zeros = "\0".repeat(3 * PAGE);
     let mut written = vec![entry(1, 5, &zeros), entry(1, 6, "x")];
     let len = written.iter().map(StoredEntry::record_len).sum::<usize>();
