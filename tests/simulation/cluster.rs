@@ -1,10 +1,10 @@
 //! Three metadata servers, three data servers and some clients, each on a host of its own, and the clock that
 //! advances them all.
 //!
-//! More metadata servers may be added ([`Cluster::enlist`]), and some may go for good ([`Cluster::dismiss`]);
-//! `roll` knows the role of each. Holds: the servers are the ones that ship, started as `cli` starts them. A
-//! server that gives up is started again after a moment, as a supervisor would do. Faults do not touch a host
-//! that is out of service.
+//! More metadata servers may be added ([`Cluster::enlist`]), and some may leave for good
+//! ([`Cluster::dismiss`]); `roll` tracks the role of each. Holds: the servers run the production code, and
+//! are started as `cli` starts them. A server that gives up (exits with an error) is restarted after a
+//! moment, as under a supervisor. Faults do not touch a host that is out of service.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,7 +28,7 @@ use super::roll::Roll;
 /// Number of founders: the metadata servers that form the cluster at the start.
 pub const META: usize = 3;
 pub const DATA: usize = 3;
-/// In some runs, this founder says that it knows only the format levels before leases.
+/// In some runs, this founder poses as an older program: it reports only format levels that have no leases.
 pub const OLDER: NodeId = NodeId(3);
 /// Time until a server that gave up is started again.
 const RESTART_AFTER: Duration = Duration::from_millis(500);
@@ -37,22 +37,23 @@ const RESTART_AFTER: Duration = Duration::from_millis(500);
 #[derive(Clone, Default)]
 pub struct Shared {
     pub clock: Arc<AtomicU64>,
-    /// Host name and reason, in the order of time.
+    /// The host name and the error of each server that gave up, oldest first.
     pub gave_up: Arc<Mutex<Vec<(String, String)>>>,
     /// Status of each metadata server, by host.
     pub sources: Arc<Mutex<BTreeMap<HostId, Arc<dyn StatusSource>>>>,
     /// Tells the server on a host to shut down cleanly.
     stops: Arc<Mutex<BTreeMap<HostId, Arc<Notify>>>>,
-    /// Silent data servers are replaced so soon that many of them come back only after their replacement.
+    /// If true, the leader replaces silent data servers so soon that many of them come back only after they
+    /// have been replaced.
     repairs_soon: bool,
-    /// Files are rewritten while clients write to them.
+    /// If true, files are rewritten while clients write to them.
     rewrites_soon: bool,
     /// See [`OLDER`].
     has_older_server: bool,
 }
 
 impl Shared {
-    /// The signal that will stop the server which is about to start on this host.
+    /// Creates the stop signal for the server that is about to start on this host.
     fn stop_of(&self, host: HostId) -> Arc<Notify> {
         let stop = Arc::<Notify>::default();
         self.stops.lock().insert(host, stop.clone());
@@ -71,9 +72,9 @@ pub struct Look {
 /// See [`Cluster::begin_ambush`].
 #[derive(Clone, Copy)]
 enum Ambush {
-    /// Waits for a leader of a term after this one.
+    /// The ambush waits for a leader whose term is higher than this one.
     After(u64),
-    /// This leader is cut off.
+    /// The ambush has cut off the leader on this host.
     Struck(HostId),
 }
 
@@ -89,7 +90,7 @@ pub struct Cluster {
     newcomers: Vec<HostId>,
     /// Hosts that are not in service yet, or no longer.
     idle: BTreeSet<HostId>,
-    /// Leaders that a fault has struck, by the number of the fault.
+    /// The host of the leader that each `StrikeLeader` event hit, by the number of the event.
     pub struck: BTreeMap<u32, HostId>,
     /// Servers that gave up, and when they will be started again.
     restarts: BTreeMap<HostId, Duration>,
@@ -162,7 +163,7 @@ impl Cluster {
         self.idle.insert(host);
     }
 
-    /// Loses a machine for good.
+    /// Cuts the power of a host and takes it out of service, to simulate a machine that is lost for good.
     pub fn lose(&mut self, host: HostId) {
         self.power_off(host, 0);
         self.idle.insert(host);
@@ -217,8 +218,8 @@ impl Cluster {
         self.hosts[host].new_disk();
     }
 
-    /// Cuts a host off from all other servers, in one direction or both. If `is_cut` is false, restores these
-    /// links instead.
+    /// Cuts the links from a host to all other servers (`out`), the links from them to the host (`back`), or
+    /// both. If `is_cut` is false, restores these links instead.
     pub fn cut_off(&mut self, host: HostId, out: bool, back: bool, is_cut: bool) {
         for other in self.servers().into_iter().filter(|other| *other != host) {
             if out {
@@ -230,8 +231,9 @@ impl Cluster {
         }
     }
 
-    /// The next leader will be cut off the moment it wins, and the power of the other metadata servers will
-    /// fail. Then only their stored votes keep these servers from electing a second leader in that term.
+    /// Prepares an ambush: the moment the next leader wins its election, it is cut off, and the other
+    /// metadata servers lose power and restart. Then only their stored votes keep these servers from electing
+    /// a second leader in that term.
     pub fn begin_ambush(&mut self) {
         self.ambush = Some(Ambush::After(self.leader().map_or(0, |look| look.meta.term)));
     }
@@ -311,7 +313,7 @@ impl Cluster {
     }
 }
 
-/// Id of the metadata server with this index, from 0.
+/// Id of the metadata server with index `i`, counted from 0.
 pub fn node_of(i: usize) -> NodeId {
     NodeId(i as u64 + 1)
 }
@@ -357,7 +359,7 @@ fn meta_program(host: HostId, node: NodeId, shared: Shared) -> Program {
         directory: "/meta".into(),
         peers: peers.collect(),
         join: host >= META,
-        // Small, so that snapshots are taken, sent and installed within a run.
+        // The limits are small, so that snapshots are taken, sent and installed within a run.
         limits: MetaLimits { snapshot_entries: 150, keep_entries: 40, ..MetaLimits::default() },
         ..MetaConfig::example()
     };

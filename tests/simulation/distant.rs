@@ -1,4 +1,5 @@
-//! A reader on a host of its own, so that a story can cut it off while the other clients go on.
+//! A reading client on a host of its own, so that a story (see `lease_stories`) can cut it off from the
+//! servers while the other clients go on.
 
 use std::sync::Arc;
 
@@ -22,7 +23,7 @@ pub struct DistantReader {
 }
 
 impl DistantReader {
-    /// Starts the reader. The hosts of all metadata servers must have been added.
+    /// Starts the reader. Call this only after the hosts of all metadata servers have been added.
     pub fn start(cluster: &mut Cluster) -> Self {
         let (questions, asked) = mpsc::unbounded_channel::<Question>();
         let asked = Arc::new(Mutex::new(asked));
@@ -46,7 +47,7 @@ impl DistantReader {
         answered.await.ok()?
     }
 
-    /// While the reader is deaf, no server reaches it.
+    /// Cuts or restores the links from the servers to the reader. A deaf reader can still send.
     pub fn set_deaf(&self, is_deaf: bool) {
         (0..self.host).for_each(|other| self.network.cut(other, self.host, is_deaf));
     }

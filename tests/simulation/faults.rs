@@ -1,5 +1,5 @@
-//! The faults of a run. They are drawn from its seed beforehand, so that a failing run can be repeated with
-//! fewer of them.
+//! The faults of a run. They are chosen at random from the seed before the run starts, so that a failing run
+//! can be repeated with fewer of them.
 //!
 //! Holds: every fault ends before the run does; metadata servers never lose more disks at the same time than
 //! raft tolerates (`roll`); and bits flip on at most one data server.
@@ -22,7 +22,7 @@ use super::members::{self, Event};
 use super::roll::Standing;
 use super::{moves, workload};
 
-/// One event.
+/// One event of a run: the start or the end of a fault.
 #[derive(Clone, Debug)]
 pub enum Fault {
     Kill(HostId),
@@ -43,7 +43,7 @@ pub enum Fault {
     Slow,
     Lossy,
     Clean,
-    /// The wall clock of a host changes by this many milliseconds.
+    /// The wall clock of a host jumps by this many milliseconds.
     ClockJump(HostId, i64),
     /// From now on, the clocks of a host run 1 % fast.
     FastClock(HostId),
@@ -53,13 +53,13 @@ pub enum Fault {
     DiskRoom(HostId),
     /// The disk of a metadata server is replaced by an empty one.
     Wipe(HostId),
-    /// A bit flips in a randomly drawn stored block.
+    /// A bit flips in a random block that this host stores.
     Rot(HostId, u64),
     /// A client dies during its calls, and never comes back.
     KillClient(u32),
-    /// The members change.
+    /// A membership change of the metadata servers, or a fault during one.
     Members(Event),
-    /// Blocks have to move.
+    /// An event that makes blocks move between data servers.
     Moves(moves::Event),
 }
 
@@ -79,7 +79,7 @@ impl fmt::Display for Timed {
 /// All events of one disturbance, from its start to its end.
 pub type Disturbance = Vec<Timed>;
 
-/// Draws the disturbances between `from` and `to`; each of them ends by itself.
+/// Chooses random disturbances between `from` and `to`. Each of them includes the events that end it.
 pub fn plan(dice: &mut StdRng, clients: u32, from: Duration, to: Duration) -> Vec<Disturbance> {
     let count = dice.random_range(0..=6);
     let mut wiped = false;
@@ -159,12 +159,12 @@ fn disturbance(
     }
 }
 
-/// Separates the draws for cut-off clients from the others.
+/// Mixed into the seed, so that `cut_clients` has its own stream of random numbers.
 const CLIENT_STREAM: u64 = 0x636c_6965_6e74_7300;
 
-/// In every other run, some clients do not reach some servers for a while, or get no answers from them. If a
-/// request arrives but its answer does not, the client sends it again to another server; and a session may
-/// expire although its client lives.
+/// In about half of the runs, some clients cannot reach some servers for a while, or get no answers from
+/// them. This tests two cases: a request arrives but its answer does not, so the client sends the request
+/// again to another server; and a session expires although its client is alive.
 pub fn cut_clients(seed: u64, clients: u32, from: Duration, to: Duration) -> Vec<Disturbance> {
     let mut dice = StdRng::seed_from_u64(seed ^ CLIENT_STREAM);
     let count = if dice.random() { dice.random_range(1..=3) } else { 0 };
@@ -193,11 +193,11 @@ pub fn cut_clients(seed: u64, clients: u32, from: Duration, to: Duration) -> Vec
     (0..count).map(&mut cut).collect()
 }
 
-/// Separates the draws for stopped clients and for clocks from the others.
+/// Mixed into the seed, so that `stop_clients` and `fast_clocks` have their own streams of random numbers.
 const TIME_STREAM: u64 = 0x7469_6d65_0000_0000;
 
-/// In every other run, one or two clients are paused: mostly for longer than their leases last, and sometimes
-/// for longer than their sessions live.
+/// In about half of the runs, one or two clients are paused: mostly for longer than their leases last, and
+/// sometimes for longer than the ttl of their sessions.
 pub fn stop_clients(seed: u64, clients: u32, from: Duration, to: Duration) -> Vec<Disturbance> {
     let mut dice = StdRng::seed_from_u64(seed ^ TIME_STREAM);
     let count = if dice.random() { dice.random_range(1..=2) } else { 0 };
@@ -211,20 +211,20 @@ pub fn stop_clients(seed: u64, clients: u32, from: Duration, to: Duration) -> Ve
     (0..count).map(&mut stop).collect()
 }
 
-/// The clocks of about half of the first `hosts` hosts run 1 % faster than the others, from the start.
+/// Picks about half of the hosts `0..hosts`, and makes their clocks run 1 % fast from the start.
 pub fn fast_clocks(seed: u64, hosts: usize) -> Disturbance {
     let mut dice = StdRng::seed_from_u64(!seed ^ TIME_STREAM);
     let fast = (0..hosts).filter(|_| dice.random());
     fast.map(|host| Timed { at: Duration::ZERO, fault: Fault::FastClock(host) }).collect()
 }
 
-/// Separates the draws for combined faults from the others.
+/// Mixed into the seed, so that `forgetful_voter` has its own stream of random numbers.
 const TOGETHER_STREAM: u64 = 0x746f_6765_7468_6572;
 
-/// In every third run, a combination of faults tests what a voter remembers; each fault alone would be
-/// harmless. Two servers cannot reach each other, so that one is behind and still wants to lead. The vote of
-/// the third server decides the election, and that server loses its disk or its power. Messages are slow, so
-/// that many are under way.
+/// In about a third of the runs, a combination of faults tests what a voter remembers; each fault alone would
+/// be harmless. Two metadata servers cannot reach each other, so one of them falls behind and still
+/// campaigns. The vote of the third server decides the election, and that server loses its disk or its power.
+/// The network is slow, so that many messages are in flight.
 pub fn forgetful_voter(seed: u64, from: Duration, to: Duration) -> Option<Disturbance> {
     let mut dice = StdRng::seed_from_u64(seed ^ TOGETHER_STREAM);
     let millis = Duration::from_millis;
@@ -244,8 +244,8 @@ pub fn forgetful_voter(seed: u64, from: Duration, to: Duration) -> Option<Distur
     both_ways(to, Fault::Mend);
     at += millis(dice.random_range(300..2_000));
     if is_wiped {
-        // The voter comes back with an empty disk. Soon after it has found the others, one of them goes down:
-        // often the one with the longer log.
+        // The voter comes back with an empty disk. Soon after it has contacted the other two servers, one of
+        // those is killed: often the one with the longer log.
         let gone = if dice.random() { one } else { other };
         faults.push(Timed { at, fault: Fault::Wipe(voter) });
         at += millis(20);
@@ -265,12 +265,12 @@ pub fn forgetful_voter(seed: u64, from: Duration, to: Duration) -> Option<Distur
     Some(faults)
 }
 
-/// Separates the draws for ambushes and for rot from the others.
+/// Mixed into the seed, so that `ambushes` and `much_rot` do not share random numbers with other faults.
 const AIMED_STREAM: u64 = 0x6169_6d65_6400_0000;
 
-/// In every eighth run, faults strike three times just as a server wins an election (see
-/// [`Cluster::begin_ambush`]). Faults at random times hardly ever strike between a vote and the first entry
-/// of its term.
+/// Every eighth run has three ambushes: faults that strike just as a server wins an election (see
+/// [`Cluster::begin_ambush`]). Faults at random times would hardly ever hit the short gap between a vote and
+/// the first entry of the new term.
 pub fn ambushes(seed: u64, from: Duration, to: Duration) -> Vec<Disturbance> {
     let mut dice = StdRng::seed_from_u64(seed ^ AIMED_STREAM);
     let third = (to - from) / 3;
@@ -283,8 +283,8 @@ pub fn ambushes(seed: u64, from: Duration, to: Duration) -> Vec<Disturbance> {
     (0..if seed % 8 == 2 { 3 } else { 0 }).map(ambush).collect()
 }
 
-/// In every eighth run, bits flip in many blocks, because a single damaged replica is seldom read. `rotten`
-/// is the data server on which bits flip already, if any.
+/// In every eighth run, bits flip in many blocks, because a single damaged replica is seldom read. If the
+/// plan already flips bits on a data server, `rotten` names that server, and the new flips hit it too.
 pub fn much_rot(seed: u64, rotten: Option<HostId>, from: Duration, to: Duration) -> Option<Disturbance> {
     let mut dice = StdRng::seed_from_u64(seed ^ AIMED_STREAM);
     let host = rotten.unwrap_or_else(|| dice.random_range(META..META + DATA));
@@ -325,8 +325,8 @@ pub fn strike(cluster: &mut Cluster, fault: &Fault) {
         Fault::DiskFull(host) => cluster.hosts[host].disk.set_total(0),
         Fault::DiskRoom(host) => cluster.hosts[host].disk.set_total(1 << 40),
         Fault::Wipe(host) => {
-            // A wiped server learns of the others from a voter that its configuration names, so one must
-            // exist.
+            // A wiped server must ask a voter for the current members, and its configuration names only the
+            // founders. So another founder must still be a voter.
             let voters = cluster.roll.all(Standing::Voter);
             let named = (0..META).filter(|peer| *peer != host).map(node_of);
             if cluster.roll.may_wipe(host) && named.into_iter().any(|peer| voters.contains(&peer)) {
@@ -340,7 +340,7 @@ pub fn strike(cluster: &mut Cluster, fault: &Fault) {
     }
 }
 
-/// An operator asks that another server leads; the outcome does not matter.
+/// An operator asks the leader to hand leadership to another server; the outcome does not matter.
 fn transfer(cluster: &mut Cluster) {
     let leading = cluster.looks().into_iter().find(|look| look.meta.raft_state == "leader");
     let Some(from) = leading.map(|look| look.node) else { return };
@@ -387,8 +387,8 @@ pub fn mend_all(cluster: &mut Cluster) {
         cluster.hosts[host].disk.set_total(1 << 40);
         cluster.hosts[host].is_paused = false;
         if (META..META + DATA).contains(&host) {
-            // The restarted server uses a failed directory at once; a running one would try it again only
-            // after ten seconds or more.
+            // Restart each data server: after a restart, it uses a failed directory again at once. A running
+            // server would retry the directory only after ten seconds or more.
             cluster.kill(host);
         }
         cluster.start(host);

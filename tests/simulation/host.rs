@@ -1,7 +1,7 @@
 //! A simulated machine: a runtime with a clock of its own, a disk, and the program that runs on it.
 //!
-//! Holds: all hosts share one thread. They advance in turn by one tick each, so no host sees the future of
-//! another.
+//! Holds: all hosts share one thread. They take turns to advance by one tick, so no host receives a message
+//! before the simulated time at which it was sent.
 
 use std::future::Future;
 use std::ops::RangeInclusive;
@@ -16,10 +16,11 @@ use pohmelfs::types::Timestamp;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
 
-/// How far a host advances at a time; no message between hosts takes less time than this. The timers of tokio
-/// round up to whole milliseconds, so with a shorter tick the clocks of hosts would outrun the cluster's.
+/// How far a host advances at a time; every message between hosts takes at least this long. The timers of
+/// tokio round up to whole milliseconds, so with a shorter tick the clocks of the hosts would run ahead of
+/// the cluster's clock.
 pub const TICK: Duration = Duration::from_millis(1);
-/// A fast clock gains one tick in this many.
+/// Number of ticks after which a fast clock has gained one extra tick.
 const GAINS_EVERY: u128 = 100;
 /// How long a disk takes to sync.
 const DISK_LATENCY: RangeInclusive<Duration> = Duration::from_micros(100)..=Duration::from_millis(3);
@@ -34,13 +35,13 @@ pub struct Host {
     pub name: String,
     pub id: HostId,
     pub disk: Arc<MemoryDisk>,
-    /// Error of its wall clock, in nanoseconds.
+    /// How far the host's wall clock is ahead of the cluster's time, in nanoseconds.
     pub skew: i64,
-    /// Its clocks run 1 % faster than the time of the cluster.
+    /// If true, the host's clocks run 1 % faster than the cluster's time.
     pub is_fast: bool,
-    /// Its processes are stopped (SIGSTOP), but its kernel goes on.
+    /// If true, the host's program is paused (as by SIGSTOP), but its kernel keeps running.
     pub is_paused: bool,
-    /// Time by which the host's clock jumps before the program goes on: the time that passed during a stop,
+    /// How far the host's clock must jump before the program continues: the time that passed during a pause,
     /// or that a fast clock has gained.
     lag: Duration,
     network: Network,
@@ -68,12 +69,12 @@ impl Host {
         self.running.is_some()
     }
 
-    /// True if its program has ended.
+    /// True if the host's program has ended by itself.
     pub fn has_ended(&self) -> bool {
         self.running.as_ref().is_some_and(|(_, program)| program.is_finished())
     }
 
-    /// Starts its program, unless it runs.
+    /// Starts the host's program, unless it is already running.
     pub fn start(&mut self) {
         if self.running.is_some() {
             return;
@@ -103,8 +104,8 @@ impl Host {
         set_wall_clock(Timestamp(EPOCH + since + self.skew));
         let lag = std::mem::take(&mut self.lag);
         runtime.block_on(async {
-            // Jump over the lag. A sleep would run the tasks at moments that have passed, but a real process
-            // sees the present after SIGCONT.
+            // Advance the clock by the whole lag at once. A sleep would run the tasks at the moments in
+            // between, but a real process sees only the current time after SIGCONT.
             if !lag.is_zero() {
                 tokio::time::advance(lag).await;
             }
@@ -112,29 +113,29 @@ impl Host {
         });
     }
 
-    /// Runs `question`, which must take no simulated time, on this host. Returns `None` while the host is
-    /// stopped or down.
+    /// Runs `question` on this host; it must take no simulated time. Returns `None` while the host is paused
+    /// or down.
     pub fn ask<T>(&self, question: impl Future<Output = T>) -> Option<T> {
         let (runtime, _) = self.running.as_ref().filter(|_| !self.is_paused)?;
         self.network.run_as(self.id);
         Some(runtime.block_on(question))
     }
 
-    /// Kills the program with SIGKILL: the machine and its kernel go on.
+    /// Kills the program as SIGKILL does: the kernel keeps running, so unsynced writes survive.
     pub fn kill(&mut self) {
         self.network.run_as(self.id);
         self.network.kill(self.id);
         self.end(CrashKeeps::All);
     }
 
-    /// Cuts the power: some of the writes that were not synced survive, as drawn from `seed`.
+    /// Cuts the power. `seed` decides which of the unsynced writes survive.
     pub fn power_off(&mut self, seed: u64) {
         self.network.run_as(self.id);
         self.network.power_off(self.id);
         self.end(CrashKeeps::Some(seed));
     }
 
-    /// Replaces its disk by an empty one. The host must not be running.
+    /// Replaces the host's disk by an empty one. The host must not be running.
     pub fn new_disk(&mut self) {
         assert!(!self.is_running(), "{} runs", self.name);
         self.disk = fresh_disk(self.id as u64);
@@ -156,8 +157,8 @@ fn fresh_disk(seed: u64) -> Arc<MemoryDisk> {
     Arc::new(disk)
 }
 
-/// Runs a host for 10 s, and stops it during `stopped` (in ticks). Returns the milliseconds that its program
-/// has read from its clock, once in each tick.
+/// Runs a host for 10 s, and pauses it during the ticks `stopped`. Its program reads the clock once in each
+/// tick. Returns these readings, in milliseconds.
 fn readings(is_fast: bool, stopped: std::ops::Range<u32>) -> Vec<u128> {
     let readings = Arc::new(parking_lot::Mutex::new(Vec::new()));
     let told = readings.clone();

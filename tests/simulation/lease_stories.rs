@@ -1,7 +1,9 @@
-//! Stories: sequences of events that random calls seldom produce. Each tests one rule of decision 0026 or
-//! 0028. The stories run while the faults of their seed strike.
+//! Stories about leases. A story is a scripted sequence of events that random calls seldom produce. Each
+//! tests one rule of decision 0026 or 0028 (`docs/decisions`). The stories run while the faults of the run
+//! strike.
 //!
-//! A story holds if its last call sees the right thing. It proves nothing if a call gets no answer.
+//! A story holds (passes) if its last call sees the expected result. If a call gets no answer, the story
+//! proves nothing.
 
 use std::time::Duration;
 
@@ -24,19 +26,21 @@ use super::distant::DistantReader;
 use super::owner_stories::{Held, mkdir, name, succeeds};
 use super::workload;
 
-/// A story is given up after this time.
+/// A story that takes longer than this is abandoned.
 const STORY_MAX: Duration = Duration::from_secs(8);
 /// Longer than a request and its commit take, unless there are faults.
 const MOMENT: Duration = Duration::from_millis(20);
-/// How long a reader hears nothing: longer than a lease lasts.
+/// How long the distant reader receives no messages: longer than a lease lasts.
 const DEAF_FOR: Duration = Duration::from_millis(500);
 /// The mode that the writer gives to inodes.
 const CHANGED: u32 = 0o600;
-/// The ttl of the sessions that a story lets expire: longer than a replaced leader believes that it leads.
+/// The ttl of the sessions that a story lets expire. It is longer than the time for which a replaced leader
+/// may still believe that it leads.
 const TTL: Duration = Duration::from_secs(2);
 /// Time between two late keep-alives: shorter than a commit.
 const LATE_GAP: Duration = Duration::from_millis(2);
-/// Number of late keep-alives. Together they last longer than a tick of the leader.
+/// Number of late keep-alives. Sending them all takes longer than the interval at which the leader looks for
+/// expired sessions.
 const LATE_COUNT: usize = 80;
 
 #[derive(Clone, Copy, Debug)]
@@ -51,14 +55,14 @@ enum Story {
     LateKeepAlive,
 }
 
-/// The clients of the stories. The reader has the leases that the writer's updates must end.
+/// The clients of the stories. The reader holds leases, and the writer's updates must end these leases.
 struct Cast {
     reader: Client,
     writer: Client,
     distant: DistantReader,
 }
 
-/// Goes through all stories, within about `time`. Returns the rules that were broken.
+/// Runs all stories, spread over about `time`. Returns the rules that were broken.
 pub async fn run(seed: u64, time: Duration, distant: DistantReader) -> Vec<String> {
     use Story::*;
     let mut dice = StdRng::seed_from_u64(seed.rotate_left(32));
@@ -89,9 +93,10 @@ pub async fn run(seed: u64, time: Duration, distant: DistantReader) -> Vec<Strin
     broken
 }
 
-/// In a cluster with an older server, that server and a new one lead in turns. Neither may give a lease: the
-/// older program could not recall it. The simulated older server only reports older format levels and
-/// otherwise runs the new code, so the judge counts the leases.
+/// The story for a cluster with an older server: a new server leads first, and then the older one. Neither
+/// may give a lease, because the older program could not recall it. The simulated older server only reports
+/// older format levels, and would recall leases like a new one. No stale read would reveal a wrong lease, so
+/// this story checks the client's number of leases instead.
 pub async fn beside_older_server() -> Vec<String> {
     let client = workload::connect("reader", &meta_addresses()).await;
     let mut had_lease = false;
@@ -124,7 +129,8 @@ async fn finds(client: &Client, dir: InodeId, text: &str) -> Held {
     succeeds(client.lookup(dir, &name(text)).await, FsError::NotFound)
 }
 
-/// Begins `call`, and resumes it only after `meanwhile` has finished, like a thread that is not scheduled.
+/// Begins `call`, and resumes it only after `meanwhile` has finished, as if the thread of `call` were not
+/// scheduled. Returns the result of `meanwhile`.
 async fn held_up(call: impl Future, meanwhile: impl Future<Output = Held>) -> Held {
     let mut call = Box::pin(maybe_done(call));
     call.as_mut().now_or_never();
@@ -156,9 +162,9 @@ async fn lives(client: &Client, session: SessionId) -> Held {
     Ok(matches!(client.request(&request, STORY_MAX).await?, MetaReply::KeptAlive { .. }))
 }
 
-/// Keep-alives arrive one after the other just after the ttl, so that some come while the leader commits the
-/// end of their session. If the cluster answers that a session is alive, that session must not be gone a
-/// moment later.
+/// Many sessions each get a keep-alive just after their ttl, one after the other, so that some keep-alives
+/// arrive while the leader commits the end of their session. If the cluster answers that a session is alive,
+/// that session must not be gone a moment later.
 async fn late_keep_alive(client: &Client) -> Held {
     let mut sessions = try_join_all((0..LATE_COUNT).map(|_| open_session(client))).await?;
     sessions.sort_unstable();
@@ -180,8 +186,8 @@ impl Cast {
     async fn play(&self, story: Story) -> Held {
         let Self { reader, writer, .. } = self;
         let dir = mkdir(writer, ROOT_INODE, &format!("{story:?}")).await?;
-        // These are directories, not files: a client that lacks the records of groups asks the server about a
-        // file even if it has a lease.
+        // The stories use directories, not files. To answer a query about a file, a client also needs the
+        // records of groups; without them it asks the server even if it has a lease.
         let inodes = try_join_all(["a", "b", "c", "d"].map(|text| mkdir(writer, dir, text))).await?;
         // From here on the reader has leases, and waits for recalls.
         reader.getattr(dir).await?;
@@ -201,7 +207,7 @@ impl Cast {
                 if matches!(story, Story::SameLeaderAgain) {
                     hand_over(writer, first).await?;
                 }
-                // A lease on another inode must not bring the old leases back.
+                // A new lease on another inode must not make the reader's old leases valid again.
                 reader.getattr(inodes[1]).await?;
                 self.sees_changed(&inodes[..1]).await
             }
@@ -220,9 +226,10 @@ impl Cast {
         Ok(attrs.iter().all(|attr| attr.mode & 0o7777 == CHANGED))
     }
 
-    /// A reader has a lease, and does not hear of its recall. The change must wait until the lease is over.
+    /// The distant reader has a lease, and does not receive the recall. The writer's change must wait until
+    /// the lease has expired.
     async fn deaf_reader(&self, inode: InodeId) -> bool {
-        // Ask twice, because a client caches nothing from the first answer of a leader.
+        // Ask twice, because a client caches nothing from the first answer that it gets from a leader.
         self.distant.getattr(inode).await;
         self.distant.getattr(inode).await;
         self.distant.set_deaf(true);
@@ -235,7 +242,8 @@ impl Cast {
         seen.ok().flatten().is_none_or(|attr| attr.mode & 0o7777 == CHANGED)
     }
 
-    /// The reader asks for each inode while the change of that inode is on its way, each time a little later.
+    /// The reader asks for each inode while the writer's change of that inode is in flight. The delay between
+    /// change and query grows from one inode to the next.
     async fn lease_before_apply(&self, inodes: &[InodeId]) -> Held {
         for (inode, millis) in inodes.iter().zip(0..) {
             let read = async {
@@ -247,8 +255,8 @@ impl Cast {
         self.sees_changed(inodes).await
     }
 
-    /// Recalls follow each other so closely that the watch request which confirms one recall arrives after
-    /// the next recall.
+    /// A client confirms a recall with its next `Watch` request. Here the recalls follow each other so
+    /// closely that this request reaches the leader only after the leader has issued the next recall.
     async fn watch_behind_recall(&self, inodes: &[InodeId]) -> Held {
         try_join_all(inodes.iter().map(|inode| self.reader.getattr(*inode))).await?;
         let changes = inodes.iter().zip(0..).map(|(inode, millis)| async move {

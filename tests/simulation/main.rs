@@ -1,6 +1,6 @@
-//! Runs a whole cluster in one thread, from a seed: metadata servers, data servers and clients as they ship,
-//! on a simulated network, disks and clocks. Faults and changes of the members are drawn from the seed. Every
-//! run prints its seed, and can be repeated with the same trace.
+//! Runs a whole cluster in one thread: the production code of metadata servers, data servers and clients,
+//! with a simulated network, disks and clocks. A seed determines all faults and membership changes. Every run
+//! prints its seed, and the same seed repeats the run exactly.
 //!
 //! Each run is a process of its own (`a_run`, started by the other tests), so that nothing left behind by one
 //! run, not even a counter of the standard library, changes the next.
@@ -37,11 +37,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use judges::{history, linearizability, model, stories, workload};
 use rand::RngExt;
 
-/// Seeds that once broke a rule: a read returned half of a write; an added leader was missing from the map; a
-/// removed server knew no server that could tell it so; a judge was wrong about a name in use; a wiped server
-/// was sent entries whose predecessors had been purged meanwhile; a leader proposed its own removal, was cut
-/// off, and stayed leader without followers; and a server was removed before it knew any member, and then
-/// asked nobody.
+/// Seeds that once found a bug. The bugs were:
+/// - A read returned half of a write.
+/// - A server that was added and became leader was missing from the cluster map.
+/// - A removed server knew no server that could tell it of its removal.
+/// - A judge gave a wrong verdict about a name that was in use.
+/// - A wiped server was sent entries whose predecessors had been purged meanwhile.
+/// - A leader proposed its own removal, was cut off, and stayed leader without followers.
+/// - A server was removed before it knew any member, and then asked nobody.
 const BROKE_ONCE: [u64; 8] = [
     708_199_578,
     708_200_553,
@@ -52,13 +55,13 @@ const BROKE_ONCE: [u64; 8] = [
     2_575_049_385,
     9_122_027_908,
 ];
-/// New seeds in a normal test run; `scripts/results` runs thousands before a release.
+/// Number of new seeds in a normal test run; `scripts/results` runs thousands before a release.
 const FRESH: u64 = 6;
-/// Maximum number of failing seeds of a long run that are reduced.
+/// A long run reduces at most this many of its failing seeds.
 const SHRUNK_MAX: usize = 3;
-/// Time limit of a run, in seconds: a hundred times as long as one takes.
+/// Time limit of a run, in seconds: a hundred times the usual duration.
 const RUN_SECS_MAX: &str = "600";
-/// Maximum number of runs for the reduction of a failing one.
+/// Maximum number of runs that are spent on reducing one failing seed.
 const SHRINK_RUNS_MAX: usize = 60;
 
 /// Messages of all panics in a run.
@@ -70,8 +73,8 @@ fn number(name: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|_| panic!("{name}={text}: must be a number")))
 }
 
-/// Runs a seed in a process of its own; if `keep` is given, only with these of its disturbances. A run that
-/// does not end is killed, and counts as failed.
+/// Runs a seed in a process of its own. If `keep` is given, the run has only the disturbances with these
+/// indexes. A run that does not end is killed, and counts as failed.
 fn child(seed: u64, keep: Option<&[usize]>) -> Output {
     let mut command = Command::new("timeout");
     command.args(["--foreground", "--kill-after=5", RUN_SECS_MAX]).arg(std::env::current_exe().unwrap());
@@ -92,8 +95,8 @@ fn line<'a>(output: &'a str, begin: &str) -> &'a str {
     output.lines().find_map(|line| line.strip_prefix(begin)).unwrap_or("did not come to its end")
 }
 
-/// Runs seeds in parallel, as many as there are processors, until `is_enough`. Returns the number of runs,
-/// and the failed seeds with their output.
+/// Runs seeds in parallel, one on each processor. Stops early when `is_enough`, which gets the number of
+/// failures so far, returns true. Returns the number of runs, and the failed seeds with their output.
 fn run_all(
     seeds: impl Iterator<Item = u64> + Send,
     is_enough: impl Fn(usize) -> bool + Sync,
@@ -111,7 +114,7 @@ fn run_all(
                     println!("seed {seed}: {}", line(&text, "RUN "));
                     ran.fetch_add(1, Ordering::Relaxed);
                     if !output.status.success() {
-                        // Printed at once, because a long run may be interrupted.
+                        // Print the failure at once, because a long run may be interrupted.
                         eprintln!("seed {seed} breaks a rule: scripts/simulate --replay {seed}");
                         failed.lock().unwrap().push((seed, text));
                     }
@@ -126,8 +129,8 @@ fn assert_none_failed((ran, failed): (u64, Vec<(u64, String)>)) {
     for (seed, text) in &failed {
         println!("==== seed {seed}\n{text}");
     }
-    // A run of hours reduces its failing seeds right away, so that they are ready when somebody looks at
-    // them.
+    // A long run (`POHMELFS_MINUTES`) reduces its failing seeds right away, so that the reduced runs are
+    // ready when somebody reads the output.
     if number("POHMELFS_MINUTES").is_some() {
         failed.iter().take(SHRUNK_MAX).for_each(|(seed, _)| make_smaller(*seed));
     }
@@ -149,8 +152,9 @@ fn show_what_servers_say() {
 fn a_run() {
     let seed = number("POHMELFS_SEED").expect("POHMELFS_SEED=N");
     if std::env::var("RUST_LOG").is_ok() {
-        // Set up logging in another thread. A thread draws the random keys of its hashers once, at its first
-        // hash map, and this thread must draw them only after the run has seeded `getrandom`.
+        // Set up logging in another thread. A thread gets the random keys of its hashers once, when it
+        // creates its first hash map. In this thread, that must happen only after the run has seeded
+        // `getrandom`.
         std::thread::spawn(show_what_servers_say).join().unwrap();
     }
     let mut plan = run::Plan::of(seed);
@@ -215,7 +219,7 @@ fn make_smaller(seed: u64) {
 
 #[test]
 fn the_same_seed_gives_the_same_trace() {
-    // One seed of each kind of run. The second one has keys.
+    // One seed below `FULL_FROM` and one above it. The second one runs with keys.
     for seed in [18, run::FULL_FROM + 3] {
         let [first, second] = [(); 2].map(|()| child(seed, None));
         assert!(first.status.success(), "seed {seed}:\n{}", printed(&first));
@@ -225,7 +229,7 @@ fn the_same_seed_gives_the_same_trace() {
     }
 }
 
-/// No lease is given while a member runs a program that could not recall it.
+/// The leader gives no lease while any member runs an older program, which could not recall leases.
 #[test]
 fn a_cluster_with_an_older_server_gives_no_lease() {
     let seed = (run::FULL_FROM..).find(|seed| run::Plan::of(*seed).has_older_server).unwrap();
@@ -258,8 +262,8 @@ fn seeds_that_broke_a_rule_once_hold() {
     assert_none_failed(run_all(BROKE_ONCE.into_iter(), |_| false));
 }
 
-/// Runs `POHMELFS_SEEDS` seeds, or as many as fit into `POHMELFS_MINUTES`, from `POHMELFS_FROM` on; with
-/// `POHMELFS_STOP_AT_FIRST`, only until one fails.
+/// Runs consecutive seeds, starting at `POHMELFS_FROM`: either `POHMELFS_SEEDS` of them, or as many as fit
+/// into `POHMELFS_MINUTES`. If `POHMELFS_STOP_AT_FIRST` is set, stops at the first failure.
 #[test]
 fn fresh_seeds_hold() {
     let from = number("POHMELFS_FROM")

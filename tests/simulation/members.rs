@@ -1,8 +1,9 @@
-//! Metadata servers are added, replaced and removed while other faults strike. The events are drawn from the
-//! seed beforehand; which servers they affect is decided when they happen.
+//! Metadata servers are added, replaced and removed while other faults strike. The events are chosen from the
+//! seed before the run; which servers they affect is decided when they happen.
 //!
-//! An event names a server by a number, and `roll` decides which server that is at the time, if any.
-//! Holds: these draws use their own random stream, so they do not change the other faults of a seed.
+//! For that, an event carries a random number (`draw`), with which `roll` picks one of the servers that are
+//! eligible at the time, if any.
+//! Holds: this module has its own stream of random numbers, so it does not change the other faults of a seed.
 
 use std::time::Duration;
 
@@ -15,16 +16,16 @@ use super::cluster::{Cluster, DATA, META, address_of, node_of};
 use super::faults::{Disturbance, Fault, Timed};
 use super::roll::{Order, Standing};
 
-/// Metadata servers that may be added in a run.
+/// Number of metadata servers that may be added in a run.
 pub const NEWCOMERS: usize = 3;
-/// How many of them may enlarge the cluster: from three voters to five.
+/// How many of the new servers may enlarge the cluster, from three voters to at most five.
 const GROWN_MAX: usize = 2;
-/// One in this many runs has changes of members.
+/// One in this many runs has membership changes.
 const ONE_OF: u32 = 4;
-/// Separates these draws from those of the other faults.
+/// Mixed into the seed, so that this module has its own stream of random numbers.
 const STREAM: u64 = 0x6d65_6d62_6572_7300;
 
-/// One event that concerns the members.
+/// A step of a membership change, or a fault during such a change.
 #[derive(Clone, Debug)]
 pub enum Event {
     /// A new server is started, with an empty disk.
@@ -38,16 +39,16 @@ pub enum Event {
     Promote {
         node: NodeId,
     },
-    /// An operator removes a randomly drawn member that is not needed.
+    /// An operator removes a random member that the cluster can spare.
     Remove {
         draw: u64,
     },
-    /// An operator replaces a randomly drawn voter by a new server.
+    /// An operator replaces a random voter by a new server.
     Replace {
         draw: u64,
         new: NodeId,
     },
-    /// A randomly drawn voter is lost for good, with its disk. The server `by` will take its place.
+    /// A random voter is lost for good, with its disk. The server `by` will take its place.
     Lose {
         draw: u64,
         by: NodeId,
@@ -60,7 +61,8 @@ pub enum Event {
     AddAgain {
         draw: u64,
     },
-    /// An operator lets another voter lead: a drawn one, or the one with the most complete log.
+    /// An operator transfers leadership to a random voter or, if `draw` is `None`, to the voter with the most
+    /// complete log.
     Transfer {
         draw: Option<u64>,
     },
@@ -102,7 +104,7 @@ fn host_of(i: usize, clients: u32) -> HostId {
     META + DATA + clients as usize + i
 }
 
-/// The changes of members for a seed; most seeds have none.
+/// The membership changes for a seed; most seeds have none.
 pub fn plan(seed: u64, clients: u32, from: Duration, to: Duration) -> Vec<Disturbance> {
     let mut dice = StdRng::seed_from_u64(seed ^ STREAM);
     if dice.random_range(0..ONE_OF) != 0 {
@@ -136,7 +138,7 @@ fn timed(at: Duration, event: Event) -> Timed {
 }
 
 impl Drawing {
-    /// A time soon after `at`, but before all faults end.
+    /// A random time soon after `at`, and no later than the end of all faults.
     fn soon(&mut self, at: Duration, within_ms: u64) -> Duration {
         (at + Duration::from_millis(self.dice.random_range(0..within_ms))).min(self.to)
     }
@@ -144,7 +146,7 @@ impl Drawing {
     fn change(&mut self, at: Duration) {
         let none_yet = self.newcomers == 0;
         match self.dice.random_range(0..100) {
-            // The following changes need a new server that was added before.
+            // The next two kinds of change are chosen only if an earlier change has brought in a new server.
             75..90 if !none_yet => self.removal(at),
             90.. if !none_yet => {
                 let draw = self.dice.random();
@@ -199,15 +201,15 @@ impl Drawing {
         self.plan.push(change);
     }
 
-    /// Half of the removed servers are switched off some time later. The others keep running, and have to
-    /// find out by themselves that they were removed.
+    /// In half of the cases, plans to switch off the removed servers some time later. Otherwise they keep
+    /// running, and have to find out by themselves that they were removed.
     fn dismissal(&mut self, at: Duration, change: &mut Disturbance) {
         if self.dice.random() {
             change.push(timed(self.soon(at, 4_000), Event::Dismiss));
         }
     }
 
-    /// A fault during a change that began at `at`.
+    /// Plans a fault that interrupts the change which begins at `at`.
     fn interruption(&mut self, at: Duration) {
         let begin = self.soon(at, 2_000);
         let end = self.soon(begin, 3_000);
@@ -327,8 +329,8 @@ fn strike_one(cluster: &mut Cluster, host: HostId, blow: Blow, begins: bool) {
     }
 }
 
-/// An operator on a host of its own gives the order, again and again until it is done. It knows the addresses
-/// of all servers that are in service.
+/// Starts an operator on a host of its own, who repeats the order until it is finished. The operator knows
+/// the addresses of all metadata servers that are in service.
 fn ask(cluster: &mut Cluster, order: Order) {
     let roll = cluster.roll.clone();
     let number = roll.order(order);

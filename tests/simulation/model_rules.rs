@@ -1,4 +1,4 @@
-//! The rules of the model: what each call answers after the calls before it.
+//! Tests of the judges' model of the filesystem: what each call must answer, given the calls before it.
 //!
 //! The scripts in `tests/golden` test the same rules on the real namespace.
 
@@ -170,16 +170,16 @@ fn a_node_is_known_by_its_identity_until_it_is_gone() {
     assert_eq!(model.accept(&file, &told(7)), Ok(()));
     assert_eq!(model.accept(&readdir("/e/moved"), &names(&["f"])), Ok(()));
     assert_eq!(model.accept(&unlink("/e/moved/f"), &ok()), Ok(()));
-    // A client that holds the file may still use it, but the file cannot get a name again.
+    // A client that still has the unlinked file open may use it, but the file cannot get a name again.
     assert_eq!(model.accept(&chmod(Path::of(Identity(7)), 0o600), &ok()), Ok(()));
-    // Such a file may be asked for an attribute that it does not have.
+    // Reading a missing extended attribute of such a file may fail with `NoXattr`.
     let xattr = Op::GetXattr { path: Path::of(Identity(7)), name: "user.a".into() };
     assert_eq!(model.accept(&xattr, &no(Errno::NoXattr)), Ok(()));
     let link = Op::Link { from: Path::of(Identity(7)), to: "/x".into() };
     assert!(model.clone().accept(&link, &ok()).is_err());
     assert_eq!(model.accept(&link, &no(Errno::NotFound)), Ok(()));
-    // `Exists` is right only for a name in use. For such a name `Stale` is right too: the error depends on
-    // whether the file is still held.
+    // A link may fail with `Exists` only if the new name is in use. In that case `Stale` is valid too: which
+    // error comes depends on whether a client still has the file open.
     assert!(model.clone().accept(&link, &no(Errno::Exists)).is_err());
     let onto = Op::Link { from: Path::of(Identity(7)), to: "/e".into() };
     assert_eq!(model.accept(&onto, &no(Errno::Exists)), Ok(()));

@@ -2,7 +2,8 @@
 //! number of replicas changes.
 //!
 //! Holds: at most one data server loses replicas, so two durable replicas of a block are enough. When all
-//! faults have ended, all moves must end, and the files are judged without the servers that were removed.
+//! faults have ended, all moves must end. The removed data servers are then switched off before the judges
+//! check the files.
 
 use std::time::Duration;
 
@@ -15,14 +16,14 @@ use rand::{RngExt, SeedableRng};
 use super::cluster::{Cluster, DATA, META, meta_addresses, operator_at};
 use super::workload;
 
-/// Separates the draws for moves from the others.
+/// Mixed into the seed, so that this module has its own stream of random numbers.
 const STREAM: u64 = 0x6d6f_7665_7300_0000;
-/// How many times the judge reads the cluster map, once a second, before the moves must have ended.
+/// The moves must end before the judge has read the cluster map this many times, once a second.
 const LOOKS_MAX: usize = 100;
 
 #[derive(Clone, Copy, Debug)]
 pub enum Event {
-    /// The data server with this index, from 0, starts for the first time.
+    /// The data server with this index (counted from 0) starts for the first time.
     Join(usize),
     Lose(HostId),
     Order(Order),
@@ -32,7 +33,8 @@ pub fn node_of(host: HostId) -> NodeId {
     NodeId((host - META) as u64 + 101)
 }
 
-/// The events of every third run. `rotten` is the data server on which bits flip, if any.
+/// Plans the events for a seed; only every third seed has any. `rotten` is the data server on which bits
+/// flip, if any.
 pub fn plan(seed: u64, rotten: Option<HostId>, from: Duration, to: Duration) -> Vec<(Duration, Event)> {
     if !seed.is_multiple_of(3) {
         return Vec::new();
@@ -60,15 +62,15 @@ pub fn strike(cluster: &mut Cluster, event: Event) {
         Event::Join(index) => cluster.add_data(index),
         Event::Lose(host) => cluster.lose(host),
         Event::Order(order) => {
-            // The files must be whole, whether or not the order is accepted.
+            // Ignore the result: the files must stay intact whether or not the order is accepted.
             let give = move || async move { drop(operator_at(&meta_addresses()).order(order).await) };
             cluster.add("operator", Box::new(move |_disk| Box::pin(give())));
         }
     }
 }
 
-/// Waits until each group has just its stayers, all up and none of them `lost`, and no server is draining.
-/// Returns the servers that were removed.
+/// Waits until all moves have ended: each group consists only of its stayers, all of these are up and not in
+/// `lost`, and no server is draining. Returns the servers that were removed.
 pub async fn ended(lost: &[NodeId]) -> Result<Vec<NodeId>, String> {
     let client = workload::connect("judge", &meta_addresses()).await;
     for _ in 0..LOOKS_MAX {

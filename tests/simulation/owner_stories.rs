@@ -1,8 +1,10 @@
-//! Stories: sequences of events that random calls seldom produce. Each tests one rule of decision 0031. The
-//! stories run while the faults of their seed strike.
+//! Stories about owners, the clients in write-back mode. A story is a scripted sequence of events that random
+//! calls seldom produce. Each tests one rule of decision 0031 (`docs/decisions`). The stories run while the
+//! faults of the run strike.
 //!
-//! A story holds if its last call sees the right thing. It proves nothing if a call gets no answer, or if an
-//! owner loses changes with its session. An owner must lose nothing as long as its session stays alive.
+//! A story holds (passes) if its last call sees the expected result. The story proves nothing if a call gets
+//! no answer, or if an owner loses changes because its session ends. An owner must lose nothing as long as
+//! its session stays alive.
 
 use std::time::Duration;
 
@@ -16,7 +18,7 @@ use rand::{RngExt, SeedableRng};
 use super::cluster::meta_addresses;
 use super::workload;
 
-/// Too long to be stored inline, so these bytes go into the block of a batch.
+/// File contents that are too long to be stored inline, so the owner packs them into the block of a batch.
 const PACKED: &[u8] = &[7; 5000];
 
 #[derive(Clone, Copy, Debug)]
@@ -30,17 +32,17 @@ enum Story {
     IdOnlyInLog,
 }
 
-/// The clients of the stories. `owner` and `rival` write back.
+/// The clients of the stories. `owner` and `rival` are in write-back mode; `plain` is not.
 struct Cast {
     owner: Client,
     rival: Client,
     plain: Client,
 }
 
-/// True if the story holds.
+/// The result of a story: `Ok(true)` if it holds, and an error if one of its calls failed.
 pub type Held = Result<bool, ClientError>;
 
-/// Goes through all stories, within about `time`. Returns the rules that were broken.
+/// Runs all stories, spread over about `time`. Returns the rules that were broken.
 pub async fn run(number: u32, seed: u64, time: Duration) -> Vec<String> {
     use Story::*;
     let mut dice = StdRng::seed_from_u64(!seed ^ u64::from(number));
@@ -82,7 +84,7 @@ pub fn name(text: &str) -> Name {
     Name::new(text).unwrap()
 }
 
-/// False if the cluster refuses the call with `refusal`.
+/// True if the call succeeded, and false if it failed with `refusal`. Other errors are passed on.
 pub fn succeeds<T>(result: Result<T, ClientError>, refusal: FsError) -> Held {
     match result {
         Err(error) if error.fs() == Some(refusal) => Ok(false),
@@ -107,7 +109,8 @@ async fn get_busy(client: &Client, dir: InodeId) -> Result<(), ClientError> {
 }
 
 impl Cast {
-    /// Waits until both logs are empty. Returns the sessions of the owners, and how many changes they lost.
+    /// Waits until `owner` and `rival` have sent all their logged changes. Returns their sessions, and how
+    /// many changes they have lost.
     async fn settled(&self) -> ([Option<SessionId>; 2], u64) {
         let owners = [&self.owner, &self.rival];
         for client in owners {
@@ -149,7 +152,8 @@ impl Cast {
         }
     }
 
-    /// The owner removes one name of a file that another client has leased through its other name.
+    /// The owner removes one of the two hard links of a file on which another client has a lease. That client
+    /// must see the new link count.
     async fn lease_through_hard_link(&self, dir: InodeId) -> Held {
         let Self { owner, plain, .. } = self;
         let below = mkdir(plain, dir, "below").await?;
@@ -161,7 +165,8 @@ impl Cast {
         Ok(plain.getattr(file).await?.nlink == 1)
     }
 
-    /// Two owners move `p/x` below `q/y`, and `q/y` below `p/x`. The second move would make a circle.
+    /// One owner moves `p/x` below `q/y`, and the other moves `q/y` below `p/x`. The second move must fail,
+    /// because it would create a cycle.
     async fn crossed_moves(&self, dir: InodeId) -> Held {
         let Self { owner, rival, plain } = self;
         let (p, q) = (mkdir(plain, dir, "p").await?, mkdir(plain, dir, "q").await?);
@@ -180,7 +185,8 @@ impl Cast {
         Ok(!succeeds(rival.rename_at(moving(q, "y", in_x)).await, FsError::Invalid)?)
     }
 
-    /// The first file in the block of a batch is emptied before the second one is written.
+    /// Two files share the block of one batch. The first file is truncated to zero before the second one is
+    /// written, and the second must still be readable.
     async fn truncate_within_batch(&self, top: &str) -> Held {
         for (text, size) in [("a", 0), ("b", PACKED.len() as u64)] {
             let file = self.owner.open(format!("/{top}/{text}"), OpenOptions::writing()).await?;

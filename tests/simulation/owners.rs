@@ -1,8 +1,10 @@
-//! Clients that write back: each fills directories of its own, and now and then visits those of the others.
+//! Clients in write-back mode: each fills directories of its own, and now and then reads or creates files in
+//! the directories of the others.
 //!
-//! The rules: a file whose close has returned is seen whole by every client, and no name is made twice. The
-//! exception is a file that no sync has covered, if its client died or its session expired; then all later
-//! files of that session are missing too. A client loses nothing as long as its session stays alive.
+//! The rules: once the close of a file has returned, every client sees its full contents; and no name is
+//! created twice. A file may be lost only if it was not synced and its client died or its session expired. In
+//! that case, all later files of that session must be missing too. A client loses nothing as long as its
+//! session stays alive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,7 +23,7 @@ use super::faults::{Disturbance, Fault, Timed};
 use super::judges::keys;
 use super::{owner_stories, workload};
 
-/// Calls of each client.
+/// Number of calls that each client makes.
 const CALLS: u32 = 150;
 
 /// A file whose close has returned.
@@ -39,12 +41,12 @@ struct Notes {
     /// The newest directory of each client, and the next name in it.
     places: BTreeMap<u32, (InodeId, u32)>,
     files: Vec<Made>,
-    /// Indexes of the files that a client did not find whole.
+    /// Indexes into `files` of the files that some client found missing or with wrong contents.
     missed: BTreeSet<usize>,
     /// Sessions that lived until their client had synced everything.
     lasting: BTreeSet<SessionId>,
     broken: Vec<String>,
-    /// Changes that were logged, and those that were lost.
+    /// How many changes the clients logged, and how many of them were lost.
     counts: (u64, u64),
 }
 
@@ -52,7 +54,7 @@ struct Notes {
 #[derive(Clone, Default)]
 pub struct Owners(Arc<Mutex<Notes>>);
 
-/// Stops a client, in some runs for longer than its session lives.
+/// Pauses the first client, in some runs for longer than the ttl of its session.
 pub fn stop_one(seed: u64, from: Duration, to: Duration) -> Disturbance {
     let mut dice = StdRng::seed_from_u64(!seed);
     let (at, host) = (dice.random_range(from..to), META + DATA);
@@ -69,7 +71,8 @@ fn contents(inode: InodeId) -> Bytes {
 }
 
 impl Owners {
-    /// Makes the calls of client `number`, within about `time`. The first two clients also run the stories.
+    /// Makes the calls of client `number`, spread over about `time`. The first two clients also run the
+    /// stories of `owner_stories`.
     pub async fn run(&self, number: u32, seed: u64, time: Duration) {
         let stories = async {
             if number < 2 {
@@ -138,7 +141,8 @@ impl Owners {
         client.close().await;
     }
 
-    /// Returns the index of the new file, unless a call fails.
+    /// Creates, writes and closes a file. Returns its index in `Notes::files`, or `None` if a call fails or
+    /// the session changes.
     async fn make(&self, client: &Client, dir: InodeId, name: u32) -> Option<usize> {
         let session = client.session_id();
         let make = MakeNode {
@@ -161,7 +165,7 @@ impl Owners {
         Some(files.len() - 1)
     }
 
-    /// Syncs. If the sync reports no loss, all files made since the last answered sync count as synced.
+    /// Syncs the client's changes. If the sync reports no loss, the files in `unsynced` are marked as synced.
     /// Returns false if the sync gets no answer.
     async fn sync(&self, client: &Client, unsynced: &mut Vec<usize>) -> bool {
         match client.sync_changes(ROOT_INODE, &client.sync_mark()).await {
@@ -184,7 +188,7 @@ impl Owners {
         self.0.lock().missed.extend(is_missed.then_some(index));
     }
 
-    /// Looks at all files once more, and returns the rules that were broken.
+    /// Reads all files once more, and returns the rules that were broken.
     pub async fn judge(self) -> Vec<String> {
         let client = workload::connect("judge of the owners", &meta_addresses()).await;
         let count = self.0.lock().files.len();

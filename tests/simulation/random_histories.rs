@@ -1,8 +1,9 @@
-//! The judges accept random histories of a correct filesystem, and find a single wrong answer in them.
+//! Tests of the judges: they must accept random histories of a correct filesystem, and must notice when a
+//! single answer in such a history is made wrong.
 //!
-//! `simulate` runs clients against one model: each call takes effect at a random moment between its
-//! invocation and its return. Small histories are judged a second time by trying all orders. `SEED=7
-//! ROUNDS=1000` repeats a run and makes it longer.
+//! The function `simulate` runs clients against one model: each call takes effect at a random moment between
+//! its invocation and its return. Small histories are judged a second time by trying all orders of their
+//! calls. Set `SEED=7` to choose the seed, and `ROUNDS=1000` to try more histories.
 //! Not here: a cluster.
 
 use std::collections::HashSet;
@@ -34,9 +35,9 @@ struct Load {
     names: usize,
     /// One in this many calls is never answered.
     lost: usize,
-    /// This many of ten calls are reads.
+    /// Out of ten calls, this many are reads.
     reads: usize,
-    /// If true, directories are moved, and nodes are used by their identity.
+    /// If true, calls also move directories, and address nodes by identity (inode number) instead of by path.
     wild: bool,
 }
 
@@ -188,7 +189,7 @@ fn lie(dice: &mut Dice, history: &History) -> (usize, History) {
     }
 }
 
-/// Whether any order of the calls explains the history: tries them all.
+/// True if some order of the calls explains the history. Finds out by trying all orders.
 fn has_order(history: &History, start: &Model) -> bool {
     fn search(calls: &[Call], placed: u64, state: &Model, failed: &mut HashSet<(u64, u64)>) -> bool {
         let free = |i: &usize| placed & (1 << i) == 0;
@@ -234,8 +235,8 @@ fn correct_histories_are_accepted() {
         let history = simulate(&mut dice, &load);
         match check(&history, &empty_root(&history, 0o755)) {
             Verdict::Linearizable { .. } => {}
-            // One such history in thousands is too hard: a tenth of its calls are unknown, and all concern
-            // three names.
+            // The judge gives up on about one history in thousands. In such a history, a tenth of the calls
+            // have an unknown outcome, and all calls concern the same three names.
             Verdict::GaveUp(_) => undecided += 1,
             Verdict::NotLinearizable(why) => panic!("SEED={seed} round {round}:\n{why}"),
         }

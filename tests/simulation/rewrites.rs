@@ -1,5 +1,5 @@
-//! Files are rewritten while the other faults strike: the leader compacts them at once, and an operator keeps
-//! changing their policy. The judges of the contents must see no difference.
+//! Files are rewritten while the other faults strike: the leader compacts them without delay, and an operator
+//! keeps changing their policy. The judges must find that the rewrites did not change the contents.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ pub async fn change_policies(span: Duration) {
                 erasure: code.map(|class| Erasure::On { class, cold_ms: 0 }),
                 ..Policy::default()
             };
-            // The files must be whole, whether or not the order is accepted.
+            // Ignore the result: the files must stay intact whether or not the order is accepted.
             drop(
                 operator.order(Order::Files(FilesOrder::Policy { dir: ROOT_INODE, old: old.own, new })).await,
             );

@@ -1,8 +1,8 @@
-//! What happens only in runs with keys: the signing key of tokens is replaced, and a confined client reads
-//! what an owner has just written.
+//! The programs that run only in a cluster with keys: one replaces the signing key of tokens, and in the
+//! other a confined client reads what an owner has just written.
 //!
-//! Holds: whatever faults strike, the confined client is refused nothing in its directory, and gets nothing
-//! outside it.
+//! Holds: whatever faults strike, the confined client is never denied access inside its directory, and never
+//! gets access outside it.
 
 use std::time::Duration;
 
@@ -15,16 +15,17 @@ use super::workload;
 
 const DIR: &str = "/home/photos";
 const SECRET: &str = "/home/secret";
-/// Too long to be stored in the metadata.
+/// File contents that are too long to be stored inline, so they go to data servers.
 const CONTENT: &[u8] = &[7; 5000];
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Replaces the signing key `count` times within about `span`. A token outlasts one replacement, but not two.
+/// Replaces the signing key `count` times within about `span`. A token stays valid after one replacement, but
+/// not after two.
 pub async fn replace_signing_keys(count: u32, span: Duration) {
     let client = workload::connect("operator", &meta_addresses()).await;
     for _ in 0..count {
         runtime::sleep(span / (count + 1)).await;
-        // The clients must go on, whether or not the key is replaced.
+        // Ignore the result: the clients must keep working whether or not the key is replaced.
         drop(client.replace_signing_key().await);
     }
     client.close().await;

@@ -1,10 +1,13 @@
-//! The role of each metadata server, as an operator with a good memory would know it, and the orders that
-//! operators have given.
+//! Tracks the orders that operators have given, and the role that each metadata server has according to these
+//! orders and their answers.
 //!
-//! The faults consult this module before they take away a disk or a member. Some orders have an unknown
-//! outcome; three rules hold for every possible outcome. Fewer than half of the voters lose their disks at
-//! the same time; there are at least three voters; and one founder, which all other servers and clients know,
-//! stays. So the faults never exceed what raft tolerates, and every order can be carried out in the end.
+//! A fault consults this module before it takes away a disk or a member. Some orders have an unknown outcome,
+//! so the module keeps three rules for every possible outcome:
+//! - Fewer than half of the voters lose their disks at the same time.
+//! - There are at least three voters.
+//! - At least one founder stays, because all other servers and clients know the founders' addresses.
+//!
+//! So the faults never exceed what raft tolerates, and every order can be carried out in the end.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,7 +23,7 @@ use pohmelfs::wire::members::Refusal;
 use super::cluster::{Look, META, address_of, operator_at};
 use super::host::Program;
 
-/// Time between two tries of an operator.
+/// How long an operator waits before it repeats an order.
 const TRY_AGAIN: Duration = Duration::from_millis(500);
 /// How long a command may wait for a server to catch up.
 const CATCH_UP: Duration = Duration::from_secs(20);
@@ -30,18 +33,19 @@ const VOTERS_MIN: usize = META;
 /// The role of a metadata server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Standing {
-    /// No order has made it a member.
+    /// No order has added the server yet.
     New,
-    /// An order to add it has an unknown outcome: it may be no member, a learner or a voter.
+    /// An order to add or promote the server has an unknown outcome: the server may be a learner, a voter, or
+    /// not a member.
     Coming,
     Learner,
     Voter,
-    /// An order to remove it has an unknown outcome: it may still be a member.
+    /// An order to remove the server has an unknown outcome: the server may still be a member.
     Going,
     Removed,
 }
 
-/// A lost disk whose replacement has not caught up yet.
+/// How a server has lost its disk. The loss counts until the server has caught up again or was removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Loss {
     /// The server comes back under its id with an empty disk.
@@ -57,7 +61,7 @@ struct Server {
     loss: Option<Loss>,
 }
 
-/// An order for an operator, as in `pohmelfs cluster`.
+/// A membership command that an operator gives, as with `pohmelfs cluster`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order {
     Add {
@@ -74,7 +78,8 @@ pub enum Order {
         old: NodeId,
         new: NodeId,
     },
-    /// A mistake: a removed server is added again, with an empty disk.
+    /// An operator's mistake, which the cluster must refuse: a removed server is added again, with an empty
+    /// disk.
     AddAgain {
         node: NodeId,
     },
@@ -114,7 +119,7 @@ impl fmt::Display for Given {
     }
 }
 
-/// All clones share the same data.
+/// The list of metadata servers with their roles, and of all orders. All clones share the same data.
 #[derive(Clone)]
 pub struct Roll(Arc<Mutex<Book>>);
 
@@ -124,7 +129,8 @@ struct Book {
     voters_min: usize,
     orders: Vec<Given>,
     broken: Vec<String>,
-    /// True once a leader was seen: from then on, the founders need not all be there.
+    /// True once a leader was seen. Before that, no founder may leave for good, because all of them are
+    /// needed to form the cluster.
     is_founded: bool,
 }
 
@@ -182,8 +188,8 @@ impl Roll {
         }
     }
 
-    /// Loses a randomly drawn voter for good, if that is allowed now. The server `by` will take its place.
-    /// Returns the lost voter.
+    /// Picks a voter that may be lost for good now, using the random number `draw`, and notes the loss. The
+    /// server `by` will take its place. Returns the voter, or `None` if no voter may be lost.
     pub fn lose(&self, draw: u64, by: NodeId) -> Option<NodeId> {
         let mut book = self.0.lock();
         let may = |node: &NodeId| book.may_go(*node) && book.may_lose(*node);
@@ -200,7 +206,7 @@ impl Roll {
         book.servers.iter().find(|(_, server)| lost(server)).map(|(node, _)| *node)
     }
 
-    /// A drawn voter among those that may be replaced.
+    /// Picks one of the voters that may be replaced, using the random number `draw`.
     pub fn replaceable(&self, draw: u64) -> Option<NodeId> {
         let book = self.0.lock();
         let candidates: Vec<NodeId> =
@@ -208,17 +214,18 @@ impl Roll {
         drawn(draw, &candidates)
     }
 
-    /// A drawn voter.
+    /// Picks a voter, using the random number `draw`.
     pub fn voter(&self, draw: u64) -> Option<NodeId> {
         drawn(draw, &self.all(Standing::Voter))
     }
 
-    /// A drawn server among those that were removed.
+    /// Picks a removed server, using the random number `draw`.
     pub fn removed(&self, draw: u64) -> Option<NodeId> {
         drawn(draw, &self.all(Standing::Removed))
     }
 
-    /// A drawn member that is not needed.
+    /// Picks a member that the cluster can spare, using the random number `draw`: a learner, or a voter if
+    /// there are more than `VOTERS_MIN`.
     pub fn superfluous(&self, draw: u64) -> Option<NodeId> {
         let book = self.0.lock();
         let is_learner = |node: &NodeId| book.servers[node].standing == Standing::Learner;
@@ -268,7 +275,7 @@ impl Roll {
         })
     }
 
-    /// Notes the answer to an order, or why there is none. True if the order is finished.
+    /// Notes the answer to an order, or why there is no answer. Returns true if the order is finished.
     fn answered(&self, number: usize, answer: &Result<Outcome, String>) -> bool {
         let mut book = self.0.lock();
         let given = &mut book.orders[number];
@@ -291,7 +298,8 @@ impl Roll {
         is_over
     }
 
-    /// Reads the status of the servers: a replacement may have caught up by now.
+    /// Updates the roll from the status of the servers. A lost disk no longer counts once its server has
+    /// caught up or was removed.
     pub fn look(&self, looks: &[Look]) {
         let mut book = self.0.lock();
         book.is_founded |= looks.iter().any(|look| look.meta.raft_state == "leader");
@@ -342,7 +350,7 @@ impl Book {
         self.servers.get_mut(&node).unwrap().standing = standing;
     }
 
-    /// Whether one more disk may be lost.
+    /// Whether `node` may lose its disk, in addition to the disks that are already lost.
     fn may_lose(&self, node: NodeId) -> bool {
         let lost = |(other, server): &(&NodeId, &Server)| {
             **other != node && server.loss.is_some() && server.standing != Standing::Removed
@@ -351,7 +359,8 @@ impl Book {
         lost <= (self.voters_min - 1) / 2
     }
 
-    /// Whether a voter may go for good: no order concerns it, it has its disk, and another founder stays.
+    /// Whether this voter may leave for good. It may if the cluster has formed, no unfinished order concerns
+    /// the voter, it has not lost its disk, and another founder stays.
     fn may_go(&self, node: NodeId) -> bool {
         let stays = |node: &NodeId| {
             let server = &self.servers[node];

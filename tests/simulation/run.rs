@@ -4,7 +4,7 @@
 //! clients call, faults strike ──> all faults end ──> last calls return ──> judges look ──> verdict
 //! ```
 //!
-//! Holds: the same seed and plan give the same run; the trace shows this.
+//! Holds: the same seed and plan give the same run. The hash `Verdict::trace` lets a test check this.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
@@ -29,23 +29,23 @@ use super::roll::Standing;
 use super::workload::{self, Work};
 use super::{lease_stories, members, moves, rewrites, rights};
 
-/// Time between two looks at the servers.
+/// Time between two checks of the metadata servers' status.
 const LOOK_EVERY: Duration = Duration::from_millis(25);
-/// Longest time, after all faults have ended, until all calls have returned: calls and connects may take up
-/// to half a minute.
+/// After all faults have ended, all calls must return within this time. A single call or connection attempt
+/// may take up to half a minute.
 const QUIET_WITHIN: Duration = Duration::from_secs(120);
-/// The client number of the reads at the end.
+/// The client number under which the judge reads the files at the end of a run.
 const JUDGE: u32 = 1_000;
 /// Time at which the faults begin, and at which they end.
 const FAULTS_FROM: Duration = Duration::from_millis(300);
 const FAULTS_UNTIL: Duration = Duration::from_secs(12);
 
-/// Runs with this seed or a higher one also include clients that are cut off or stopped, fast clocks,
-/// combinations of faults, and all kinds of calls. Runs with lower seeds keep their plans, so that seeds
-/// which once broke a rule still meet the same faults.
+/// Runs with this seed or a higher one also include clients that are cut off or paused, fast clocks,
+/// combinations of faults, and all kinds of calls. Lower seeds have none of these additions, so that a seed
+/// which once broke a rule still produces the same faults.
 pub const FULL_FROM: u64 = 1 << 32;
 
-/// True for the runs whose clients write back, and make the calls of `owners`.
+/// True for the runs whose clients are in write-back mode and run the workload of the module `owners`.
 fn has_owners(seed: u64) -> bool {
     seed >= FULL_FROM && seed % 6 == 5
 }
@@ -98,7 +98,8 @@ impl Plan {
             disturbances.extend((!moves.is_empty()).then_some(moves));
         }
         disturbances.extend(has_owners(seed).then(|| owners::stop_one(seed, FAULTS_FROM, FAULTS_UNTIL)));
-        // These seeds have no keys, moves, rewrites or owners, all of which need the newest level.
+        // Seeds with this remainder have no keys, moves, rewrites or owners. Those features need a format
+        // level that the older server does not know.
         let has_older_server = seed >= FULL_FROM && seed % 12 == 8 && !has_newcomers;
         Self { seed, clients, calls, disturbances, has_newcomers, has_older_server }
     }
@@ -107,23 +108,23 @@ impl Plan {
 /// The result of a run.
 #[derive(Debug, Default)]
 pub struct Verdict {
-    /// Rules that were broken. Empty: all is well.
+    /// Rules that were broken; empty if the run passed.
     pub broken: Vec<String>,
-    /// Recorded calls, and those with an unknown outcome.
+    /// Number of recorded calls, and how many of them have an unknown outcome.
     pub calls: usize,
     pub unknown: usize,
-    /// Records written to files, and reads of them.
+    /// Number of records that the clients wrote to files, and number of reads of these files.
     pub records: usize,
     pub reads: usize,
-    /// Virtual time that the run took.
+    /// Simulated time that the run took.
     pub took: Duration,
-    /// Number of statuses of metadata servers that were checked.
+    /// How many times the status of a metadata server was checked.
     pub looks: u64,
     /// Orders of operators, and their outcome.
     pub orders: Vec<String>,
     /// Servers that gave up and were started again, with the reason.
     pub gave_up: Vec<(String, String)>,
-    /// Hash of everything that was seen: equal runs have equal hashes.
+    /// Hash of everything that the run observed: equal runs have equal hashes.
     pub trace: u64,
 }
 
@@ -217,8 +218,8 @@ fn client(number: u32, seed: u64, work: &Work, owners: &Owners) -> Program {
         let (work, owners) = shared.clone();
         Box::pin(async move {
             if has_owners(seed) {
-                // The history does not record the calls of owners, so the judges could not explain other
-                // calls that run beside them. Therefore the usual workload makes no calls.
+                // The history does not record the calls of owners, so the judges could not explain the
+                // results of recorded calls in the same run. Therefore the usual workload makes no calls.
                 work.stop();
                 Box::pin(owners.run(number, seed, FAULTS_UNTIL)).await;
             }
@@ -231,7 +232,7 @@ fn all_ended(work: &Work, plan: &Plan) -> bool {
     work.ended.lock().len() == plan.clients as usize
 }
 
-/// The rules that a program has found broken; none while it runs.
+/// The broken rules that a program has found; `None` while the program runs.
 type Found = Arc<Mutex<Option<Vec<String>>>>;
 
 struct Running {
@@ -271,7 +272,7 @@ impl Running {
         }
     }
 
-    /// Runs `program` on a host of its own, and adds the rules that it finds broken.
+    /// Runs `program` on a host of its own, and adds the broken rules that it returns to the verdict.
     fn ask<P>(&mut self, name: &str, program: impl Fn() -> P + 'static)
     where
         P: Future<Output = Vec<String>> + Send + 'static,
@@ -300,7 +301,7 @@ impl Running {
         found
     }
 
-    /// Waits for the end of a program, and adds the rules that it has found broken.
+    /// Waits for the end of a program, and adds the broken rules that it returns to the verdict.
     fn collect(&mut self, name: &str, found: &Found) {
         if !self.go_on(QUIET_WITHIN, || found.lock().is_some()) {
             self.verdict.broken.push(format!("the servers do not answer the {name}"));
@@ -308,9 +309,9 @@ impl Running {
         self.verdict.broken.extend(found.lock().take().unwrap_or_default());
     }
 
-    /// Starts the programs of `rights` in a run with keys. The confined client changes names that the history
-    /// does not know, so it runs only beside owners. In those runs the signing key is replaced only once,
-    /// which leaves that client's tokens valid.
+    /// Starts the programs of `rights` in a run with keys. The confined client makes changes that the history
+    /// does not record. So it takes part only in runs with owners, where the usual workload is off. In those
+    /// runs the signing key is replaced only once, so that the confined client's tokens stay valid.
     fn start_rights(&mut self, seed: u64) -> Option<Found> {
         if !has_keys(seed) {
             return None;
@@ -321,8 +322,8 @@ impl Running {
         has_owners(seed).then(|| self.begin("confined client", || rights::use_bounds(FAULTS_UNTIL)))
     }
 
-    /// Starts the programs of `lease_stories`. Most stories make names that the history does not know, so
-    /// they run only beside owners.
+    /// Starts the programs of `lease_stories`. Most stories create names that the history does not record. So
+    /// they take part only in runs with owners, where the usual workload is off.
     fn start_lease_stories(&mut self, plan: &Plan) -> Option<Found> {
         if plan.has_older_server {
             return Some(self.begin("stories", lease_stories::beside_older_server));
@@ -332,7 +333,7 @@ impl Running {
         Some(self.begin("stories", move || lease_stories::run(seed, FAULTS_UNTIL, distant.clone())))
     }
 
-    /// Waits for the end of all moves, and then destroys the data servers that were removed.
+    /// Waits for the end of all moves, and then switches off the removed data servers for good.
     fn end_moves(&mut self) {
         let hosts = META..META + DATA;
         let lost: Vec<_> =
@@ -348,7 +349,8 @@ impl Running {
             .for_each(|host| self.cluster.lose(host));
     }
 
-    /// After all faults have ended, asks each voter for what it sees.
+    /// After all faults have ended, checks the namespace and the files through each voter. Then checks the
+    /// replicas, the cluster map and the roles of the servers.
     fn judge(&mut self, work: &Work) {
         let voters = self.cluster.roll.all(Standing::Voter);
         let asked = work.clone();
@@ -398,7 +400,7 @@ impl Running {
         }
     }
 
-    /// Sends requests that only a member may answer to the removed servers that still run.
+    /// Checks that the removed servers which still run refuse requests that only a member may answer.
     fn judge_removed(&mut self) {
         let removed = self.cluster.roll.all(Standing::Removed).into_iter();
         let up = removed.filter(|node| self.cluster.is_in_service(self.cluster.roll.host(*node)));

@@ -1,7 +1,7 @@
-//! Makes the random numbers of the operating system depend on the seed: hash maps and tokio draw from them.
+//! Derives the operating system's random numbers from the seed, because hash maps and tokio use them.
 //!
-//! Holds: in a thread that called [`hold`], `getrandom` returns bytes made from its seed; in all other
-//! threads, those of the kernel.
+//! Holds: in a thread that called [`hold`], `getrandom` returns bytes derived from the seed. In all other
+//! threads, it returns the kernel's random bytes.
 
 #![allow(unsafe_code, reason = "a function of the C library is put in the place of another")]
 
@@ -24,19 +24,20 @@ fn draw(state: &mut u64) -> u64 {
     z ^ (z >> 31)
 }
 
-/// As getrandom(2). The standard library looks the function up by its name, and finds this one first.
+/// Replaces getrandom(2). The standard library looks the function up by its name, and finds this definition
+/// before that of the C library.
 ///
 /// # Safety
 /// As for getrandom(2), `room` points to `len` writable bytes.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn getrandom(room: *mut u8, len: usize, flags: u32) -> isize {
     let Some(mut state) = STATE.try_with(Cell::get).ok().flatten() else {
-        // SAFETY: the same call with the same arguments.
+        // SAFETY: the system call gets the caller's arguments unchanged, and has the same contract.
         let filled = unsafe { libc::syscall(libc::SYS_getrandom, room, len, flags) };
         return isize::try_from(filled).unwrap_or(-1);
     };
     for at in 0..len {
-        // SAFETY: within `room`, as the caller promised.
+        // SAFETY: `at` is less than `len`, and the caller promised `len` writable bytes at `room`.
         unsafe { room.add(at).write(draw(&mut state).to_le_bytes()[0]) };
     }
     STATE.set(Some(state));

@@ -1,11 +1,12 @@
 //! Reduces a list that makes a test fail to as few items as possible.
 //!
-//! The list has the disturbances of a run, and the test is a simulation. The method is ddmin (Zeller and
-//! Hildebrandt, "Simplifying and isolating failure-inducing input", 2002): leave out large parts, then
-//! smaller ones, then single items.
-//! Holds: the returned list fails; its items keep their order; the test runs at most `runs_max` times.
-//! Not here: what an item is. If the test does not always give the same result for the same list, the result
-//! may be larger than necessary.
+//! In the simulation, the items are the disturbances of a run, and the test repeats that run. The method is
+//! ddmin (Zeller and Hildebrandt, "Simplifying and isolating failure-inducing input", 2002): leave out large
+//! parts, then smaller ones, then single items.
+//! Holds: the returned list makes the test fail; its items keep their order; the test runs at most `runs_max`
+//! times. If the test does not always give the same result for the same list, the returned list may be longer
+//! than necessary.
+//! Not here: what an item is.
 
 /// The shortest list found.
 #[derive(Debug, PartialEq, Eq)]
@@ -18,7 +19,8 @@ pub struct Shrunk<T> {
     pub minimal: bool,
 }
 
-/// Leaves items out of `list`, which fails, as long as the rest still fails.
+/// Removes items from `list` as long as `fails` is still true for the rest. `fails` must be true for the
+/// whole list.
 pub fn shrink<T: Clone>(list: &[T], runs_max: usize, mut fails: impl FnMut(&[T]) -> bool) -> Shrunk<T> {
     let mut list = list.to_vec();
     let mut runs = 0;

@@ -1,4 +1,4 @@
-//! The log's decoders as a fuzzer calls them. See `crate::fuzz`.
+//! Entry points through which a fuzzer calls the log's decoders. See `crate::fuzz`.
 
 use std::path::Path;
 
@@ -8,7 +8,7 @@ use super::record::{self, Behind, EntryId, EntryKind, HardState, Place, StoredEn
 use super::scan::{FIRST_SEGMENT, path, scan};
 use crate::runtime::disk::{Disk, MemoryDisk};
 
-/// The boot that wrote a segment, and a later one.
+/// Two boot ids: that of the boot in which the segment was written, and that of a later boot.
 const BOOTS: [u128; 2] = [1, 2];
 
 /// Decodes the input as a record, and as the header of a segment.
@@ -19,9 +19,10 @@ pub(crate) fn one_record(input: &[u8]) {
     record::durable_behind(&bytes, FIRST_SEGMENT, 0);
 }
 
-/// Opens a log of one segment: its header, a state, and records with right checksums but any content. Then a
-/// byte may be changed, or the end cut off. A log that opens must open again with the same content, because a
-/// start that cuts off an unfinished write leaves a whole log.
+/// Builds a log of one segment from the input, and opens it. The segment has a header, a state record, and
+/// records with valid checksums but arbitrary content. The input may also change one byte, or cut off the
+/// end. If the log opens, it must open again with the same content, because cutting off an unfinished write
+/// must leave a valid log.
 pub(crate) fn segment(input: &[u8]) {
     let Some((&[damage_at, damage], mut rest)) = input.split_first_chunk::<2>() else { return };
     let mut out = record::segment_header(FIRST_SEGMENT, Behind::Room);
@@ -71,7 +72,8 @@ pub(crate) fn record_seeds() -> Vec<Vec<u8>> {
     vec![one, other, record::segment_header(FIRST_SEGMENT, Behind::Room)]
 }
 
-/// Valid inputs of [`segment`]: two entries and a state that cuts one of them off.
+/// Valid inputs of [`segment`]. Each begins with two entries; the variants then truncate the log, cut off the
+/// end of the file, or change a byte.
 pub(crate) fn segment_seeds() -> Vec<Vec<u8>> {
     let body = |bytes: &[u8]| {
         let kind = bytes[record::KIND_AT];

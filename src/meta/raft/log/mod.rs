@@ -1,11 +1,12 @@
-//! The raft log of this node: entries, vote and other marks, in one stream of records in segment files.
+//! The raft log of this node: one stream of records in segment files. A record holds either an entry or the
+//! *marks*, which are the vote and all other state besides the entries (`HardState`).
 //!
-//! `store` puts it behind openraft's traits; `join` keeps this node's standing in it. Appending, voting and
-//! purging only queue records, in order. One thread or task (`writer`) writes everything that is queued with
-//! one write and one fsync, then reports.
+//! `store` implements openraft's storage traits on top of this log; `join` stores in it whether this node may
+//! vote. Appending, voting and purging only queue records, in order. One thread or task (`writer`) writes all
+//! queued records with one write and one fsync, and then reports the result to the callers.
 //!
 //! Holds: entries can be read as soon as `append` returns; success is reported after the fsync, in the order
-//! of the calls; after one failed write, everything fails. Not here: what an entry means.
+//! of the calls; after one failed write, all later calls fail. Not here: what an entry means.
 
 pub(crate) mod fuzz;
 mod read;
@@ -36,23 +37,24 @@ use writer::{Before, Place};
 pub(super) use read::ReadError;
 pub(super) use record::{EntryId, EntryKind, HardState, INDEX_MAX, Standing, StoredEntry, StoredVote};
 
-/// Maximum number of bytes of entries that one read returns; a longer first entry is returned alone. Also the
-/// length of an append message: at 1 Gbit/s it takes 8 ms, well below a heartbeat interval.
+/// Maximum number of bytes of entries that one read returns; a longer first entry is returned alone. This
+/// also limits an append message: sending 1 MiB at 1 Gbit/s takes 8 ms, well below a heartbeat interval.
 pub(super) const READ_LEN_MAX: usize = 1 << 20;
 /// The maximum number of bytes that are queued for the disk. Beyond that, callers that append must wait.
 const QUEUED_LEN_MAX: usize = 64 << 20;
 
-/// Called once, when everything queued with it is on disk or could not be written.
+/// A callback that is called once: when the records that were queued with it are on disk, or when they could
+/// not be written.
 pub(super) type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-/// Sizes of a log.
+/// Size limits in bytes: of the cache of entries, and of one segment file.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LogOptions {
     pub(super) cache_len: usize,
     pub(super) segment_len: u32,
 }
 
-/// The log in one directory. Clones share it; it closes when the last one is dropped.
+/// The log in one directory. All clones share one log, which closes when the last clone is dropped.
 #[derive(Clone)]
 pub(super) struct Log {
     handle: Arc<Handle>,
@@ -64,10 +66,10 @@ struct Handle {
     writer: Mutex<Option<Writer>>,
 }
 
-/// What writes the log.
+/// The thread or task that writes the log.
 enum Writer {
     Thread(std::thread::JoinHandle<()>),
-    /// The writer is a task if the disk has no threads. The task ends when it is dropped.
+    /// Used if the disk allows no threads (`Disk::has_threads`). Dropping this handle ends the task.
     Task(Task<()>),
 }
 
@@ -78,10 +80,10 @@ struct Shared {
     disk: Arc<dyn Disk>,
     /// Wakes the writer if it is a thread.
     work: Condvar,
-    /// Wakes the writer if it is a task. None if the disk has threads.
+    /// Wakes the writer if it is a task. `None` if the writer is a thread.
     woken: Option<Arc<Notify>>,
-    /// Holds the segment whose last bytes are written but not synced, if any. Locked while a batch is
-    /// written.
+    /// The segment whose last bytes are written but not synced, if any. The writer holds this lock while it
+    /// writes a batch.
     writing: Mutex<Option<Arc<Segment>>>,
     /// Wakes callers that wait for the queue to shrink.
     room: Notify,
@@ -90,26 +92,27 @@ struct Shared {
     /// For tests: an extra delay of each sync, in milliseconds.
     #[cfg(test)]
     sync_delay: std::sync::atomic::AtomicU64,
-    /// Held until the log is closed, so that no other process opens it.
+    /// The lock file. It is held until the log is closed, so that no other process opens the log.
     lock: Mutex<Option<Box<dyn DiskLock>>>,
 }
 
 struct State {
     hard: HardState,
-    /// Index of the first slot.
+    /// The log index of the entry in `slots[0]`.
     first: u64,
     slots: VecDeque<Slot>,
-    /// The newest entries, up to the last one.
+    /// The newest entries. Unless the cache is empty, it ends with the last entry of the log.
     cache: VecDeque<StoredEntry>,
     cache_len: usize,
     segments: VecDeque<Arc<Segment>>,
     /// Where the next record goes in the last segment.
     tail_len: u32,
-    /// What follows the records in new segments.
+    /// Whether new segments are preallocated with zeros.
     behind: Behind,
     queue: Vec<Chunk>,
     queued_len: usize,
-    /// How far the records have reached the file (`written`) and the disk (`synced`): segment and length.
+    /// The position up to which records are written to the file (`written`) and synced to the disk
+    /// (`synced`). Each is a segment number and an offset.
     written: (u64, u32),
     synced: (u64, u32),
     failure: Option<String>,
@@ -122,10 +125,10 @@ struct State {
 /// Records for one segment, to be written together.
 struct Chunk {
     segment: Arc<Segment>,
-    /// The segment is new: these bytes begin with its header.
+    /// True if this chunk creates the segment; then `bytes` begin with the segment header.
     creates: bool,
     bytes: Vec<u8>,
-    /// Length of the segment after these bytes.
+    /// The offset in the segment at which `bytes` end.
     end: u32,
     sync: bool,
     done: Vec<Done>,
@@ -154,7 +157,7 @@ impl Shared {
 }
 
 impl Log {
-    /// Opens the log in `dir` of `disk`, or begins one. Verifies all of it. Blocks on the disk.
+    /// Opens the log in `dir` of `disk`, or creates an empty one. Verifies all records. Does blocking I/O.
     pub(super) fn open(disk: Arc<dyn Disk>, dir: &Path, options: LogOptions) -> Result<Self, StoreError> {
         let boot = boot_of(&*disk);
         Self::open_in_boot(disk, dir, options, boot)
@@ -272,7 +275,7 @@ impl Log {
         state.segments.iter().map(|segment| u64::from(segment.len.load(Ordering::Relaxed))).sum()
     }
 
-    /// Waits while too many bytes wait for the disk.
+    /// Waits until the write queue is shorter than `QUEUED_LEN_MAX`, or the log has failed.
     pub(super) async fn room(&self) {
         loop {
             let room = self.shared().room.notified();
@@ -286,7 +289,7 @@ impl Log {
         }
     }
 
-    /// Queues entries, which must follow the last one. They can be read at once.
+    /// Queues entries, which must follow the last entry of the log. The new entries can be read at once.
     pub(super) fn append(&self, entries: Vec<StoredEntry>, done: Done) -> io::Result<()> {
         let mut state = self.shared().state.lock();
         state.check()?;
@@ -311,10 +314,10 @@ impl Log {
         Ok(())
     }
 
-    /// Changes the marks, which are everything except entries, and queues the change. With `done`, the change
-    /// is written and synced. Without it, the change is written with the next append. Losing it in a crash
-    /// before that breaks no promise: the leader says again what is committed, and truncations and purges are
-    /// repeated.
+    /// Changes the marks (all state besides the entries), and queues the change. If `done` is given, the
+    /// change is written and synced right away. Otherwise it is written with the next append. A crash may
+    /// lose such a change, but that breaks no promise: the leader sends the commit index again, and
+    /// truncations and purges are repeated.
     pub(super) fn update(&self, change: impl FnOnce(&mut HardState), done: Option<Done>) -> io::Result<()> {
         let mut state = self.shared().state.lock();
         state.check()?;
@@ -323,8 +326,8 @@ impl Log {
         if hard == state.hard && done.is_none() {
             return Ok(());
         }
-        // Make room before the change, because a new segment must begin with the marks as they were at the
-        // end of the previous one.
+        // If a new segment is needed, begin it before the change is applied: a segment must begin with the
+        // marks as they were at the end of the previous segment.
         state.make_room(&self.shared().dir, HEADER_LEN + 256, self.shared().options.segment_len);
         state.hard = hard;
         state.trim();
@@ -350,7 +353,8 @@ impl Log {
         self.update(|hard| hard.last = hard.last.min(last), None)
     }
 
-    /// Drops the entries up to `upto`. When that is on disk, removes the files that hold nothing else.
+    /// Drops the entries up to and including `upto`. Once the purge is on disk, the writer removes the
+    /// segment files that hold only purged entries.
     pub(super) fn purge(&self, upto: EntryId) -> io::Result<()> {
         self.update(
             |hard| {
@@ -392,7 +396,7 @@ impl Log {
         Ok(())
     }
 
-    /// Lets an empty log begin with any entry, as openraft's storage tests need it.
+    /// Lets an empty log begin at any index, which openraft's storage tests require.
     #[cfg(test)]
     pub(super) fn begin_anywhere(&self) {
         self.shared().state.lock().begins_anywhere = true;
@@ -404,7 +408,7 @@ impl Log {
         self.shared().sync_delay.store(millis, Ordering::Relaxed);
     }
 
-    /// Writes what is queued, and closes the log. Blocks on the disk. Later calls get errors.
+    /// Writes the queued records, and closes the log. Does blocking I/O. Later calls get errors.
     pub(super) fn close(&self) {
         self.handle.close();
     }
@@ -434,8 +438,8 @@ impl Handle {
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        // A writer thread is not joined here, because this may run in a task of the runtime while the thread
-        // is in an fsync. A writer task ends here, and the callers whose records it has not written get an
+        // Do not join a writer thread: this drop may run in an async task, and the thread may be in an fsync.
+        // If the writer is a task, it ends here, and the callers whose records are still unwritten get an
         // error.
         self.shared.state.lock().closing = true;
         self.shared.work.notify_all();
@@ -559,7 +563,8 @@ impl State {
         }
     }
 
-    /// Keeps the cache within its limit, except for entries that are in no file yet.
+    /// Evicts the oldest entries until the cache is within its limit. Entries that are not written to a file
+    /// yet are never evicted.
     fn evict(&mut self, cache_len: usize) {
         while self.cache_len > cache_len {
             let slot = self.slots[self.slots.len() - self.cache.len()];

@@ -1,7 +1,7 @@
 //! Reading entries: the newest from memory, the others from the segment files.
 //!
-//! Holds: a read returns entries without a gap, beginning with the one that was asked for. If that one is
-//! purged, the read fails: if it returned later entries instead, the caller would skip commands.
+//! Holds: a read returns consecutive entries, beginning with the requested one. If that entry is purged, the
+//! read fails, because returning later entries instead would make the caller skip commands.
 
 use std::io;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use super::scan::{Segment, Slot, next};
 use super::{Log, READ_LEN_MAX, State};
 use crate::runtime;
 
-/// If no more than this many bytes lie between two entries, both are read at once.
+/// Two entries are fetched with one disk read if at most this many bytes lie between them.
 const GAP_MAX: u32 = 4096;
 
 /// Why entries were not read.
@@ -67,7 +67,7 @@ impl Log {
         Ok(read)
     }
 
-    /// Checks that the entry after `prev` is not purged. It need not exist yet.
+    /// Checks that the entry after `prev` is not purged. That entry need not exist yet.
     pub(in super::super) fn check_follows(&self, prev: Option<EntryId>) -> Result<(), ReadError> {
         let (from, first) = (next(prev), self.shared().state.lock().first);
         if from < first { Err(ReadError::Purged { from, first }) } else { Ok(()) }
@@ -75,8 +75,8 @@ impl Log {
 }
 
 impl State {
-    /// Plans a read of `from..to`. Returns the entries that are in memory, and the runs to read from disk. In
-    /// the log, the runs come before those entries.
+    /// Plans a read of `from..to`. Returns the cached entries, and the runs that must be read from disk. The
+    /// entries of the runs are older than the cached ones.
     fn plan(&self, from: u64, to: u64, len_max: usize) -> (Vec<StoredEntry>, Vec<Run>) {
         let to = to.min(self.first + self.slots.len() as u64);
         let cached_from = self.first + (self.slots.len() - self.cache.len()) as u64;
@@ -121,7 +121,7 @@ fn position(index: u64, first: u64) -> usize {
     usize::try_from(index - first).expect("what is in memory can be counted")
 }
 
-/// A part of one segment that is read at once.
+/// A byte range of one segment that is fetched with one disk read.
 struct Run {
     segment: Arc<Segment>,
     offset: u32,

@@ -1,4 +1,4 @@
-//! The bytes of the raft log: segment header, record header, bodies.
+//! The on-disk format of the raft log: segment headers, record headers and record bodies.
 //!
 //! ```text
 //! segment: | "PMRAFTLG" | version u32 | 0 u32 | number u64 | crc32c u32 of bytes 0..24 | records... | zeros
@@ -7,13 +7,16 @@
 //! entry:   | term u64 | index u64 | data
 //! ```
 //!
-//! All numbers are little-endian. Holds: every byte is under a checksum.
+//! All numbers are little-endian. Holds: a checksum covers every byte of each header and body.
 //!
-//! The checksum of a record header covers the position of the record, so that an older record in reused disk
-//! space is rejected. `synced` is how many bytes of the segment were known to be on disk when the record was
-//! made: damage before that point cannot be an unfinished write. `zeros` is how many zero bytes end the body,
-//! so that they are not mistaken for preallocated zeros that an unfinished write did not reach. Version 1 has
-//! no zeros after the records, and its field `zeros` is always 0.
+//! - The checksum of a record header also covers the position of the record, so that an older record in
+//!   reused disk space is rejected.
+//! - The field `synced` says how many bytes of the segment were known to be on disk when the record was made.
+//!   Damage before that offset cannot come from an unfinished write.
+//! - The field `zeros` counts the zero bytes at the end of the body. Without this count, those bytes would
+//!   look like preallocated space that an unfinished write did not reach.
+//! - Segments of version 1 are not preallocated: the file ends with the last record, and the field `zeros` is
+//!   always 0.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -30,10 +33,11 @@ const MAGIC: u32 = 0x474f_4c52;
 const PAGE_LEN: usize = 4096;
 /// Bytes of term and index before the data of an entry.
 const ID_LEN: usize = 16;
-/// Longest body that is accepted: the longest entry, and 1 MiB for what goes with it.
+/// Longest body that is accepted: the longest entry, plus 1 MiB of margin for the other fields.
 pub(super) const BODY_LEN_MAX: usize = super::super::ENTRY_LEN_MAX + (1 << 20);
 
-/// Largest index that is accepted. No log comes near it, and adding to a smaller one does not overflow.
+/// Largest index that is accepted. No real log comes near this limit, which keeps additions to an index from
+/// overflowing.
 pub(crate) const INDEX_MAX: u64 = u64::MAX >> 1;
 
 /// Identifies an entry. `index` counts from 0, as in openraft.
@@ -60,7 +64,7 @@ pub(crate) struct StoredEntry {
 }
 
 impl StoredEntry {
-    /// Bytes of its record.
+    /// The length of this entry's record, including the record header.
     pub(super) fn record_len(&self) -> usize {
         HEADER_LEN + ID_LEN + self.data.len()
     }
@@ -77,7 +81,7 @@ pub(crate) struct StoredVote {
 /// The part that this node plays in its cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Standing {
-    /// Not known yet: the node neither votes nor stores.
+    /// Not known yet: the node neither votes nor stores entries.
     #[default]
     Blank,
     /// The node joined an existing cluster with an empty disk: it stores entries, but does not vote.
@@ -86,7 +90,8 @@ pub(crate) enum Standing {
     Member,
 }
 
-/// The marks of the log: everything except entries. Each change writes all of them; the newest record counts.
+/// The marks of the log: all state besides the entries. Each change writes a record with all marks, and the
+/// newest such record is the valid one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HardState {
     pub(crate) standing: Standing,
@@ -94,9 +99,10 @@ pub(crate) struct HardState {
     pub(crate) committed: Option<EntryId>,
     /// Entries up to this one are purged; the log begins after it.
     pub(crate) purged: Option<EntryId>,
-    /// The last entry at this point of the log. If it is lower than before, the entries after it are cut off.
+    /// The last entry of the log at the time of this record. A record that lowers this value truncates the
+    /// log after that entry.
     pub(crate) last: Option<EntryId>,
-    /// The boot in which the machine wrote the records from here on.
+    /// The machine's boot id at the time when this record and the following ones were written.
     pub(crate) boot: u128,
 }
 
@@ -143,7 +149,8 @@ pub(super) fn segment_header(number: u64, behind: Behind) -> Vec<u8> {
     out
 }
 
-/// Checks the header of segment `number`, which begins with these bytes. Says what follows its records.
+/// Checks that `bytes` begin with the header of segment `number`. Returns what follows the records in that
+/// segment.
 pub(super) fn check_segment_header(bytes: &[u8], number: u64) -> Result<Behind, String> {
     let found = bytes.get(..SEGMENT_HEADER_LEN).ok_or("it is shorter than its header")?;
     let known = [Behind::End, Behind::Room];
@@ -220,7 +227,8 @@ pub(super) fn put_state(out: &mut Vec<u8>, state: &HardState, place: Place, sync
     put_header(&mut out[start..], place, synced, KIND_STATE);
 }
 
-/// Appends a record of any kind and body, for a fuzzer, which cannot guess checksums.
+/// Appends a record with any kind and body, and with valid checksums. A fuzzer needs this, because it cannot
+/// guess checksums.
 pub(super) fn put_body(out: &mut Vec<u8>, kind: u8, body: &[u8], place: Place) {
     let start = out.len();
     out.resize(start + HEADER_LEN, 0);
@@ -228,7 +236,7 @@ pub(super) fn put_body(out: &mut Vec<u8>, kind: u8, body: &[u8], place: Place) {
     put_header(&mut out[start..], place, 0, kind);
 }
 
-/// Why bytes are not a record.
+/// Why bytes could not be decoded as a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Bad {
     /// The bytes end before the record does: a write did not finish.
@@ -278,15 +286,15 @@ pub(super) fn header(bytes: &[u8], number: u64, offset: u32) -> Result<Header, B
     })
 }
 
-/// True if a write did not finish here. `bytes` reach to the end of the file and do not begin with a whole
-/// record; before the write they were zeros. An unfinished write stores only a prefix of its bytes, which
-/// ends at a page boundary of the page cache.
+/// True if an unfinished write into preallocated zeros explains `bytes`. The caller passes the rest of the
+/// file, from a record that could not be decoded. An unfinished write stores only a prefix of its data, and
+/// that prefix ends at a page boundary.
 pub(super) fn unfinished(bytes: &[u8], number: u64, offset: u32) -> bool {
     let offset_in_page = offset as usize % PAGE_LEN;
     let written = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
     let stopped = (offset_in_page + written).next_multiple_of(PAGE_LEN) - offset_in_page;
-    // Where the last non-zero byte of the whole record would end. Without a readable header, at least the
-    // header is missing.
+    // The length of the complete record, without the zeros at the end of its body. If the header cannot be
+    // decoded, the length of a header serves as a lower bound.
     let whole = match header(bytes, number, offset) {
         Ok(header) => HEADER_LEN + header.body_len - header.zeros,
         Err(_) => HEADER_LEN,
@@ -299,7 +307,8 @@ pub(super) fn is_blank(bytes: &[u8]) -> bool {
     bytes.iter().all(|byte| *byte == 0)
 }
 
-/// The record at the beginning of `bytes`, and its length. The data of an entry shares the buffer.
+/// Decodes the record at the beginning of `bytes`, and returns it with its length. The data of an entry is a
+/// slice of `bytes`, not a copy.
 pub(super) fn record(bytes: &Bytes, number: u64, offset: u32) -> Result<(Record, usize), Bad> {
     let header = header(bytes, number, offset)?;
     let end = HEADER_LEN + header.body_len;
@@ -334,8 +343,8 @@ pub(super) fn record(bytes: &Bytes, number: u64, offset: u32) -> Result<(Record,
     Ok((Record::Entry(StoredEntry { id, kind, data: body.slice(ID_LEN..) }), end))
 }
 
-/// True if any whole record after `from` was made when more than `from` bytes were on disk. Then the bytes at
-/// `from` are damaged, and not the end of an unfinished write.
+/// True if a valid record header after offset `from` says that the byte at `from` had been synced. In that
+/// case, bad bytes at `from` are real damage, and not the result of an unfinished write.
 pub(super) fn durable_behind(bytes: &Bytes, number: u64, from: usize) -> bool {
     (from + 1..bytes.len().saturating_sub(HEADER_LEN - 1)).any(|at| {
         let offset = u32::try_from(at).unwrap_or(u32::MAX);

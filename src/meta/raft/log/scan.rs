@@ -1,11 +1,12 @@
-//! Opening: reads every segment from the oldest to the newest, verifies all of it, and says what
-//! the log holds.
+//! The scan that opens a log: it reads and verifies every segment, from the oldest to the newest, and returns
+//! what the log holds.
 //!
 //! Called once by [`super::Log::open`].
-//! Holds: any damage is an error that names the file, with one exception: an unfinished write at the end of
-//! the newest segment. The file is cut there if bytes are missing, or are still the preallocated zeros. It is
-//! also cut if the machine has rebooted since and no record shows that the damaged bytes had been synced.
-//! Zeros up to the end of a file are room for more records (`writer`).
+//! Holds: any damage is an error that names the file. The one exception is an unfinished write at the end of
+//! the newest segment, which the scan cuts off. A bad record counts as an unfinished write if its end is
+//! missing or still consists of preallocated zeros. It also counts as one if the machine has rebooted since
+//! the write, and no later record shows that the bad bytes had been synced.
+//! Zeros that reach to the end of a file are preallocated space for more records (see `writer`).
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -26,10 +27,11 @@ pub(super) struct Segment {
     pub(super) path: PathBuf,
     /// Set once the file exists.
     pub(super) file: OnceLock<Box<dyn DiskFile>>,
-    /// Bytes of its records, queued ones included, without the zeros after them; for the status.
+    /// The length of the segment, including queued records but not the preallocated zeros. Used for the
+    /// status.
     pub(super) len: AtomicU32,
     pub(super) behind: Behind,
-    /// Bytes of the file, with the zeros. Kept by the writer.
+    /// The length of the file, including the preallocated zeros. The writer keeps it up to date.
     pub(super) room: AtomicU32,
 }
 
@@ -53,7 +55,7 @@ pub(super) fn path(dir: &Path, number: u64) -> PathBuf {
 }
 
 const SUFFIX: &str = "raftlog";
-/// Suffix of a segment that is being made.
+/// Suffix of a segment file while it is being created.
 pub(super) const SUFFIX_NEW: &str = "new";
 
 /// Where the record of an entry is.
@@ -65,11 +67,11 @@ pub(super) struct Slot {
     pub(super) len: u32,
 }
 
-/// What the files hold.
+/// The result of a scan: what the segment files hold.
 #[derive(Debug, Default)]
 pub(super) struct Found {
     pub(super) hard: HardState,
-    /// Index of the first slot.
+    /// The log index of the entry in `slots[0]`.
     pub(super) first: u64,
     pub(super) slots: VecDeque<Slot>,
     /// Oldest first. New records go to the last one.
@@ -92,12 +94,14 @@ pub(super) fn io_error<'a>(what: &'a str, path: &'a Path) -> impl FnOnce(std::io
     move |e| StoreError::of_disk(format!("{what} {}", path.display()), &e)
 }
 
-/// The index after `id`. The addition cannot overflow, because `record` refuses indexes above `INDEX_MAX`.
+/// The index after `id`, or 0 for `None`. The addition cannot overflow, because `record::record` refuses
+/// indexes above `INDEX_MAX`.
 pub(super) fn next(id: Option<EntryId>) -> u64 {
     id.map_or(0, |id| id.index.saturating_add(1))
 }
 
-/// Reads the log in `dir` of `disk`. `boot` is the machine's present boot. A log without segments is new.
+/// Reads the log in `dir` of `disk`. `boot` is the machine's current boot id. A directory without segments
+/// gives an empty log.
 pub(super) fn scan(disk: &dyn Disk, dir: &Path, boot: u128) -> Result<Found, StoreError> {
     let mut numbers = Vec::new();
     for item in disk.list(dir).map_err(io_error("reading", dir))? {
@@ -112,9 +116,9 @@ pub(super) fn scan(disk: &dyn Disk, dir: &Path, boot: u128) -> Result<Found, Sto
         }
     }
     numbers.sort_unstable();
-    // Purged segments are unlinked from the oldest on, but a power cut may undo some of these unlinks. So
-    // segments before a gap are leftovers. If one of them was needed, the check at the end finds entries
-    // missing.
+    // Purged segments are unlinked oldest first, but a power cut may undo some of these unlinks. So the
+    // segments before a gap in the numbers are leftovers, and are removed. If one of them was still needed,
+    // `check_whole` reports the missing entries.
     let run = (1..numbers.len()).rev().find(|&i| numbers[i - 1] + 1 != numbers[i]).unwrap_or(0);
     for &number in &numbers[..run] {
         let path = path(dir, number);
@@ -160,7 +164,9 @@ fn scan_segment(
             Err(bad) => {
                 let torn = match bad {
                     Bad::Short => true,
-                    // Bytes written in this boot are in the page cache exactly as they were written.
+                    // Without a reboot, the page cache holds the bytes exactly as they were written, so an
+                    // unfinished write can only leave a prefix. After a reboot, any unsynced byte may be
+                    // wrong.
                     Bad::Damaged(_) => {
                         record::unfinished(&bytes[at..], number, offset)
                             || found.hard.boot != boot && !record::durable_behind(&bytes, number, at)
@@ -203,7 +209,7 @@ fn scan_segment(
     Ok(())
 }
 
-/// Adds one record to what was found.
+/// Applies one record to `found`.
 fn take(
     found: &mut Found,
     record: Record,
@@ -214,7 +220,8 @@ fn take(
 ) -> Result<(), String> {
     match record {
         Record::State(state) if opens_segment && opens_log => {
-            // Everything before this record is purged and gone.
+            // This record begins the oldest segment, so all earlier entries are purged and their files are
+            // gone.
             found.first = next(state.last);
             found.hard = state;
         }

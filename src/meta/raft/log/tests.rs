@@ -30,7 +30,7 @@ fn open(dir: &Path, options: LogOptions) -> Result<Log, StoreError> {
     open_in_boot(dir, options, boot_id())
 }
 
-/// Opens a log that preallocates its segments, as a server's log does at every start except the very first.
+/// Opens a log that preallocates its segments, as a server's log does once the format level allows it.
 fn open_in_boot(dir: &Path, options: LogOptions, boot: u128) -> Result<Log, StoreError> {
     let log = Log::open_in_boot(Arc::new(RealDisk), dir, options, boot)?;
     log.room_ahead().unwrap();
@@ -68,7 +68,7 @@ fn tail(dir: &Path) -> PathBuf {
     segments(dir).pop().unwrap()
 }
 
-/// Bytes of the records of the last segment.
+/// The offset at which the records of the last segment end.
 fn last_len(log: &Log) -> u64 {
     log.shared().state.lock().tail_len.into()
 }
@@ -151,7 +151,8 @@ async fn purging_removes_files_and_survives_a_restart() {
     drop(log);
     let log = open(dir.path(), SMALL).unwrap();
     assert_eq!(all(&log).await, entries(50..61));
-    // A snapshot was installed: the log begins anew after it.
+    // Purge beyond the last entry, as the installation of a snapshot does: the log continues after that
+    // index.
     log.purge(EntryId { term: 4, index: 1000 }).unwrap();
     append(&log, vec![entry(5, 1001, "after the snapshot")]).await;
     log.close();
@@ -197,8 +198,8 @@ async fn an_entry_that_does_not_follow_is_refused() {
     assert_eq!(all(&log).await, entries(0..88));
 }
 
-/// Segments before a gap are ignored if they are purged: a power cut between the unlinks may leave them. If
-/// their entries are needed, the gap is an error.
+/// A power cut may undo the unlink of a purged segment, which leaves a gap in the segment numbers. The log
+/// ignores the segments before such a gap. But a gap among entries that are still needed is an error.
 #[tokio::test]
 async fn a_gap_before_needed_entries_is_ignored_and_one_among_them_is_an_error() {
     let dir = TempDir::new().unwrap();
@@ -219,7 +220,7 @@ async fn a_gap_before_needed_entries_is_ignored_and_one_among_them_is_an_error()
     assert!(error.contains("missing") && error.contains("rejoins by snapshot"), "{error}");
 }
 
-/// Many callers share one fsync, and are told in the order of their calls.
+/// Many callers share one fsync, and get their results in the order of their calls.
 #[tokio::test]
 async fn appends_that_wait_together_are_reported_in_order() {
     let dir = TempDir::new().unwrap();
@@ -273,8 +274,8 @@ async fn a_log_cut_at_any_byte_opens_with_the_records_before_the_cut() {
     }
 }
 
-/// A flipped bit is noticed, whichever it is. There is one exception: after a reboot, damage in the last
-/// write looks like an unfinished write, and is cut off.
+/// A flipped bit is noticed in any byte. There is one exception: after a reboot, damage in the last write
+/// looks like an unfinished write, and is cut off.
 #[tokio::test]
 async fn a_flip_of_any_byte_is_noticed() {
     let dir = TempDir::new().unwrap();
@@ -386,8 +387,8 @@ async fn a_write_that_stopped_at_a_page_is_cut_in_the_boot_that_wrote_it() {
     }
 }
 
-/// Zeros over the end of the last record are damage if they do not begin at a page boundary: an interrupted
-/// write cannot explain them.
+/// If zeros replace the end of the last record and do not begin at a page boundary, they count as damage: an
+/// interrupted write cannot explain them.
 #[tokio::test]
 async fn zeros_that_begin_within_a_page_are_damage() {
     let dir = TempDir::new().unwrap();
@@ -407,7 +408,7 @@ async fn zeros_that_begin_within_a_page_are_damage() {
     }
 }
 
-/// A file is longer than its records, and the next records go into that room without making it longer.
+/// A segment file is preallocated beyond its records, so the next records do not make the file longer.
 #[tokio::test]
 async fn a_file_grows_by_many_entries_at_a_time() {
     let dir = TempDir::new().unwrap();
@@ -419,12 +420,12 @@ async fn a_file_grows_by_many_entries_at_a_time() {
     assert_eq!(fs::metadata(&path).unwrap().len(), opened);
     log.close();
     drop(log);
-    // Opening the log keeps the room.
+    // Opening the log keeps the preallocated space.
     let log = open(dir.path(), OPTIONS).unwrap();
     append(&log, entries(500..501)).await;
     assert_eq!(fs::metadata(&path).unwrap().len(), opened);
     assert_eq!(all(&log).await, entries(0..501));
-    // The room ends where the segment does.
+    // Preallocation stops at the maximum length of a segment.
     append(&log, entries(501..40_000)).await;
     log.close();
     for path in segments(dir.path()) {

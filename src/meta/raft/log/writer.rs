@@ -1,19 +1,19 @@
-//! The writer of the log: takes everything that is queued, writes it, syncs once, and reports.
+//! The writer of the log: it takes all queued records, writes them, syncs once, and reports to the callers.
 //!
-//! The next batch collects while the current one is synced, so the writer never waits for more records: a
-//! single caller pays for one write and one fsync, and many callers share them. If the disk has threads, the
-//! writer is a thread, and another thread unlinks files. Otherwise the writer is a task, and each batch takes
-//! the latency that the disk reports.
+//! Records for the next batch queue up while the current batch is synced, so the writer never delays a batch
+//! to collect more. A single caller pays for one write and one fsync, and concurrent callers share that cost.
+//! If the disk allows threads, the writer is a thread, and a second thread unlinks purged files. Otherwise
+//! the writer is a task, which sleeps for the disk's latency before each batch.
 //!
-//! Holds: a segment is synced before the next one begins; a new segment gets its name only when its header
-//! and state are on disk; nothing is written after the writer's task is dropped.
+//! Holds: a segment is synced before the next one begins; a new segment gets its final name only when its
+//! header and first state record are on disk; nothing is written after the writer's task is dropped.
 //!
-//! The writer treats a full disk like one that does not answer: callers get no report until there is room,
-//! and earlier reports stay true.
+//! The writer treats a full disk like a disk that hangs: callers wait for their result until there is room.
+//! Records that were already reported as written stay durable.
 //!
-//! A file grows by [`PAD_LEN`] bytes of zeros at a time, and later batches overwrite them. Syncing
-//! overwritten bytes costs the disk one write; syncing a file that has grown costs two more, for the
-//! filesystem's journal.
+//! A preallocated file grows by [`PAD_LEN`] bytes of zeros at a time, and later batches overwrite the zeros.
+//! This makes syncs cheaper: syncing overwritten bytes costs one disk write, but syncing a file that has
+//! grown costs two more, for the filesystem's journal.
 
 use std::io;
 use std::path::Path;
@@ -29,7 +29,8 @@ use super::{Chunk, Shared, closed};
 use crate::runtime;
 use crate::runtime::disk::{self, Disk, DiskFile};
 
-/// Bytes by which a segment file grows: room for about a thousand entries of a single caller.
+/// Bytes by which a segment file grows: enough for about a thousand of the small entries that a single caller
+/// produces.
 const PAD_LEN: u32 = 256 << 10;
 /// The length of a disk block, in bytes. The same value is assumed on every machine.
 const BLOCK_LEN: u32 = 4096;
@@ -76,8 +77,8 @@ pub(super) fn run(shared: &Arc<Shared>) {
     }
 }
 
-/// The writer as a task: runs until the log is gone, and does not keep the log alive. If it is dropped
-/// between two batches, only records that were not yet reported as written are lost.
+/// The writer as a task: runs until the log is dropped, and does not keep the log alive. If the task is
+/// dropped between two batches, only records that were not yet reported as written are lost.
 pub(super) async fn run_as_task(shared: Weak<Shared>, woken: Arc<Notify>) {
     loop {
         woken.notified().await;
@@ -101,7 +102,8 @@ pub(super) fn step(shared: &Shared) -> bool {
 }
 
 fn write_gathered(shared: &Shared, mut unlink: impl FnMut(Arc<Segment>)) -> bool {
-    // Locked first, so that batches are written in the order in which they are taken.
+    // Lock `writing` before taking the queue, so that batches are written in the order in which they are
+    // taken.
     let mut unsynced = shared.writing.lock();
     let chunks = {
         let mut state = shared.state.lock();
@@ -123,7 +125,8 @@ fn write_gathered(shared: &Shared, mut unlink: impl FnMut(Arc<Segment>)) -> bool
     true
 }
 
-/// Writes a chunk, and tells the callers that wait for it. Gives the chunk back if the disk is full.
+/// Writes a chunk, and reports the result to the callers that wait for it. If the disk is full, returns the
+/// chunk as the error, so that it can be written again later.
 fn take(
     shared: &Shared,
     mut chunk: Chunk,
@@ -208,14 +211,15 @@ pub(super) enum Before {
     Unknown,
 }
 
-/// Makes the error of a sync final, so that the write is not retried: earlier bytes may have been lost.
+/// Turns the error of a sync into one that is never retried, even if its cause is a full disk: after a failed
+/// sync, bytes that were written earlier may be lost.
 fn for_good(synced: io::Result<()>) -> io::Result<()> {
     synced.map_err(|e| io::Error::other(format!("syncing: {e}")))
 }
 
-/// Writes the bytes of `chunk` to the end of its segment; makes the segment if it is new. If the chunk asks
-/// for a sync, everything before it in the segment is synced too. If this fails because the disk is full, the
-/// same chunk may be written again.
+/// Appends the bytes of `chunk` to its segment, and creates the file if the segment is new. If the chunk asks
+/// for a sync, all earlier bytes of the segment are synced too. If the call fails because the disk is full,
+/// the same chunk may be written again.
 pub(super) fn write(to: &Place<'_>, chunk: &Chunk, before: Before) -> io::Result<()> {
     let segment = &chunk.segment;
     let len = u32::try_from(chunk.bytes.len()).expect("a chunk is within its segment");
@@ -248,9 +252,9 @@ fn write_behind(
     if chunk.sync { for_good(file.sync()) } else { Ok(()) }
 }
 
-/// Overwrites with zeros the bytes that a failed write may have left; no caller was told that this write
-/// succeeded. Otherwise the next start would mistake partial records for damage, and would accept whole
-/// records that may not be on disk.
+/// Zeroes the range of a failed write. This is safe, because no caller was told that the write succeeded.
+/// Without the zeros, the next start would mistake partial records for damage, and would accept whole records
+/// that may not be on disk.
 pub(super) fn blank(file: &dyn DiskFile, chunk: &Chunk) {
     let offset = u64::from(chunk.end) - chunk.bytes.len() as u64;
     let blanked = file.write_at(&vec![0; chunk.bytes.len()], offset).and_then(|()| file.sync());
@@ -262,7 +266,8 @@ pub(super) fn blank(file: &dyn DiskFile, chunk: &Chunk) {
     }
 }
 
-/// If a chunk made the file longer, puts zeros after it, unless the segment must end with its records.
+/// Preallocates zeros after a chunk that made the file longer. Does nothing for a segment of version 1, which
+/// must end with its last record.
 fn make_room(to: &Place<'_>, file: &dyn DiskFile, chunk: &Chunk) {
     let room = &chunk.segment.room;
     if chunk.segment.behind == Behind::End || chunk.end <= room.load(Ordering::Relaxed) {
@@ -272,8 +277,8 @@ fn make_room(to: &Place<'_>, file: &dyn DiskFile, chunk: &Chunk) {
     let until = chunk.end.saturating_add(PAD_LEN).min(to.segment_len.max(chunk.end));
     let until = until.checked_next_multiple_of(BLOCK_LEN).unwrap_or(until);
     let zeros = vec![0; (until - chunk.end) as usize];
-    // Ignore the error: a disk without room for the zeros may still have room for entries, and a failed write
-    // of entries is reported.
+    // Only log an error here. A disk without room for the zeros may still have room for entries, and if it
+    // does not, the write of those entries reports the error.
     let until = match file.write_at(&zeros, u64::from(chunk.end)) {
         Ok(()) => until,
         Err(e) => {
