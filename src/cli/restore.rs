@@ -7,7 +7,7 @@
 //! Holds: nothing is sent before the whole file was verified. Each step can be sent again, to any server, so
 //! a leader that dies costs only time, and an interrupted restore continues where it stopped. An error says
 //! what to do.
-//! Not here: how the records are changed (`namespace/restore.rs`).
+//! Not here: how the records are changed (`namespace/restore`).
 
 use std::collections::BTreeSet;
 use std::io::Write;

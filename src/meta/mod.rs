@@ -47,7 +47,6 @@ mod service;
 pub mod state;
 mod status;
 mod trust;
-mod updates;
 mod upkeep;
 mod worker;
 

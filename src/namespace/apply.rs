@@ -7,9 +7,9 @@
 
 use super::access;
 use super::command::Caller;
-use super::ops;
 use super::txn::{Step, Stop};
 use super::{Command, Op, Reply, Txn, ViewError};
+use super::{ops, restore};
 use crate::types::{Cred, FsError, Timestamp, Update, UpdateReply};
 
 /// Applies one command. It never panics, whatever the command holds. Errors of the namespace are part of the
@@ -82,7 +82,7 @@ fn decide(txn: &mut Txn<'_>, command: &Command) -> Step<UpdateReply> {
         }
         Op::RaiseLevel(level) => ops::level::raise(txn, at, *level),
         Op::Rights(step) => ops::rights::step(txn, at, step),
-        Op::Restore(step) => ops::restore::restore(txn, at, step),
+        Op::Restore(step) => restore::steps::restore(txn, at, step),
         Op::Rewrite(step) => ops::rewrite::rewrite(txn, at, step),
         Op::Upkeep(step) => ops::upkeep::upkeep(txn, at, step),
         Op::EndClaims(claims) => ops::claim::end(txn, claims),

@@ -10,13 +10,13 @@
 //! the session is certainly alive. An inode leaves the records before its release enters the log. If the log
 //! is lost, programs get an error. (Decision 0031.)
 //!
-//! Reading order: `packs`, `log`, `grant`, `habits`, `losses`, this file, `calls`, `sender`.
+//! Reading order: `packs`, `log`, `grant`, `habits`, `lost_log`, this file, `calls`, `sender`.
 
 mod calls;
 mod grant;
 mod habits;
 mod log;
-mod losses;
+mod lost_log;
 mod packs;
 pub(super) mod sender;
 
@@ -29,8 +29,8 @@ use tokio::sync::{Notify, oneshot};
 use self::grant::Grant;
 use self::habits::Habits;
 use self::log::Log;
-use self::losses::Losses;
-pub use self::losses::SyncMark;
+use self::lost_log::Losses;
+pub use self::lost_log::SyncMark;
 use crate::runtime;
 use crate::types::{Claim, InodeId, Logged, Update};
 

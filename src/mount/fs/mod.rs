@@ -2,8 +2,8 @@
 //!
 //! The transport calls [`MountFs::call`]. Reading order: `caller`, `convert`, `open_files`, then one file for
 //! each family of operations: `names` (with `askers`), `attrs` (with `known`), `opening`, `data`, `dirs`
-//! (with `places`), `locks` (with `owners` and `late_unlocks`). `mapped` keeps mappings fresh; `writeback`
-//! and `access_times` run in the background.
+//! (with `places`), `locks` (with `owners` and `late_unlocks`). `mapped` keeps mappings fresh;
+//! `background_flush` and `access_times` run in the background.
 //!
 //! Holds: a query about names and attributes gets the answer that the cluster would give, mostly from records
 //! that the client keeps under leases. The kernel keeps such an answer for some milliseconds, during which no
@@ -15,6 +15,7 @@
 mod access_times;
 mod askers;
 mod attrs;
+mod background_flush;
 mod caller;
 mod convert;
 mod data;
@@ -29,7 +30,6 @@ mod opening;
 mod places;
 #[cfg(test)]
 mod tests;
-mod writeback;
 
 use std::pin::pin;
 use std::sync::Arc;

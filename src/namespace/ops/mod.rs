@@ -17,7 +17,6 @@ pub(super) mod orphans;
 pub(super) mod publish;
 pub(super) mod range;
 pub(super) mod rename;
-pub(super) mod restore;
 pub(super) mod rewrite;
 pub(super) mod rights;
 pub(super) mod session;

@@ -7,12 +7,12 @@
 
 use std::sync::atomic::Ordering;
 
-use super::leader::Leader;
-use super::leases::Touched;
-use super::prepare::client_op;
-use super::reader::RESTORING;
-use super::recalls::Own;
-use super::service::Service;
+use super::Service;
+use crate::meta::leader::Leader;
+use crate::meta::leases::Touched;
+use crate::meta::prepare::client_op;
+use crate::meta::reader::RESTORING;
+use crate::meta::recalls::Own;
 use crate::namespace;
 use crate::runtime;
 use crate::types::{Cred, Epoch, FsError, InodeId, Level, Query, Update, UpdateResult};

@@ -7,6 +7,8 @@
 //! harmless.
 //! Not here: namespace rules, batching (`proposer`), how the leader watches over others (`leader`, `worker`).
 
+mod updates;
+
 use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;

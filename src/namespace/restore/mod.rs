@@ -1,6 +1,6 @@
 //! Decides how each record of a dump is restored, and keeps the history of restores.
 //!
-//! `ops/restore` stores the records; `cli/dump` judges them with the same code before it sends them. Holds:
+//! `steps` stores the records; `cli/dump` judges them with the same code before it sends them. Holds:
 //! every record of a dump belongs to a table and a version that this program knows; otherwise the whole dump
 //! is refused.
 //!
@@ -12,6 +12,8 @@
 //! dropped       sessions, grants, remembered replies, bitmaps of reclaimed blocks, locks, signing keys
 //! computed      the list of groups whose members are all up
 //! ```
+
+pub(super) mod steps;
 
 use std::ops::ControlFlow;
 

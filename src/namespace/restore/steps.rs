@@ -8,13 +8,13 @@
 //! Holds: a step takes effect only once, so the sender may repeat steps, even after a crash; parts are taken
 //! in order and summed; the restore ends only if the sum is that of the dump; the restored cluster reuses no
 //! id that the dumped cluster gave out, whether before or after the dump.
-//! Not here: what becomes of each record (`namespace/restore.rs`).
+//! Not here: what becomes of each record (`mod.rs`).
 
+use super::super::ops::{level, nodes};
 use super::super::records::{Healthy, Restoring, Superblock, read};
-use super::super::restore::{Fate, LIVES_MAX, Lineage, Restored, obstacles};
 use super::super::txn::Step;
 use super::super::{Txn, keys};
-use super::{level, nodes};
+use super::{Fate, LIVES_MAX, Lineage, Restored, obstacles};
 use crate::types::{
     DataNode, DumpStamp, FLOOR_MAX, FsError, InodeId, NodeState, RestoreStep, SessionId, StateHash, Tally,
     Timestamp, UpdateReply, first_inode, unpack_records,
