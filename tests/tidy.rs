@@ -182,12 +182,17 @@ const LONG_FUNCTIONS: &[(&str, &str)] = &[
 /// list may only become shorter.
 const CIRCLES: &[(&str, &[&str], &str)] = &[
     (
+        "src/client",
+        &["blocks", "claims", "connection", "metadata", "owner", "records"],
+        "the connection holds the state of each part, and each part sends its requests through it",
+    ),
+    (
         "src/meta/state",
         &["core", "memory", "writer"],
         "the state in memory, and the thread that writes it to disk",
     ),
     ("src/meta/state", &["packing", "snapshot"], "a snapshot, and how its blocks are compressed"),
-    ("src/mount/fs", &["mapped", "open_files"], "an open file, and what programs have mapped of it"),
+    ("src/mount/fs", &["locks", "mapped", "open_files"], "an open file, with its mappings and its locks"),
     (
         "src/mount/fuse",
         &["answer", "dir_page", "encode"],
@@ -336,12 +341,14 @@ fn rule_function_length(source: &Source) -> Vec<String> {
     .collect()
 }
 
-/// Files in the folder of `source` that it uses, without `.rs`.
-fn neighbours_used(source: &Source) -> BTreeSet<String> {
-    let path = source.path.trim_start_matches("src/").trim_end_matches(".rs");
+/// What `source` uses within its top folder. Each use is (folder, user, used): the innermost folder that
+/// holds both files, and its two entries. An entry is a file without `.rs`, or a whole subfolder.
+fn neighbours_used(source: &Source) -> Vec<(String, String, String)> {
+    let path = source.path.trim_start_matches("src/").trim_end_matches(".rs").trim_end_matches("/mod");
     let module: Vec<String> = path.split('/').map(str::to_owned).collect();
-    let folder = &module[..module.len() - 1];
-    let absolute = paths_used(&source.code).into_iter().filter_map(|path| {
+    let inline = source.code.split(|c: char| !c.is_alphanumeric() && !"_:".contains(c));
+    let inline = inline.map(|word| word.split("::").map(str::to_owned).collect::<Vec<_>>());
+    let absolute = paths_used(&source.code).into_iter().chain(inline).filter_map(|path| {
         let ups = path.iter().take_while(|part| *part == "super").count();
         match path.first().map(String::as_str) {
             Some("crate") => Some(path[1..].to_vec()),
@@ -349,18 +356,19 @@ fn neighbours_used(source: &Source) -> BTreeSet<String> {
             _ => None,
         }
     });
-    absolute.filter_map(|path| path.strip_prefix(folder)?.first().cloned()).collect()
+    let as_use = |path: Vec<String>| {
+        let depth =
+            module.iter().zip(&path).position(|(ours, theirs)| ours != theirs).filter(|at| *at > 0)?;
+        Some((format!("src/{}", module[..depth].join("/")), module[depth].clone(), path[depth].clone()))
+    };
+    absolute.filter_map(as_use).collect()
 }
 
-/// The circles between files of one folder: the folder, and the files of each circle.
+/// The circles between the entries of one folder: the folder, and the entries of each circle.
 fn circles(sources: &[Source]) -> Vec<(String, Vec<String>)> {
-    let mut folders: BTreeMap<&str, BTreeMap<&str, BTreeSet<String>>> = BTreeMap::new();
-    for source in sources.iter().filter(|source| !source.test) {
-        let Some((folder, file)) = source.path.rsplit_once('/') else { continue };
-        let file = file.trim_end_matches(".rs");
-        if file != "mod" {
-            folders.entry(folder).or_default().insert(file, neighbours_used(source));
-        }
+    let mut folders: BTreeMap<String, BTreeMap<String, BTreeSet<String>>> = BTreeMap::new();
+    for (folder, user, used) in sources.iter().filter(|source| !source.test).flat_map(neighbours_used) {
+        folders.entry(folder).or_default().entry(user).or_default().insert(used);
     }
     let mut circles = Vec::new();
     for (folder, uses) in folders {
@@ -373,14 +381,14 @@ fn circles(sources: &[Source]) -> Vec<(String, Vec<String>)> {
             reached
         };
         let reached: BTreeMap<&str, BTreeSet<String>> =
-            uses.keys().map(|file| (*file, reached(file))).collect();
+            uses.keys().map(|file| (file.as_str(), reached(file))).collect();
         let mut seen = BTreeSet::new();
         for (file, from_it) in &reached {
             let circle =
                 from_it.iter().filter(|other| reached.get(other.as_str()).is_some_and(|r| r.contains(*file)));
             let circle: Vec<String> = circle.cloned().collect();
             if circle.len() > 1 && seen.insert(circle.clone()) {
-                circles.push((folder.to_owned(), circle));
+                circles.push((folder.clone(), circle));
             }
         }
     }
@@ -530,6 +538,8 @@ fn files_of_one_folder_use_each_other_in_one_direction() {
         source("d", "use super::e;\n#[cfg(test)]\nmod tests {\n    use super::super::a;\n}"),
     ]);
     assert_eq!(found, [("src/x".to_owned(), ["a", "b", "c"].map(str::to_owned).to_vec())]);
+    let found = circles(&[source("a", "fn f() { super::b::g() }"), source("b/c", "use super::super::a::H;")]);
+    assert_eq!(found, [("src/x".to_owned(), ["a", "b"].map(str::to_owned).to_vec())]);
     let found = circles(&sources());
     let is_listed = |(folder, files): &(String, Vec<String>)| {
         CIRCLES.iter().any(|(known, listed, _)| known == folder && listed == files)

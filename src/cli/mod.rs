@@ -33,6 +33,7 @@ mod progress;
 mod restore;
 mod roles;
 mod serve;
+mod signals;
 mod status;
 mod text;
 mod top;

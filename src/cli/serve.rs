@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::keys::own::of_server;
 use super::roles::{self, Role};
+use super::signals::Stop;
 use super::{Failure, Global, ServeArgs, logging, runtime, text};
 use crate::config::{self, Source};
 use crate::http::{self, HttpOptions, HttpServer};
@@ -176,28 +176,6 @@ async fn run(
     match failed {
         None => Ok(ExitCode::SUCCESS),
         Some(reason) => Err(Failure::new(reason)),
-    }
-}
-
-/// The signals that ask the server to stop.
-pub(super) struct Stop {
-    term: Signal,
-    int: Signal,
-}
-
-impl Stop {
-    pub(super) fn listen() -> Result<Self, Failure> {
-        let on = |kind| signal(kind).map_err(|e| Failure::new(format!("cannot listen for signals: {e}")));
-        Ok(Self { term: on(SignalKind::terminate())?, int: on(SignalKind::interrupt())? })
-    }
-
-    /// Returns at the next signal. Dropping the future loses no signal.
-    pub(super) async fn asked(&mut self) {
-        let name = tokio::select! {
-            _ = self.term.recv() => "SIGTERM",
-            _ = self.int.recv() => "SIGINT",
-        };
-        tracing::info!(signal = name, "asked to stop");
     }
 }
 

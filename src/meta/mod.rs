@@ -1,6 +1,6 @@
 //! The metadata server: a raft voter that holds the namespace.
 //!
-//! A request enters through `service`, which hands it to the part that answers it. An update (`updates`) goes
+//! A request enters through `service`, which hands it to the part that answers it. An update goes
 //! to `proposer`, which prepares it and puts it into one log entry with others (`batch_timing`), then to
 //! `raft`, and arrives through `machine` in `state`. A query waits until it may be answered (`linearizer`,
 //! `quorum`) and then reads the state (`reader`); a client that waits for a lock is answered when something
@@ -10,8 +10,8 @@
 //! reuse it. `status` reports how the server and the cluster are, and `upkeep` moves blocks between data
 //! servers. `claims` makes a writer publish what other clients need. `rewrite` compacts and converts files.
 //!
-//! Each part owns its state and is handed what it needs. Only `updates`, `owners`, `worker` and `status` see
-//! the whole `service`: they bring its parts together.
+//! Each part owns its state and is handed what it needs. `service` holds the parts together; only `worker`,
+//! which starts their tasks and builds those of a leader, sees all of them.
 //!
 //! Not here: namespace rules (`namespace`), blocks (`data`), several roles in one process (`cli`).
 

@@ -8,17 +8,21 @@
 //! (Decision 0031.)
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
+use super::claims::Claims;
+use super::linearizer::Linearizer;
+use super::pulse::Pulses;
+use super::reader::StateReader;
 use super::recalls::Turn;
-use super::service::Service;
 use crate::namespace;
 use crate::net::{PeerInfo, Proof};
 use crate::runtime::{self, Instant};
-use crate::types::{Claim, Level, OwnerUpdate, Update, codec};
+use crate::types::{Claim, Level, NodeAddress, OwnerUpdate, Update};
 use crate::wire::RpcError;
 use crate::wire::claims::ClaimsRequest;
-use crate::wire::message::{LeaseRequest, MetaReply, MetaRequest, UpdateRequest};
+use crate::wire::message::UpdateRequest;
 use crate::wire::owners::{OwnerReply, OwnerRequest};
 
 /// True if the caller recalls the grants that its queries meet. A confined key cannot: it may name neither a
@@ -28,15 +32,52 @@ pub(super) fn recalls_by_itself(caller: &PeerInfo) -> bool {
     caller.program.levels.has(Level::OWNERS) && !is_confined
 }
 
-impl Service {
-    pub(super) async fn answer_owner(&self, request: OwnerRequest) -> Result<OwnerReply, RpcError> {
+/// The configuration that [`Owners`] needs.
+pub(super) struct Settings {
+    /// The address of this server.
+    pub(super) address: NodeAddress,
+    /// Whether mounts write back unless their options say otherwise.
+    pub(super) write_back: bool,
+    /// Longest wait until the state is new enough for an answer.
+    pub(super) wait_max: Duration,
+}
+
+/// Answers the requests of owners, and finds the grants that other clients' updates meet.
+pub(super) struct Owners {
+    settings: Settings,
+    reader: Arc<StateReader>,
+    linearizer: Arc<Linearizer>,
+    claims: Arc<Claims>,
+    pulses: Arc<Pulses>,
+    /// False until this server meets an owner. While it is false, updates enter the log without a search for
+    /// grants.
+    has_owners: AtomicBool,
+}
+
+impl Owners {
+    pub(super) const fn new(
+        settings: Settings,
+        reader: Arc<StateReader>,
+        linearizer: Arc<Linearizer>,
+        claims: Arc<Claims>,
+        pulses: Arc<Pulses>,
+    ) -> Self {
+        Self { settings, reader, linearizer, claims, pulses, has_owners: AtomicBool::new(false) }
+    }
+
+    /// Notes that the cluster may have grants. From now on, each update is checked against them.
+    pub(super) fn expect_grants(&self) {
+        self.has_owners.store(true, Ordering::SeqCst);
+    }
+
+    pub(super) async fn answer(&self, request: OwnerRequest) -> Result<OwnerReply, RpcError> {
         match request {
-            OwnerRequest::WritesBack => Ok(OwnerReply::WritesBack(self.bounds.write_back)),
+            OwnerRequest::WritesBack => Ok(OwnerReply::WritesBack(self.settings.write_back)),
             OwnerRequest::Records { inodes, .. } if inodes.len() > OwnerUpdate::TAKE_MAX => Err(too_much()),
             OwnerRequest::Records { session, inodes, with_cluster } => {
                 // Catch up first: a deposed leader may lack the newest batches.
-                self.linearize(runtime::now() + self.bounds.request_max).await?;
-                self.read(|view, epoch| {
+                self.linearizer.linearize(runtime::now() + self.settings.wait_max).await?;
+                self.reader.read(|view, epoch| {
                     Ok(OwnerReply::Records(
                         namespace::owned_records(view, session, &inodes, with_cluster)?,
                         epoch,
@@ -47,12 +88,12 @@ impl Service {
     }
 
     /// Call this first for each update. Returns true if the update comes from an owner.
-    pub(super) fn admit_owner(&self, request: &UpdateRequest) -> Result<bool, RpcError> {
+    pub(super) fn admit(&self, request: &UpdateRequest) -> Result<bool, RpcError> {
         let Update::Owner(update) = &request.update else { return Ok(false) };
         if !update.is_bounded() {
             return Err(too_much());
         }
-        self.has_owners.store(true, Ordering::SeqCst);
+        self.expect_grants();
         // Accept a batch even if the disks are full, because programs were told that its changes are done.
         // Recall the whole grant instead.
         if let OwnerUpdate::Batch { grant, .. } = update
@@ -66,7 +107,7 @@ impl Service {
     /// Call this right before an update is proposed. `Some`: the caller must recall these grants, and begin
     /// the update again. The list is empty if the only obstacle is that the update's names now lead to other
     /// inodes.
-    pub(super) fn owners_in_the_way(
+    pub(super) fn grants_in_the_way(
         &self,
         update: &Update,
         turn: Option<&Turn>,
@@ -75,7 +116,7 @@ impl Service {
             return Ok(None);
         }
         let needed = namespace::needed_by(update);
-        self.read(|view, _| {
+        self.reader.read(|view, _| {
             let targets = needed.find_targets(view)?;
             let grants = needed.inodes.iter().chain(&targets).map(|inode| namespace::grant_on(view, *inode));
             let grants: Vec<Claim> = grants.filter_map(Result::transpose).collect::<Result<_, _>>()?;
@@ -85,42 +126,15 @@ impl Service {
         })
     }
 
-    /// Answers the query of a client that does not recall: repeats `answer` until it meets no grant.
-    pub(super) async fn answer_past_owners(
-        self: &Arc<Self>,
-        answer: impl Fn() -> Result<MetaReply, RpcError>,
-        deadline: Instant,
-    ) -> Result<MetaReply, RpcError> {
-        let until = runtime::now() + ClaimsRequest::WAIT_MAX;
-        loop {
-            let reply = answer()?;
-            let MetaReply::Owner(OwnerReply::Met { mut claims, .. }) = reply else { return Ok(reply) };
-            claims.retain(|claim| claim.is_grant());
-            let request = MetaRequest::Claims(self.recall_before(until, claims)?);
-            let bytes = codec::encode(&request).map_err(|e| RpcError::Internal { reason: e.to_string() })?;
-            self.through_leader(bytes.into(), request, deadline).await?;
-            self.linearize(deadline).await?;
-        }
-    }
-
-    /// Answers a query with a lease, once it meets no grants.
-    pub(super) async fn lease_past_owners(&self, request: LeaseRequest) -> Result<MetaReply, RpcError> {
-        let until = runtime::now() + ClaimsRequest::WAIT_MAX;
-        loop {
-            let began = runtime::now();
-            self.linearize(began + self.bounds.request_max).await?;
-            match self.leases.answer(request.clone(), began, &self.reader, &self.consensus)? {
-                Ok(reply) => return Ok(reply),
-                Err(grants) => self.claims.answer(self.recall_before(until, grants)?).await?,
-            };
-        }
-    }
-
     /// The request for one more round of recalls. After `until`, the client is told to ask again, because it
     /// would treat a longer wait as a failure of this server.
-    fn recall_before(&self, until: Instant, mut grants: Vec<Claim>) -> Result<ClaimsRequest, RpcError> {
+    pub(super) fn recall_before(
+        &self,
+        until: Instant,
+        mut grants: Vec<Claim>,
+    ) -> Result<ClaimsRequest, RpcError> {
         if runtime::now() >= until {
-            return Err(RpcError::Busy { peer: self.own.address.clone() });
+            return Err(RpcError::Busy { peer: self.settings.address.clone() });
         }
         grants.truncate(Claim::BATCH_MAX);
         Ok(ClaimsRequest::Recall(grants))

@@ -125,7 +125,7 @@ impl MetaServer {
             proposer,
             channels,
         ));
-        let source = Arc::new(MetaStatusSource::new(service.clone(), &config));
+        let source = Arc::new(MetaStatusSource::new(service.observed(), &config));
         service.set_status(source.clone());
 
         let listen = NodeAddress(config.listen.clone());

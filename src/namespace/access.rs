@@ -5,7 +5,7 @@
 //! so it checks their permissions itself, and the mount vouches for them (decision 0023).
 
 use super::records::Inode;
-use super::{View, ViewError, ops};
+use super::{View, ViewError, level_record};
 use crate::types::{Access, Cred, FsError, FsResult, Level};
 
 const S_ISUID: u32 = 0o4000;
@@ -20,7 +20,7 @@ static ROOT: Cred = Cred::root();
 /// The credentials against which a request of `cred` is checked. They are root's if the client vouches for
 /// the caller and the cluster works at format level 3 or above.
 pub(super) fn rights_of<'a>(view: &dyn View, cred: &'a Cred) -> Result<&'a Cred, ViewError> {
-    let is_trusted = cred.is_vouched() && ops::level::level(view)?.0 >= Level::CALLERS;
+    let is_trusted = cred.is_vouched() && level_record::level(view)?.0 >= Level::CALLERS;
     Ok(if is_trusted { &ROOT } else { cred })
 }
 

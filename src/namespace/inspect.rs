@@ -9,7 +9,7 @@ use super::ops::{self, nodes};
 use super::records::{Block, Orphan, Reclaim, Record, Restoring, Session, StoredReply, Superblock, read};
 use super::routes::Routes;
 use super::view::{corrupt, scan};
-use super::{Reply, View, ViewError, extents, keys};
+use super::{Reply, View, ViewError, extents, keys, level_record};
 use crate::types::{
     BlockId, BlockRef, ClusterId, ClusterMap, DumpStamp, Epoch, InodeId, Level, Orders, RequestId, SessionId,
     Timestamp, Unreferenced,
@@ -147,7 +147,7 @@ pub(super) fn info(s: &Superblock) -> SuperblockInfo {
 /// # Errors
 /// When the view cannot be read.
 pub fn level(view: &dyn View) -> Result<(Level, Option<Timestamp>), ViewError> {
-    ops::level::level(view)
+    level_record::level(view)
 }
 
 /// The format level, if `key` is the key of its record. For callers that read the records one by one.
@@ -155,7 +155,7 @@ pub fn level(view: &dyn View) -> Result<(Level, Option<Timestamp>), ViewError> {
 /// # Errors
 /// When the record is damaged.
 pub fn level_in(key: &[u8], value: &[u8]) -> Result<Option<Level>, ViewError> {
-    if key == keys::LEVEL { ops::level::decode(value).map(|(level, _)| Some(level)) } else { Ok(None) }
+    if key == keys::LEVEL { level_record::decode(value).map(|(level, _)| Some(level)) } else { Ok(None) }
 }
 
 /// The label of the cluster; empty if it has none.

@@ -18,6 +18,7 @@ mod grants;
 mod inspect;
 mod key;
 mod keys;
+mod level_record;
 mod locks;
 mod lookup;
 mod memory;

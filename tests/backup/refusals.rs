@@ -20,7 +20,7 @@ fn refused(cluster: &Cluster, arguments: &[&str], words: &[&str]) {
 }
 
 /// The first block of a dump from a cluster of this format level; the record is that of
-/// `namespace/ops/level.rs`.
+/// `namespace/level_record.rs`.
 fn block_of_level(level: u16) -> Vec<u8> {
     let mut packed = BytesMut::new();
     pack_record(&mut packed, &[0x12], &[&[1][..], &level.to_le_bytes(), &[0; 8]].concat());

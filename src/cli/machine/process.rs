@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal};
 
-use crate::cli::serve::Stop;
+use crate::cli::signals::Stop;
 use crate::cli::{Failure, Global, health, logging};
 use crate::config::{Part, Server};
 use crate::{http, runtime};

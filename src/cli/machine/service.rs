@@ -10,7 +10,7 @@ use clap::Args;
 
 use super::files;
 use super::process::{LOOK_GAP, Process, stop_all};
-use crate::cli::serve::Stop;
+use crate::cli::signals::Stop;
 use crate::cli::{Failure, Global, key_value, logging, run_to_end};
 use crate::config::{MACHINE_FILE, Part};
 use crate::runtime::{self, Instant};

@@ -16,7 +16,7 @@ use super::files::{cannot, quoted};
 use super::process::{LOOK_GAP, Process, stop_all, this_program, why_not_ready};
 use super::trial_dir::TrialDir;
 use crate::cli::keys::own::of_server;
-use crate::cli::serve::Stop;
+use crate::cli::signals::Stop;
 use crate::cli::{Failure, Global, text};
 use crate::client::{Client, ClientOptions};
 use crate::config::Part;

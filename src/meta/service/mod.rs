@@ -5,14 +5,16 @@
 //! write that was acknowledged before it began. Requests that only the leader can answer are forwarded to it
 //! while the caller waits, and after a failure to the next leader; the request id makes the repetition
 //! harmless.
-//! Not here: namespace rules, batching (`proposer`), how the leader watches over others (`leader`, `worker`).
+//! Not here: the steps of a query and of an update (`queries`, `updates`), namespace rules,
+//! batching (`proposer`), how the leader watches over others (`leader`, `worker`).
 
+mod queries;
 mod updates;
 
 use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -27,9 +29,9 @@ use super::failover::{LEADER_PATIENCE, LEADER_POLL, another_leader, while_leadin
 use super::guard::{Admitted, Guard};
 use super::leader::Leader;
 use super::leases::Leases;
-use super::linearizer::{Linearizer, RoundCounts};
-use super::lock_waits::lock_waits;
+use super::linearizer::Linearizer;
 use super::membership::execute::{Membership, Tools};
+use super::owners::{self, Owners};
 use super::peers::Peers;
 use super::proposer::Proposer;
 use super::pulse::Pulses;
@@ -37,19 +39,19 @@ use super::raft::Consensus;
 use super::reader::{RESTORING, StateReader};
 use super::recalls::Recalls;
 use super::state::State;
+use super::status::{Counts, Observed};
 use super::trust::Trustee;
 use super::upkeep::Upkeep;
-use super::{admission, check, quorum};
+use super::{admission, check};
 use crate::namespace::{self, View, ViewError};
 use crate::net::{Handler, PeerInfo, Proof, Reply, Request};
 use crate::runtime::{self, Instant};
 use crate::types::{
-    ClusterId, ClusterMap, Cred, Epoch, FilesOrder, InodeId, Level, LogIndex, MetaNode, NodeId, Query,
-    QueryReply, Token, codec,
+    ClusterId, ClusterMap, Epoch, FilesOrder, InodeId, Level, LogIndex, MetaNode, NodeId, Token, codec,
 };
 use crate::wire::dump::DumpRequest;
 use crate::wire::message::{
-    BLOCKS_MAX, ChangeRequest, Introduction, KeepAlive, MetaReply, MetaRequest, PeerRequest, Reading, kind,
+    BLOCKS_MAX, ChangeRequest, Introduction, KeepAlive, MetaReply, MetaRequest, PeerRequest, kind,
 };
 use crate::wire::needs::Need;
 use crate::wire::rights::detach;
@@ -69,7 +71,7 @@ pub struct Service {
     pub(super) own: MetaNode,
     /// The program that this server runs.
     pub(super) program: Program,
-    pub(super) bounds: Bounds,
+    bounds: Bounds,
     pub(super) consensus: Consensus,
     pub(super) state: State,
     pub(super) reader: Arc<StateReader>,
@@ -77,23 +79,21 @@ pub struct Service {
     pub(super) proposer: Proposer,
     pub(super) peers: Arc<Peers>,
     pub(super) membership: Arc<Membership>,
-    pub(super) data_servers: DataServers,
+    pub(super) data_servers: Arc<DataServers>,
     pub(super) dumps: Arc<Dumps>,
     restorer: Restorer,
     guard: Guard,
     pub(super) trustee: Trustee,
-    pub(super) leases: Leases,
+    leases: Leases,
     pub(super) recalls: Arc<Recalls>,
-    pub(super) claims: Claims,
-    /// False until this server meets an owner. While it is false, updates enter the log without a search for
-    /// grants.
-    pub(super) has_owners: AtomicBool,
+    pub(super) claims: Arc<Claims>,
+    owners: Owners,
     pub(super) pulses: Arc<Pulses>,
     /// Tables of the leader, while this server leads and has applied everything of earlier terms.
     pub(super) leader: watch::Sender<Option<Arc<Leader>>>,
     /// The upkeep, while `leader` is set.
-    pub(super) upkeep: RwLock<Option<Arc<Upkeep>>>,
-    counts: Counts,
+    pub(super) upkeep: Arc<RwLock<Option<Arc<Upkeep>>>>,
+    counts: Arc<Counts>,
     status: RwLock<Option<Arc<dyn StatusSource>>>,
 }
 
@@ -110,17 +110,6 @@ pub struct Bounds {
     pub reclaim_grace_ms: u64,
     /// Whether mounts write back unless their options say otherwise.
     pub write_back: bool,
-}
-
-/// Requests answered since the start.
-#[derive(Default)]
-pub struct Counts {
-    /// Updates.
-    pub updates: AtomicU64,
-    /// Queries.
-    pub queries: AtomicU64,
-    /// Requests passed on to the leader.
-    pub forwarded: AtomicU64,
 }
 
 impl Service {
@@ -147,17 +136,23 @@ impl Service {
         };
         let membership = Arc::new(Membership::new(own.clone(), program.clone(), tools));
         let grace_ms = bounds.reclaim_grace_ms;
+        let data_servers = DataServers::new(reader.clone(), membership.clone(), proposer.clone(), grace_ms);
+        let pulses = Arc::new(Pulses::new(own.node, own.address.clone()));
+        let claims = Arc::new(Claims::new(reader.clone(), linearizer.clone(), proposer.clone()));
+        let Bounds { write_back, request_max: wait_max, .. } = bounds;
+        let settings = owners::Settings { address: own.address.clone(), write_back, wait_max };
         Self {
             node: own.node,
-            pulses: Arc::new(Pulses::new(own.node, own.address.clone())),
-            data_servers: DataServers::new(reader.clone(), membership.clone(), proposer.clone(), grace_ms),
+            owners: Owners::new(settings, reader.clone(), linearizer.clone(), claims.clone(), pulses.clone()),
+            pulses,
+            data_servers: Arc::new(data_servers),
             recalls: Arc::new(Recalls::new(
                 consensus.clone(),
                 reader.clone(),
                 linearizer.clone(),
                 bounds.request_max,
             )),
-            claims: Claims::new(reader.clone(), linearizer.clone(), proposer.clone()),
+            claims,
             dumps: Arc::new(Dumps::new(state.clone(), linearizer.clone())),
             restorer: Restorer::new(state.clone(), reader.clone(), membership.clone(), proposer.clone()),
             guard: Guard::new(reader.clone(), linearizer.clone(), membership.clone()),
@@ -173,10 +168,9 @@ impl Service {
             peers,
             membership,
             leases: Leases::default(),
-            has_owners: AtomicBool::new(false),
             leader: watch::Sender::new(None),
-            upkeep: RwLock::new(None),
-            counts: Counts::default(),
+            upkeep: Arc::default(),
+            counts: Arc::default(),
             status: RwLock::new(None),
         }
     }
@@ -186,15 +180,23 @@ impl Service {
         *self.status.write() = Some(status);
     }
 
-    /// Requests answered since the start.
-    #[must_use]
-    pub fn counts(&self) -> &Counts {
-        &self.counts
-    }
-
-    /// Rounds of linearizable reads since the start.
-    pub(super) fn round_counts(&self) -> &RoundCounts {
-        self.linearizer.counts()
+    /// The parts from which the status is made.
+    pub(super) fn observed(&self) -> Observed {
+        Observed {
+            node: self.node,
+            program: self.program.clone(),
+            consensus: self.consensus.clone(),
+            state: self.state.clone(),
+            reader: self.reader.clone(),
+            linearizer: self.linearizer.clone(),
+            proposer: self.proposer.clone(),
+            peers: self.peers.clone(),
+            pulses: self.pulses.clone(),
+            data_servers: self.data_servers.clone(),
+            counts: self.counts.clone(),
+            leader: self.leader.subscribe(),
+            upkeep: self.upkeep.clone(),
+        }
     }
 
     /// See [`StateReader::map`].
@@ -208,7 +210,7 @@ impl Service {
     }
 
     /// See [`Membership::allowed`].
-    pub(super) fn allowed(&self, needed: Level) -> Result<(), RpcError> {
+    fn allowed(&self, needed: Level) -> Result<(), RpcError> {
         self.membership.allowed(needed)
     }
 
@@ -218,10 +220,7 @@ impl Service {
     }
 
     /// See [`StateReader::read`].
-    pub(super) fn read<R>(
-        &self,
-        f: impl FnOnce(&dyn View, Epoch) -> Result<R, ViewError>,
-    ) -> Result<R, RpcError> {
+    fn read<R>(&self, f: impl FnOnce(&dyn View, Epoch) -> Result<R, ViewError>) -> Result<R, RpcError> {
         self.reader.read(f)
     }
 
@@ -364,57 +363,9 @@ impl Service {
             .ok_or_else(|| RpcError::NotReady { reason: "the server is starting".into() })
     }
 
-    async fn query(
-        self: &Arc<Self>,
-        caller: &PeerInfo,
-        cred: &Cred,
-        query: &Query,
-        epoch: Epoch,
-        reading: &Reading,
-        deadline: Instant,
-    ) -> Result<MetaReply, RpcError> {
-        if cred.groups.len() > Cred::GROUPS_MAX {
-            return Err(RpcError::Refused { reason: format!("more than {} groups", Cred::GROUPS_MAX) });
-        }
-        // This query is answered later, from the state of that moment.
-        let waits_for_lock = matches!(query, Query::LockWaits { .. });
-        let as_of = match reading {
-            Reading::Stale => None,
-            Reading::Beside(witnesses) if !waits_for_lock => quorum::beside(&self.consensus, witnesses),
-            Reading::Exact | Reading::Beside(_) => None,
-        };
-        if as_of.is_none() && *reading != Reading::Stale {
-            self.linearize(deadline).await?;
-        }
-        self.counts.queries.fetch_add(1, Ordering::Relaxed);
-        if waits_for_lock {
-            return lock_waits(&self.state, &self.reader, cred, query, deadline).await;
-        }
-        let as_of = |at| if matches!(reading, Reading::Beside(_)) { as_of } else { Some(at) };
-        let with_claims = caller.program.levels.has(Level::CLAIMS);
-        let answer = || self.reader.answer(cred, query, epoch, with_claims, as_of);
-        let mut reply = answer()?;
-        if matches!(reply, MetaReply::Owner(_)) && !super::owners::recalls_by_itself(caller) {
-            reply = Box::pin(self.answer_past_owners(answer, deadline)).await?;
-        }
-        if let MetaReply::Answered { result: Ok(QueryReply::Totals(totals)), .. } = &mut reply
-            && self.pulses.is_full()
-        {
-            // Report no free space: while the metadata disks are full, nothing can be written, however much
-            // room the data servers have.
-            totals.free = 0;
-        }
-        if let MetaReply::Answered { result: Ok(QueryReply::Map(Some(map))), .. } = &mut reply
-            && !caller.program.levels.has(Level::UPKEEP)
-        {
-            crate::placement::hide_classes(map);
-        }
-        Ok(reply)
-    }
-
     /// Answers here if this server leads, and otherwise forwards `bytes` to the leader. After a failure it
     /// tries the next leader, until the deadline.
-    pub(super) async fn through_leader(
+    async fn through_leader(
         self: &Arc<Self>,
         bytes: Bytes,
         request: MetaRequest,
@@ -540,7 +491,7 @@ impl Service {
             MetaRequest::Rights(request) => self.trustee.change(&request).await,
             MetaRequest::Grace { node, kept } => self.data_servers.keeps(&leader, node, kept),
             MetaRequest::Lease(request) => Box::pin(self.lease_past_owners(request)).await,
-            MetaRequest::Owner(request) => self.answer_owner(request).await.map(MetaReply::Owner),
+            MetaRequest::Owner(request) => self.owners.answer(request).await.map(MetaReply::Owner),
             MetaRequest::Troubles { node, troubles } => {
                 self.data_servers.has_troubles(&leader, node, troubles)
             }
@@ -554,7 +505,7 @@ impl Service {
     }
 
     /// The upkeep, if this server leads.
-    pub(super) fn upkeep(&self) -> Result<Arc<Upkeep>, RpcError> {
+    fn upkeep(&self) -> Result<Arc<Upkeep>, RpcError> {
         self.upkeep.read().clone().ok_or(RpcError::NoLeader)
     }
 

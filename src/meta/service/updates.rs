@@ -1,7 +1,7 @@
 //! Runs an update on the leader: the checks that may refuse the update before it enters the log, and the
 //! waits before and after its commit.
 //!
-//! `service` calls it for every update. These are methods of [`Service`], because an update touches most of
+//! The leader calls it for every update. These are methods of [`Service`], because an update touches most of
 //! its parts: bounds, levels, disks, leases and the log.
 //! Not here: the order of updates (`proposer`), their meaning (`namespace`).
 
@@ -47,8 +47,8 @@ impl Service {
             return Err(RpcError::Refused { reason: format!("more than {} inodes", Update::ACCESSED_MAX) });
         }
         self.allowed(request.update.level())?;
-        let is_owner = self.admit_owner(&request)?;
-        self.counts().updates.fetch_add(1, Ordering::Relaxed);
+        let is_owner = self.owners.admit(&request)?;
+        self.counts.updates.fetch_add(1, Ordering::Relaxed);
         if request.update.grows() && self.pulses.is_full() && self.is_new(&request)? {
             return Ok((Err(FsError::NoSpace), self.map()?.epoch));
         }
@@ -63,7 +63,9 @@ impl Service {
         let mut until = None;
         let turn = loop {
             let turn = self.recalls.recall(&request.update, own).await?;
-            let Some(grants) = self.owners_in_the_way(&request.update, turn.as_ref())? else { break turn };
+            let Some(grants) = self.owners.grants_in_the_way(&request.update, turn.as_ref())? else {
+                break turn;
+            };
             drop(turn);
             let until = *until.get_or_insert_with(|| runtime::now() + ClaimsRequest::WAIT_MAX);
             self.claims.recall(grants, until).await?;
@@ -76,7 +78,7 @@ impl Service {
             self.claims.look_again();
         } else if result == Err(FsError::TooManyInFlight) {
             // The update may have met a grant that began under another leader.
-            self.has_owners.store(true, Ordering::SeqCst);
+            self.owners.expect_grants();
         }
         if result == Err(FsError::Restoring) {
             return Err(RpcError::NotReady { reason: RESTORING.into() });

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::super::service::Service;
+use super::Observed;
 use super::path_walk::walk;
 use super::word;
 use crate::namespace::{self, ViewError};
@@ -17,9 +17,9 @@ use crate::wire::status::{
 const LOOKUP_PATIENCE: Duration = Duration::from_secs(5);
 
 /// Follows `path` with the rights of root.
-pub(super) async fn lookup(service: &Service, path: Vec<u8>) -> Result<PathStatus, StatusError> {
-    let index = service.linearize(runtime::now() + LOOKUP_PATIENCE).await.map_err(unavailable)?;
-    let map = service.map().map_err(unavailable)?;
+pub(super) async fn lookup(parts: &Observed, path: Vec<u8>) -> Result<PathStatus, StatusError> {
+    let index = parts.linearizer.linearize(runtime::now() + LOOKUP_PATIENCE).await.map_err(unavailable)?;
+    let map = parts.reader.map().map_err(unavailable)?;
     let server = |id: &NodeId| {
         map.data.get(id).map(|n| ServerAddress {
             node: n.node,
@@ -28,7 +28,7 @@ pub(super) async fn lookup(service: &Service, path: Vec<u8>) -> Result<PathStatu
             state: word(&n.state),
         })
     };
-    let looked = service.state.read(|view| {
+    let looked = parts.state.read(|view| {
         let found = match walk(view, &path)? {
             Ok(found) => found,
             Err(e) => return Ok(Err(e)),

@@ -7,6 +7,7 @@ mod figures;
 mod health;
 mod history;
 mod lookup;
+mod observed;
 mod path_walk;
 mod reports;
 mod survey;
@@ -14,8 +15,8 @@ mod upkeep;
 mod usage;
 
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
@@ -23,12 +24,12 @@ use parking_lot::Mutex;
 
 use self::figures::{data_line, heard};
 use self::health::reasons;
+pub(super) use self::observed::{Counts, Observed};
 use self::reports::Reports;
 use super::admission::REMOVED;
 use super::notes;
 use super::pulse::{Called, DOUBLE, Elsewhere};
 use super::raft::{Members, RaftState};
-use super::service::Service;
 use crate::config::MetaConfig;
 use crate::namespace::{self, RestoringInfo, SuperblockInfo, ViewError};
 use crate::net::Server;
@@ -48,7 +49,7 @@ const PEER_PATIENCE: Duration = Duration::from_millis(500);
 
 /// The source of the status of one server.
 pub struct MetaStatusSource {
-    service: Arc<Service>,
+    parts: Observed,
     name: String,
     address: String,
     http: String,
@@ -72,10 +73,10 @@ struct Rate {
 impl MetaStatusSource {
     /// The status source of one server.
     #[must_use]
-    pub fn new(service: Arc<Service>, config: &MetaConfig) -> Self {
+    pub(super) fn new(parts: Observed, config: &MetaConfig) -> Self {
         let now = runtime::now();
         Self {
-            service,
+            parts,
             name: config.name.clone(),
             address: config.address().0,
             http: config.http_address().0,
@@ -115,17 +116,17 @@ impl MetaStatusSource {
     }
 
     fn server_now(&self) -> ServerStatus {
-        let service = &self.service;
-        let raft = service.consensus.status();
-        let (hash_at, hash) = service.state.hash();
-        let state = service.state.status();
-        let (superblock, sessions) = service.state.read(|view| {
+        let parts = &self.parts;
+        let raft = parts.consensus.status();
+        let (hash_at, hash) = parts.state.hash();
+        let state = parts.state.status();
+        let (superblock, sessions) = parts.state.read(|view| {
             (namespace::superblock(view).ok().flatten(), namespace::sessions(view).map_or(0, |s| s.len()))
         });
-        let (level, label) = service.state.read(|view| {
+        let (level, label) = parts.state.read(|view| {
             (namespace::level(view).unwrap_or_default(), namespace::label(view).unwrap_or_default())
         });
-        let counts = service.counts();
+        let counts = &parts.counts;
         let request_count = counts.updates.load(Ordering::Relaxed)
             + counts.queries.load(Ordering::Relaxed)
             + counts.forwarded.load(Ordering::Relaxed);
@@ -133,7 +134,7 @@ impl MetaStatusSource {
             Some(reason) if raft.failure.is_none() => (false, reason),
             _ => readiness(&raft, superblock.as_ref()),
         };
-        let map = service.map().unwrap_or_default();
+        let map = parts.reader.map().unwrap_or_default();
         let is_founded = superblock.as_ref().is_some_and(|s| s.restoring.is_none());
         let layout =
             self.layout.filter(|_| is_founded).and_then(|layout| notes::of_layout(layout, map.layout));
@@ -144,8 +145,8 @@ impl MetaStatusSource {
             voter: raft.voters.contains(node),
             matched: raft.matched.get(node).map(|index| index.0),
         });
-        let room = service.consensus.room().unwrap_or_default();
-        let leader = service.leader.borrow().clone();
+        let room = parts.consensus.room().unwrap_or_default();
+        let leader = parts.leader.borrow().clone();
         let meta = MetaStatus {
             raft_state: word(&raft.state),
             term: raft.term,
@@ -165,26 +166,26 @@ impl MetaStatusSource {
             disk_free: room.free,
             disk_needed: room.needed,
             members: members.collect(),
-            removed: service.consensus.members().removed.iter().copied().collect(),
+            removed: parts.consensus.members().removed.iter().copied().collect(),
             session_count: sessions as u64,
             inode_count: superblock.as_ref().map_or(0, |s| s.inode_count),
             epoch: superblock.as_ref().map_or(0, |s| s.epoch.0),
             level: level.0.0,
             level_since: level.1.map(|at| at.to_string()),
             label,
-            programs: programs(&service.data_servers.programs()),
+            programs: programs(&parts.data_servers.programs()),
             request_count,
             request_rate: self.request_rate(request_count),
             heard: leader.as_ref().map_or_else(Vec::new, |l| heard(&l.reports(), &l.kept())),
             disk_reserve: room.reserve,
-            elsewhere: service.pulses.elsewhere(runtime::now()).into_iter().map(Into::into).collect(),
-            upkeep: service.upkeep().ok().and_then(|upkeep| upkeep.status()),
+            elsewhere: parts.pulses.elsewhere(runtime::now()).into_iter().map(Into::into).collect(),
+            upkeep: parts.upkeep.read().clone().and_then(|upkeep| upkeep.status()),
             notes: layout.into_iter().collect(),
             troubles: leader.as_ref().map_or_else(Vec::new, |leader| {
                 leader.troubles().into_iter().map(|(node, what)| TroubleStatus::new(node, what)).collect()
             }),
         };
-        let (proposed, rounds) = (service.proposer.counts(), service.round_counts());
+        let (proposed, rounds) = (parts.proposer.counts(), parts.linearizer.counts());
         let line = format!(
             "{} commands in {} entries, {} read rounds ({} by the leader) for {} queries",
             proposed.ops.load(Ordering::Relaxed),
@@ -194,10 +195,10 @@ impl MetaStatusSource {
             counts.queries.load(Ordering::Relaxed),
         );
         ServerStatus {
-            version: service.program.version.clone(),
-            levels: service.program.levels.into(),
+            version: parts.program.version.clone(),
+            levels: parts.program.levels.into(),
             role: ServerRole::Meta,
-            node: service.node,
+            node: parts.node,
             name: self.name.clone(),
             cluster: superblock.and_then(|s| cluster_word(s.cluster)),
             uptime_ms: u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX),
@@ -217,20 +218,20 @@ impl MetaStatusSource {
 
     /// Why the cluster does not reach this server, although it is a member; none if it does.
     fn unreached(&self) -> Option<String> {
-        let consensus = &self.service.consensus;
-        if self.service.pulses.is_double() {
+        let consensus = &self.parts.consensus;
+        if self.parts.pulses.is_double() {
             return Some(DOUBLE.into());
         }
         let is_led = consensus.leader().is_some();
-        let called = self.service.pulses.called(runtime::now());
+        let called = self.parts.pulses.called(runtime::now());
         (is_led && !consensus.hears_leader()).then(|| unheard(&called, &self.address))
     }
 
     async fn cluster_now(&self) -> ClusterStatus {
         let own = self.server_now();
-        let service = &self.service;
-        let others = join_all(service.peers.ids().into_iter().map(|id| async move {
-            let asked = service.peers.status(id, PEER_PATIENCE).await;
+        let parts = &self.parts;
+        let others = join_all(parts.peers.ids().into_iter().map(|id| async move {
+            let asked = parts.peers.status(id, PEER_PATIENCE).await;
             let parsed = asked.and_then(|text| {
                 serde_json::from_str::<ServerStatus>(&text)
                     .map_err(|e| RpcError::Internal { reason: e.to_string() })
@@ -238,7 +239,7 @@ impl MetaStatusSource {
             (id, parsed)
         }))
         .await;
-        let map = service.state.read(namespace::map).unwrap_or_default();
+        let map = parts.state.read(namespace::map).unwrap_or_default();
         // Only the leader hears of data servers, and another server may lead.
         let answers = others.iter().filter_map(|(_, status)| status.as_ref().ok()).chain([&own]);
         let led = answers.filter_map(|status| status.meta.as_ref().map(|meta| (meta.term, &meta.heard)));
@@ -260,11 +261,11 @@ impl MetaStatusSource {
         let mut notes = notes::together(said);
         notes.extend(notes::together(self.reports.key_notes(&answers)));
         let leads = led_by(&own, &others);
-        let mut meta = vec![meta_line(&map, service.node, Ok(own.clone()))];
+        let mut meta = vec![meta_line(&map, parts.node, Ok(own.clone()))];
         meta.extend(others.into_iter().map(|(id, status)| meta_line(&map, id, status)));
         meta.sort_by_key(|m| m.node);
         self.remember_pages(&mut meta);
-        let members = service.consensus.members();
+        let members = parts.consensus.members();
         for line in &mut meta {
             place(line, &members, leads.as_ref());
         }
@@ -274,7 +275,7 @@ impl MetaStatusSource {
         let data = map.data.values().map(|n| data_line(n, heard.get(&n.node), programs.get(&n.node)));
         let mut data: Vec<_> = data.collect();
         figures::count_missing(&mut data, &map);
-        let totals = service.state.read(|view| namespace::query(view, &Cred::root(), &Query::StatFs));
+        let totals = parts.state.read(|view| namespace::query(view, &Cred::root(), &Query::StatFs));
         let totals = match totals {
             Ok(Ok(QueryReply::Totals(t))) => t,
             _ => crate::types::FsTotals::default(),
@@ -285,17 +286,17 @@ impl MetaStatusSource {
         let mut reasons = reasons(&map, &meta, &data, groups, own_meta.leader);
         let now = runtime::now();
         reasons.extend(health::of_copies(&map, &meta, &elsewhere));
-        reasons.extend(health::of_clocks(&meta, &service.pulses.odd_clocks(now)));
+        reasons.extend(health::of_clocks(&meta, &parts.pulses.odd_clocks(now)));
         reasons.extend(health::of_disks(
             &meta,
-            &service.pulses.disks(&service.consensus),
-            service.pulses.is_full(),
+            &parts.pulses.disks(&parts.consensus),
+            parts.pulses.is_full(),
         ));
         reasons.extend(leads.iter().flat_map(|leader| health::of_troubles(&map, &leader.troubles)));
         let upkeep = leads.and_then(|leader| leader.upkeep);
         reasons.extend(upkeep::reasons(&in_use, upkeep.as_ref()));
         notes.extend(upkeep::of_domains(&map));
-        let superblock = service.state.read(namespace::superblock).ok().flatten();
+        let superblock = parts.state.read(namespace::superblock).ok().flatten();
         notes.extend(superblock.as_ref().and_then(|s| notes::of_times(s.newest, runtime::wall_clock())));
         reasons.extend(superblock.and_then(|s| s.restoring).map(|restoring| {
             HealthReason {
@@ -341,9 +342,9 @@ impl MetaStatusSource {
 
     /// The grace after a restore, while it lasts, and what the servers in `data` keep for it.
     fn grace(&self, data: &[DataNodeStatus]) -> Option<GraceStatus> {
-        let told = self.service.state.read(|view| {
+        let told = self.parts.state.read(|view| {
             let newest = namespace::lineage(view)?.pop();
-            Ok::<_, ViewError>(newest.zip(self.service.data_servers.grace(view)?))
+            Ok::<_, ViewError>(newest.zip(self.parts.data_servers.grace(view)?))
         });
         let (newest, grace) = told.ok()??;
         let kept = || data.iter().filter_map(|server| server.kept);
@@ -369,7 +370,7 @@ impl StatusSource for MetaStatusSource {
     }
 
     fn lookup(&self, path: Vec<u8>) -> BoxFuture<'_, Result<PathStatus, StatusError>> {
-        Box::pin(lookup::lookup(&self.service, path))
+        Box::pin(lookup::lookup(&self.parts, path))
     }
 
     fn report(&self, topic: Topic) -> BoxFuture<'_, Result<String, StatusError>> {

@@ -53,7 +53,7 @@ impl MetaStatusSource {
         let at = runtime::wall_clock().secs();
         match topic {
             Topic::Activity => {
-                let sessions = self.service.state.read(namespace::sessions).map_err(unreadable)?;
+                let sessions = self.parts.state.read(namespace::sessions).map_err(unreadable)?;
                 json(&activity(&self.survey().await, &sessions, at))
             }
             Topic::History => json(&self.reports.recorder.lock().history(at)),
@@ -65,7 +65,7 @@ impl MetaStatusSource {
     /// Adds a point to the history at every step; never returns. It begins with the longest history that
     /// another metadata server has, so that a restart of one server after the other loses nothing.
     pub async fn keep_history(&self) {
-        let peers = &self.service.peers;
+        let peers = &self.parts.peers;
         let asked = peers.ids().into_iter().map(|node| peers.report(node, Topic::History, INHERIT_PATIENCE));
         // Servers that are away, or that run an older program, have no history to give.
         let told = join_all(asked).await.into_iter().flatten();
@@ -95,17 +95,17 @@ impl MetaStatusSource {
 
     async fn survey(&self) -> Arc<[Answer]> {
         // Before the founding and during a restore there is no map, and no data server to ask.
-        let map = self.service.map().unwrap_or_default();
-        self.reports.surveyor.ask(self.server_now(), &self.service.peers, &map).await
+        let map = self.parts.reader.map().unwrap_or_default();
+        self.reports.surveyor.ask(self.server_now(), &self.parts.peers, &map).await
     }
 
     async fn files(&self, path: Vec<u8>, after: Cookie) -> Result<Files, StatusError> {
-        let mut files = Files { found: lookup(&self.service, path).await?, ..Files::default() };
+        let mut files = Files { found: lookup(&self.parts, path).await?, ..Files::default() };
         if files.found.kind != kind_word(FileKind::Dir) {
             return Ok(files);
         }
         let query = Query::List { inode: InodeId(files.found.attr.inode), after, limit: ENTRIES_MAX };
-        let answer = self.service.state.read(|view| namespace::query(view, &Cred::root(), &query));
+        let answer = self.parts.state.read(|view| namespace::query(view, &Cred::root(), &query));
         if let QueryReply::Listed { entries, end } = answer.map_err(unreadable)?? {
             files.next = entries.last().filter(|_| !end).map(|last| last.cookie.0.to_string());
             files.entries = entries.iter().map(entry).collect();
@@ -114,12 +114,12 @@ impl MetaStatusSource {
     }
 
     async fn usage(&self, path: Vec<u8>) -> Result<Usage, StatusError> {
-        let found = lookup(&self.service, path).await?;
+        let found = lookup(&self.parts, path).await?;
         if found.kind != kind_word(FileKind::Dir) {
             return Err(FsError::NotDir.into());
         }
         let turn = self.reports.walking.clone().lock_owned().await;
-        let (state, map) = (self.service.state.clone(), self.service.map().map_err(unavailable)?);
+        let (state, map) = (self.parts.state.clone(), self.parts.reader.map().map_err(unavailable)?);
         let walked = runtime::blocking("usage", move || {
             // Move the lock into the thread, because the thread keeps running when the caller gives up.
             let (_turn, began, root) = (turn, runtime::now(), Cred::root());

@@ -3,8 +3,7 @@
 use super::super::command::Caller;
 use super::super::records::{Label, Record, read};
 use super::super::txn::Step;
-use super::super::{Txn, View, ViewError, keys};
-use super::level;
+use super::super::{Txn, View, ViewError, keys, level_record};
 use crate::types::{FsError, SetLabel, Update, UpdateReply};
 
 /// The label; empty if there is none.
@@ -16,7 +15,7 @@ pub(crate) fn label(view: &dyn View) -> Result<String, ViewError> {
 pub(crate) fn set(txn: &mut Txn<'_>, caller: &Caller<'_>, set: &SetLabel) -> Step<UpdateReply> {
     // Below the level of `SetLabel`, no leader proposes this command, because an older program would stop on
     // it.
-    if level::level(&txn.records)?.0 < Update::SetLabel(set.clone()).level() {
+    if level_record::level(&txn.records)?.0 < Update::SetLabel(set.clone()).level() {
         return Err(FsError::Unsupported.into());
     }
     if !caller.rights.is_root() {

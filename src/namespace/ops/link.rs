@@ -6,7 +6,7 @@ use super::super::dentry;
 use super::super::records::{Entry, Inode, Orphan, read};
 use super::super::txn::Step;
 use super::super::{Txn, keys};
-use super::rewrite::parent_after_move;
+use super::parent::parent_after_move;
 use crate::types::{Access, FsError, Link, UpdateReply};
 
 pub(crate) fn link(txn: &mut Txn<'_>, caller: &Caller<'_>, link: &Link) -> Step<UpdateReply> {

@@ -108,7 +108,7 @@ pub(super) fn born(
         ctime: caller.at,
         btime: caller.at,
         version: Version(1),
-        parent: super::rewrite::parent_in(txn, kind, parent_id)?,
+        parent: super::parent::parent_in(txn, kind, parent_id)?,
         target: Bytes::new(),
         home: None,
         xattr_count: 0,

@@ -14,6 +14,7 @@ pub(super) mod lock;
 pub(super) mod make;
 pub(super) mod nodes;
 pub(super) mod orphans;
+mod parent;
 pub(super) mod publish;
 pub(super) mod range;
 pub(super) mod rename;

@@ -10,7 +10,7 @@ use super::super::txn::Step;
 use super::super::view::corrupt;
 use super::super::{Txn, ViewError, dentry};
 use super::make::born;
-use super::rewrite::parent_after_move;
+use super::parent::parent_after_move;
 use super::unlink::drop_dentry;
 use crate::types::{Access, Cookie, FileKind, FsError, InodeId, ROOT_INODE, Rename, RenameMode, UpdateReply};
 

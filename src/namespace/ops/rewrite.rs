@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::super::extents::{self, Edit};
 use super::super::policies::{self, NO_DIR};
-use super::super::records::{Inode, Reclaim, Record, Slot, read};
+use super::super::records::{Reclaim, Record, Slot, read};
 use super::super::routes::Routes;
 use super::super::txn::Step;
 use super::super::{Txn, View, ViewError, keys, retained};
@@ -155,19 +155,6 @@ pub(super) fn note_clone(txn: &Txn<'_>, files: [InodeId; 2]) -> Result<(), ViewE
         }
     }
     Ok(())
-}
-
-/// The value for the `parent` field of an inode whose only name is in `dir`. This is `dir` for a directory,
-/// and for a regular file from [`Level::POLICIES`] on; otherwise it is `NO_DIR`.
-pub(super) fn parent_in(txn: &Txn<'_>, kind: FileKind, dir: InodeId) -> Result<InodeId, ViewError> {
-    let knows = kind == FileKind::Dir || (kind == FileKind::File && level::is_reached(txn, Level::POLICIES)?);
-    Ok(if knows { dir } else { NO_DIR })
-}
-
-/// The `parent` of `inode` after one of its names has moved into `dir`.
-pub(super) fn parent_after_move(txn: &Txn<'_>, inode: &Inode, dir: InodeId) -> Result<InodeId, ViewError> {
-    let has_one_name = inode.is_dir() || inode.nlink == 1;
-    if has_one_name || inode.parent == dir { parent_in(txn, inode.kind, dir) } else { Ok(NO_DIR) }
 }
 
 /// Makes the file under a dentry follow the policy of `dir`, if that policy is safer than the file's current

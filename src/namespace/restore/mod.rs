@@ -21,14 +21,13 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::inspect::{SuperblockInfo, info};
-use super::ops::level;
 use super::ops::rewrite::CloneCount;
 use super::ops::rights::Revoked;
 use super::records::{Block, Inode, Label, Orphan, Reclaim, Record, Slot, Superblock, read};
 use super::retained::{Dumps, RetainedAt};
 use super::routes::Route;
 use super::view::corrupt;
-use super::{View, ViewError, extents, keys};
+use super::{View, ViewError, extents, keys, level_record};
 use crate::types::{
     BlockRef, ClusterId, DataNode, Group, InodeId, Level, LogIndex, Orders, Policy, ROOT_INODE, StateHash,
     Timestamp,
@@ -215,7 +214,7 @@ impl Fate {
             ) => Ok(Self::Dropped),
             Some(keys::REVOKED) => one().and_then(|_| Revoked::decode(value)).map(|_| Self::Kept),
             _ if key == keys::HEALTHY || key == keys::SIGNING => Ok(Self::Dropped),
-            _ if key == keys::LEVEL => match level::decode(value)?.0 {
+            _ if key == keys::LEVEL => match level_record::decode(value)?.0 {
                 level if level > Level::NEWEST => Err(corrupt(format!(
                     "the dump has format level {level}, but this program knows levels up to {}",
                     Level::NEWEST

@@ -10,10 +10,10 @@
 //! id that the dumped cluster gave out, whether before or after the dump.
 //! Not here: what becomes of each record (`mod.rs`).
 
-use super::super::ops::{level, nodes};
+use super::super::ops::nodes;
 use super::super::records::{Healthy, Restoring, Superblock, read};
 use super::super::txn::Step;
-use super::super::{Txn, keys};
+use super::super::{Txn, keys, level_record};
 use super::{Fate, LIVES_MAX, Lineage, Restored, obstacles};
 use crate::types::{
     DataNode, DumpStamp, FLOOR_MAX, FsError, InodeId, NodeState, RestoreStep, SessionId, StateHash, Tally,
@@ -90,7 +90,7 @@ fn part(
         restoring.tally.add(key, value);
         let fate = Fate::of(key, value).map_err(|_| FsError::Invalid)?;
         if let Fate::Level(theirs) = fate
-            && theirs > level::level(&txn.records)?.0
+            && theirs > level_record::level(&txn.records)?.0
         {
             return Err(FsError::Unsupported.into());
         }

@@ -1,0 +1,98 @@
+//! Answers a query on any server: waits until the state is new enough, and until no grant is in the way.
+//!
+//! Not here: what a query means (`namespace`), the rounds of linearizable reads (`linearizer`).
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use super::Service;
+use crate::meta::lock_waits::lock_waits;
+use crate::meta::{owners, quorum};
+use crate::net::PeerInfo;
+use crate::runtime::{self, Instant};
+use crate::types::{Cred, Epoch, Level, Query, QueryReply, codec};
+use crate::wire::RpcError;
+use crate::wire::claims::ClaimsRequest;
+use crate::wire::message::{LeaseRequest, MetaReply, MetaRequest, Reading};
+use crate::wire::owners::OwnerReply;
+
+impl Service {
+    pub(super) async fn query(
+        self: &Arc<Self>,
+        caller: &PeerInfo,
+        cred: &Cred,
+        query: &Query,
+        epoch: Epoch,
+        reading: &Reading,
+        deadline: Instant,
+    ) -> Result<MetaReply, RpcError> {
+        if cred.groups.len() > Cred::GROUPS_MAX {
+            return Err(RpcError::Refused { reason: format!("more than {} groups", Cred::GROUPS_MAX) });
+        }
+        // This query is answered later, from the state of that moment.
+        let waits_for_lock = matches!(query, Query::LockWaits { .. });
+        let as_of = match reading {
+            Reading::Stale => None,
+            Reading::Beside(witnesses) if !waits_for_lock => quorum::beside(&self.consensus, witnesses),
+            Reading::Exact | Reading::Beside(_) => None,
+        };
+        if as_of.is_none() && *reading != Reading::Stale {
+            self.linearize(deadline).await?;
+        }
+        self.counts.queries.fetch_add(1, Ordering::Relaxed);
+        if waits_for_lock {
+            return lock_waits(&self.state, &self.reader, cred, query, deadline).await;
+        }
+        let as_of = |at| if matches!(reading, Reading::Beside(_)) { as_of } else { Some(at) };
+        let with_claims = caller.program.levels.has(Level::CLAIMS);
+        let answer = || self.reader.answer(cred, query, epoch, with_claims, as_of);
+        let mut reply = answer()?;
+        if matches!(reply, MetaReply::Owner(_)) && !owners::recalls_by_itself(caller) {
+            reply = Box::pin(self.answer_past_owners(answer, deadline)).await?;
+        }
+        if let MetaReply::Answered { result: Ok(QueryReply::Totals(totals)), .. } = &mut reply
+            && self.pulses.is_full()
+        {
+            // Report no free space: while the metadata disks are full, nothing can be written, however much
+            // room the data servers have.
+            totals.free = 0;
+        }
+        if let MetaReply::Answered { result: Ok(QueryReply::Map(Some(map))), .. } = &mut reply
+            && !caller.program.levels.has(Level::UPKEEP)
+        {
+            crate::placement::hide_classes(map);
+        }
+        Ok(reply)
+    }
+
+    /// Answers the query of a client that does not recall: repeats `answer` until it meets no grant.
+    async fn answer_past_owners(
+        self: &Arc<Self>,
+        answer: impl Fn() -> Result<MetaReply, RpcError>,
+        deadline: Instant,
+    ) -> Result<MetaReply, RpcError> {
+        let until = runtime::now() + ClaimsRequest::WAIT_MAX;
+        loop {
+            let reply = answer()?;
+            let MetaReply::Owner(OwnerReply::Met { mut claims, .. }) = reply else { return Ok(reply) };
+            claims.retain(|claim| claim.is_grant());
+            let request = MetaRequest::Claims(self.owners.recall_before(until, claims)?);
+            let bytes = codec::encode(&request).map_err(|e| RpcError::Internal { reason: e.to_string() })?;
+            self.through_leader(bytes.into(), request, deadline).await?;
+            self.linearize(deadline).await?;
+        }
+    }
+
+    /// Answers a query with a lease, once it meets no grants.
+    pub(super) async fn lease_past_owners(&self, request: LeaseRequest) -> Result<MetaReply, RpcError> {
+        let until = runtime::now() + ClaimsRequest::WAIT_MAX;
+        loop {
+            let began = runtime::now();
+            self.linearize(began + self.bounds.request_max).await?;
+            match self.leases.answer(request.clone(), began, &self.reader, &self.consensus)? {
+                Ok(reply) => return Ok(reply),
+                Err(grants) => self.claims.answer(self.owners.recall_before(until, grants)?).await?,
+            };
+        }
+    }
+}

@@ -1,0 +1,20 @@
+//! Decides the `parent` field of an inode that gets a name. A file follows the policy of that directory.
+
+use super::super::policies::NO_DIR;
+use super::super::records::Inode;
+use super::super::{Txn, ViewError};
+use super::level;
+use crate::types::{FileKind, InodeId, Level};
+
+/// The value for the `parent` field of an inode whose only name is in `dir`. This is `dir` for a directory,
+/// and for a regular file from [`Level::POLICIES`] on; otherwise it is `NO_DIR`.
+pub(super) fn parent_in(txn: &Txn<'_>, kind: FileKind, dir: InodeId) -> Result<InodeId, ViewError> {
+    let knows = kind == FileKind::Dir || (kind == FileKind::File && level::is_reached(txn, Level::POLICIES)?);
+    Ok(if knows { dir } else { NO_DIR })
+}
+
+/// The `parent` of `inode` after one of its names has moved into `dir`.
+pub(super) fn parent_after_move(txn: &Txn<'_>, inode: &Inode, dir: InodeId) -> Result<InodeId, ViewError> {
+    let has_one_name = inode.is_dir() || inode.nlink == 1;
+    if has_one_name || inode.parent == dir { parent_in(txn, inode.kind, dir) } else { Ok(NO_DIR) }
+}
