@@ -30,7 +30,7 @@ use super::blocks::known_policies::KnownPolicies;
 use super::blocks::sector_cache::SectorCache;
 use super::claims::Claims;
 use super::error::ClientError;
-use super::metadata::majority_read::{Answer, Beside, Question};
+use super::metadata::majority_read::{Answer, MajorityReads, Question};
 use super::metadata::retry::{Patience, Watch, exchange};
 use super::metadata::servers::MetaServers;
 use super::metadata::session::Session;
@@ -64,7 +64,7 @@ pub(super) struct Core {
     /// The runtime that the client was made in; calls may come from other runtimes.
     pub(super) home: Handle,
     pub(super) servers: MetaServers,
-    beside: Beside,
+    majority_reads: MajorityReads,
     pub(super) tokens: Arc<Tokens>,
     pub(super) data: DataServers,
     pub(super) policies: KnownPolicies,
@@ -126,7 +126,7 @@ impl Core {
         Self {
             home: Handle::current(),
             servers,
-            beside: Beside::default(),
+            majority_reads: MajorityReads::default(),
             data: DataServers::new(options.label.clone(), key, tokens.clone(), Handle::current()),
             tokens,
             budget,
@@ -311,7 +311,7 @@ impl Core {
         // the witnesses have answered, so comparing their log ends would prove nothing. And for a confined
         // key, the server itself proves that its state is current.
         while !matches!(question.query, Query::LockWaits { .. }) && !self.tokens.is_confined() {
-            let beside = self.beside.ask(&self.servers, deadline, &question).await;
+            let beside = self.majority_reads.ask(&self.servers, deadline, &question).await;
             if beside.suspects {
                 self.probe_wanted.notify_one();
             }

@@ -61,12 +61,13 @@ pub use self::file::reader::Reader;
 pub use self::file::truncate_in_steps::SHORTEN_MIN;
 pub use self::file::{File, Told, Untold};
 pub use self::names::by_inode::ExtentPage;
-pub use self::names::by_path::{Resolved, SYMLINKS_MAX, Spot};
+pub use self::names::by_path::{Resolved, Spot};
 pub use self::names::directories::{DirStream, RemovedTree};
 pub use self::names::leases::{Lease, Leased};
 pub use self::options::{ClientOptions, OpenOptions, Spread};
 pub use self::owner::{SyncMark, WriteBackUse};
 pub use self::records::RecordUse;
+pub use crate::types::SYMLINKS_MAX;
 
 /// How long `close` waits for the workers to end: longer than `workers` may take to close the session.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -77,13 +78,13 @@ pub struct Client {
     core: Arc<Core>,
     cred: Arc<Cred>,
     umask: u32,
-    _owner: Arc<Owner>,
+    _owner: Arc<StopOnDrop>,
 }
 
 /// Stops the workers when the last clone is dropped.
-struct Owner(Arc<Core>);
+struct StopOnDrop(Arc<Core>);
 
-impl Drop for Owner {
+impl Drop for StopOnDrop {
     fn drop(&mut self) {
         self.0.set_closed();
         self.0.tasks.signal_stop();
@@ -127,7 +128,7 @@ impl Client {
         core.first_map(deadline).await?;
         core.session(deadline).await?;
         workers::start(&core, settling);
-        Ok(Self { _owner: Arc::new(Owner(core.clone())), core, cred, umask: 0 })
+        Ok(Self { _owner: Arc::new(StopOnDrop(core.clone())), core, cred, umask: 0 })
     }
 
     /// The client's key, if it has one.

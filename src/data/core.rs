@@ -13,7 +13,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::Semaphore;
 
 use super::guard::Guard;
-use super::meta_servers::MetaServers;
+use super::meta_servers::MetaChannels;
 use super::store::{BlockStore, StoreError};
 use super::worker::Worker;
 use crate::config::DataConfig;
@@ -55,7 +55,7 @@ pub(super) struct Core {
     threads: Arc<Semaphore>,
     /// Permits to gather shards from other servers.
     pub gathers: Semaphore,
-    pub meta: MetaServers,
+    pub meta: MetaChannels,
     map: RwLock<Arc<ClusterMap>>,
     pub standing: Mutex<Standing>,
     peers: Mutex<HashMap<NodeId, Channel>>,
@@ -163,7 +163,7 @@ impl Core {
         address: NodeAddress,
         store: Arc<BlockStore>,
         server: Server,
-        meta: MetaServers,
+        meta: MetaChannels,
     ) -> Self {
         let requests = usize::try_from(config.limits.in_flight).unwrap_or(usize::MAX);
         let threads = requests.saturating_add(WORKERS).min(THREADS_MAX);

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::RwLock;
 
-use super::meta_servers::{MetaServers, unexpected};
+use super::meta_servers::{MetaChannels, unexpected};
 use crate::net::{Key, PeerInfo, Proof};
 use crate::runtime::{self, Instant, StopSignal};
 use crate::types::{KeyInfo, KeyRole, Scope, Token};
@@ -41,7 +41,7 @@ impl Guard {
 
     pub(super) async fn admit(
         &self,
-        meta: &MetaServers,
+        meta: &MetaChannels,
         from: &PeerInfo,
         request: &DataRequest,
         token: Option<&Token>,
@@ -66,7 +66,7 @@ impl Guard {
 
     /// Asks the metadata servers which keys and tokens are valid, unless another question began after this
     /// call.
-    async fn ask(&self, meta: &MetaServers) {
+    async fn ask(&self, meta: &MetaChannels) {
         let called = runtime::now();
         let mut asked = self.asked.lock().await;
         match *asked {
@@ -95,7 +95,7 @@ impl Guard {
     }
 
     /// If this server has a key, polls the metadata servers for valid keys and tokens until the server stops.
-    pub(super) async fn follow(&self, meta: &MetaServers, stop: StopSignal) {
+    pub(super) async fn follow(&self, meta: &MetaChannels, stop: StopSignal) {
         while self.own.is_some() {
             let round = async {
                 self.ask(meta).await;

@@ -1,6 +1,6 @@
 //! The metadata servers that a data server talks to. Requests go to one after the other until one answers.
 //!
-//! `membership` and the workers call [`MetaServers::ask`]. Holds: each attempt has a timeout; a server that
+//! `membership` and the workers call [`MetaChannels::ask`]. Holds: each attempt has a timeout; a server that
 //! failed is asked last; addresses from the cluster map are added to the configured ones, and a configured
 //! address is dropped once its server was removed from the cluster. Servers of another cluster are asked only
 //! whether they admit this server, and only when no server of its own cluster answers.
@@ -24,7 +24,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// The metadata servers, and how to introduce this server to them.
 #[derive(Debug)]
-pub(super) struct MetaServers {
+pub(super) struct MetaChannels {
     state: Mutex<State>,
     key: Option<Key>,
 }
@@ -41,7 +41,7 @@ fn open(address: &NodeAddress, hello: &Hello, key: Option<&Key>) -> Channel {
     Channel::new(address.clone(), hello.clone(), Class::Metadata, ChannelOptions::with_key(key))
 }
 
-impl MetaServers {
+impl MetaChannels {
     /// Starts with the configured addresses `given`, in random order, so that data servers spread over them.
     pub(super) fn new(
         mut given: Vec<NodeAddress>,
@@ -66,7 +66,8 @@ impl MetaServers {
         }
     }
 
-    /// Adds the servers of `map`, and drops those that were removed from the cluster.
+    /// Adds the servers of `map`, and drops those that were removed from the cluster. Clients need more rules
+    /// (`client/metadata/servers`): they count majorities, so they must never list one server twice.
     pub(super) fn learn(&self, map: &ClusterMap) {
         let mut state = self.state.lock();
         let State { hello, given, channels } = &mut *state;
@@ -94,10 +95,10 @@ impl MetaServers {
         self.ask_within(request, ATTEMPT_TIMEOUT).await
     }
 
-    /// As [`MetaServers::ask`], with `timeout` for each server.
+    /// As [`MetaChannels::ask`], with `timeout` for each server.
     ///
     /// # Errors
-    /// As [`MetaServers::ask`].
+    /// As [`MetaChannels::ask`].
     pub(super) async fn ask_within(
         &self,
         request: &MetaRequest,
@@ -112,7 +113,7 @@ impl MetaServers {
     /// (`formerly`). The earlier clusters themselves are never joined again.
     ///
     /// # Errors
-    /// As [`MetaServers::ask`].
+    /// As [`MetaChannels::ask`].
     pub(super) async fn register(
         &self,
         spec: &NodeSpec,
@@ -233,7 +234,7 @@ mod tests {
         let any = NodeAddress("127.0.0.1:0".into());
         let server = Server::bind(&any, hello, Leaderless, Limits::default(), &tasks).await.unwrap();
         let given = NodeAddress(server.local_addr().to_string());
-        let servers = MetaServers::new(vec![given.clone()], NodeId(101), "data-1", None, None);
+        let servers = MetaChannels::new(vec![given.clone()], NodeId(101), "data-1", None, None);
         let named = NodeAddress("127.0.0.1:1".into());
         let meta =
             MetaNode { node: NodeId(1), name: "meta-1".into(), address: named.clone(), http: any.clone() };

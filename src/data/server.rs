@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use super::core::Core;
-use super::meta_servers::MetaServers;
+use super::meta_servers::MetaChannels;
 use super::service::{Entrance, LateEntrance, frame_limit};
 use super::status::{DataStatusSource, spread};
 use super::store::{BlockStore, Identity, StoreConfig, StoreError};
@@ -153,7 +153,7 @@ impl DataServer {
             config.advertise = local.to_string();
         }
         let given = config.meta_servers.iter().cloned().map(NodeAddress).collect();
-        let meta = MetaServers::new(given, store.node(), &config.name, cluster, key);
+        let meta = MetaChannels::new(given, store.node(), &config.name, cluster, key);
         let address = config.address();
         let core = Arc::new(Core::new(config, address, store, server, meta));
         if late.set(Entrance(core.clone())).is_err() {

@@ -122,7 +122,7 @@ pub trait Machine: Send + Sync + 'static {
     fn room(&self) -> Result<Room, StoreError>;
 
     /// Deletes files that are kept only for safety. Called while the disk is nearly full.
-    fn make_room(&self) {}
+    fn delete_spare_files(&self) {}
 
     /// Builds a snapshot of a consistent cut while entries are applied. It is durable when this returns. Of
     /// the older snapshots, only the newest one stays.

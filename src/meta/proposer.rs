@@ -131,7 +131,7 @@ async fn run(consensus: Consensus, state: State, mut items: mpsc::Receiver<Item>
             Some((outcome, waiters, left)) = in_flight.next(), if !in_flight.is_empty() => {
                 let waiters: Waiters = waiters;
                 pace.done(waiters.len(), runtime::now() - left);
-                settle(outcome, waiters);
+                answer_waiters(outcome, waiters);
             }
             count = items.recv_many(&mut queued, room), if room > 0 => {
                 if count == 0 {
@@ -227,7 +227,7 @@ async fn propose(
     (consensus.propose(commands).await, waiters, left)
 }
 
-fn settle(outcome: Result<Vec<Reply>, ConsensusError>, waiters: Waiters) {
+fn answer_waiters(outcome: Result<Vec<Reply>, ConsensusError>, waiters: Waiters) {
     match outcome {
         // If a waiter has gone away (its connection broke), it asks another server under the same request id.
         Ok(replies) if replies.len() == waiters.len() => {

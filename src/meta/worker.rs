@@ -130,7 +130,7 @@ async fn learn_cluster(
 
 /// Lets the raft log preallocate its files, once the level in the identity file keeps out programs that
 /// cannot read such files.
-fn make_room(service: &Service, identity: &Identity) {
+fn allow_preallocation(service: &Service, identity: &Identity) {
     if identity.level() >= Level::PACKED
         && let Err(error) = service.consensus.room_ahead()
     {
@@ -141,7 +141,7 @@ fn make_room(service: &Service, identity: &Identity) {
 /// Writes the format level into the directory, so that a program that does not know the level changes nothing
 /// there.
 async fn keep_level(service: &Service, mut identity: Identity, stop: &StopSignal) {
-    make_room(service, &identity);
+    allow_preallocation(service, &identity);
     let failures = Failures::new();
     while identity.level() < service.program.levels.last {
         match service.level() {
@@ -154,7 +154,7 @@ async fn keep_level(service: &Service, mut identity: Identity, stop: &StopSignal
                         return tracing::error!(%error, "the directory does not keep the format level");
                     }
                 };
-                make_room(service, &identity);
+                allow_preallocation(service, &identity);
             }
             Ok(_) => {}
             Err(error) => {

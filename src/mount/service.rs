@@ -49,7 +49,7 @@ pub enum StartError {
 #[derive(Debug)]
 pub struct Service {
     behind: Behind,
-    /// The client of a mount that has joined another one, until [`Service::settle`].
+    /// The client of a mount that has joined another one, until [`Service::close_spare_client`].
     spare: Option<Client>,
     warnings: Vec<String>,
 }
@@ -96,7 +96,7 @@ impl Service {
 
     /// Closes the client of a mount that has joined another mount. Call this after [`Service::start`]. If
     /// `start` did this itself, a signal could cancel `start` while the directory is already mounted.
-    pub async fn settle(&mut self) {
+    pub async fn close_spare_client(&mut self) {
         if let Some(client) = self.spare.take() {
             client.close().await;
         }

@@ -97,7 +97,7 @@ fn joined(a: &Extent, b: &Extent) -> Option<Extent> {
     Some(Extent { offset: a.offset, len: a.len + b.len, source })
 }
 
-/// Changes of one file's extents within one command: any number of cuts and inserts, then `settle`.
+/// Changes of one file's extents within one command: any number of cuts and inserts, then `write_counts`.
 pub(super) struct Edit<'r, 'v> {
     records: &'r Overlay<'v>,
     inode: InodeId,
@@ -252,7 +252,7 @@ impl<'r, 'v> Edit<'r, 'v> {
 
     /// Writes the reference counts, and puts blocks without references into the reclaim queue. Returns by how
     /// much the covered bytes changed.
-    pub(super) fn settle(self) -> Result<Used, ViewError> {
+    pub(super) fn write_counts(self) -> Result<Used, ViewError> {
         if !self.records.counts_blocks {
             return Ok(self.used);
         }
@@ -290,7 +290,7 @@ pub(super) fn count_references(
     lost: u64,
 ) -> Result<(), ViewError> {
     let blocks = [(block.id, (block, gained, lost))].into();
-    Edit { blocks, ..Edit::new(records, InodeId(0)) }.settle().map(drop)
+    Edit { blocks, ..Edit::new(records, InodeId(0)) }.write_counts().map(drop)
 }
 
 /// True if the extent is not empty and its source has all of its bytes.
@@ -420,7 +420,7 @@ mod tests {
     fn edit(txn: &Txn<'_>, change: impl FnOnce(&mut Edit<'_, '_>)) -> Used {
         let mut edit = Edit::new(&txn.records, FILE);
         change(&mut edit);
-        edit.settle().unwrap()
+        edit.write_counts().unwrap()
     }
 
     #[test]

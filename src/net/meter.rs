@@ -74,7 +74,7 @@ impl Meter {
     /// Notes a new connection of the client `name`.
     pub(super) fn open(self: &Arc<Self>, name: &str, address: IpAddr, version: &str) -> Account {
         let mut table = self.table.lock();
-        let name = if table.lines.contains_key(name) || table.make_room() { name } else { OTHERS };
+        let name = if table.lines.contains_key(name) || table.evict_if_full() { name } else { OTHERS };
         let line = table.lines.entry(name.to_owned()).or_insert_with(|| {
             let status = ClientStatus { name: name.into(), since: wall_clock().secs(), ..Default::default() };
             Line { status, ..Line::default() }
@@ -111,7 +111,7 @@ impl KindCounters {
 
 impl Table {
     /// True if there is room for a line. A full table first forgets the clients that have left.
-    fn make_room(&mut self) -> bool {
+    fn evict_if_full(&mut self) -> bool {
         if self.lines.len() >= CLIENTS_MAX {
             self.lines.retain(|_, line| line.left.is_none());
         }

@@ -1,7 +1,7 @@
 //! Decides whether a request may begin, and when. There are limits for the whole server, for one connection,
 //! and for one address.
 //!
-//! `server` takes a [`Seat`] for each connection, `serve` a [`Place`] for each request. Holds: a flood from
+//! `server` takes a [`Seat`] for each connection, `serve` a [`RequestPermit`] for each request. Holds: a flood from
 //! one client cannot take what others are entitled to. A quarter of the places is kept for connections that
 //! hold few of them, and a quarter of the connections for addresses that have few. Requests beyond the limits
 //! are answered with `Busy`, or wait.
@@ -121,13 +121,13 @@ impl Drop for Seat {
 }
 
 /// One request, counted with its bytes at its server and at its connection.
-pub(super) struct Place {
+pub(super) struct RequestPermit {
     shared: Arc<Shared>,
     held: Arc<AtomicUsize>,
     bytes: usize,
 }
 
-impl Place {
+impl RequestPermit {
     /// A place for a request of `bytes` on a connection that holds `held` places already. `None` if all
     /// places are taken, or if the remaining places are kept for connections that hold fewer.
     pub(super) fn take(
@@ -156,7 +156,7 @@ fn above_kept(taken: usize, max: usize) -> bool {
     taken >= max - max / KEPT
 }
 
-impl Drop for Place {
+impl Drop for RequestPermit {
     fn drop(&mut self) {
         self.held.fetch_sub(1, Ordering::Relaxed);
         self.shared.in_flight.fetch_sub(1, Ordering::Relaxed);

@@ -39,7 +39,7 @@ use super::keys::Key;
 use super::link::{Broken, Link, Outbox, Side};
 use super::lobby::Guest;
 use super::meter::{Account, Stopwatch};
-use super::origin::{Place, Seat};
+use super::origin::{RequestPermit, Seat};
 use super::pipe::Pipe;
 use super::server::{Counted, Handler, REFUSED_MAX, Request, Shared};
 use super::visitors::{PeerInfo, Proof};
@@ -305,7 +305,7 @@ fn push_answer(outbox: &Outbox, version: u16, kind: u16, id: u64, answer: Result
 
 /// How a request is counted while it is handled.
 enum Admitted {
-    Works(Place),
+    Works(RequestPermit),
     Waits(#[expect(dead_code, reason = "counts while it lives")] Counted),
 }
 
@@ -313,7 +313,7 @@ enum Admitted {
 /// slowly cannot request an unlimited number of them.
 struct Held {
     payload: Bytes,
-    _place: Place,
+    _place: RequestPermit,
 }
 
 impl AsRef<[u8]> for Held {
@@ -471,7 +471,7 @@ impl<H: Handler> Callee<H> {
         let is_below = self.held.load(Ordering::Relaxed) < self.credits;
         let is_consensus = self.peer.class == Class::Consensus;
         let place = is_below
-            .then(|| Place::take(&self.shared, &self.held, request.meta.len(), is_consensus))
+            .then(|| RequestPermit::take(&self.shared, &self.held, request.meta.len(), is_consensus))
             .flatten()
             .ok_or_else(busy)?;
         let is_bounded = limits.rate_max > 0 && matches!(role, Role::Client | Role::Tool);

@@ -56,7 +56,9 @@ pub use ids::{
 pub use key::{KeyInfo, KeyRole, KeySerial, KeyUsers};
 pub use level::{Level, LevelRange};
 pub use lock::{CancelLock, HeldLock, Lock, LockKind, LockOwner, LockRange, Unlock};
-pub use name::{NAME_LEN_MAX, Name, NameError, SYMLINK_LEN_MAX, XATTR_NAME_LEN_MAX, XATTR_VALUE_LEN_MAX};
+pub use name::{
+    NAME_LEN_MAX, Name, NameError, SYMLINK_LEN_MAX, SYMLINKS_MAX, XATTR_NAME_LEN_MAX, XATTR_VALUE_LEN_MAX,
+};
 pub use params::{
     Accessed, CloneRange, FallocateMode, Link, MakeNode, MakeUnnamed, NodeReport, NodeSpec, OpenSession,
     Publish, RangeChange, RemoveXattr, Rename, RenameMode, SetAttrs, SetLabel, SetXattr, Unlink, XattrMode,

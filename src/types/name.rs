@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 pub const NAME_LEN_MAX: usize = 255;
 /// Longest target of a symbolic link, in bytes (`PATH_MAX` less the final NUL).
 pub const SYMLINK_LEN_MAX: usize = 4095;
+/// Maximum number of symlinks that are followed in one path, as in Linux.
+pub const SYMLINKS_MAX: u32 = 40;
 /// Longest name of an extended attribute, in bytes (`XATTR_NAME_MAX`).
 pub const XATTR_NAME_LEN_MAX: usize = 255;
 /// Longest value of an extended attribute, in bytes. Linux permits 64 KiB; this limit keeps a database record

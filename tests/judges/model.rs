@@ -381,7 +381,7 @@ impl Model {
             }
             if exchange {
                 self.enter(from_dir, from_name, Some(target));
-                self.settle(target, from_dir, to_dir);
+                self.note_move(target, from_dir, to_dir);
             } else {
                 match (&self.node(moved).body, &self.node(target).body) {
                     (Body::Dir(_), Body::File(_) | Body::Symlink(_)) => return Err(Errno::NotDir),
@@ -395,7 +395,7 @@ impl Model {
             self.enter(from_dir, from_name, None);
         }
         self.enter(to_dir, to_name, Some(moved));
-        self.settle(moved, to_dir, from_dir);
+        self.note_move(moved, to_dir, from_dir);
         if let Some(target) = to.node.filter(|_| !exchange) {
             // If `target` is a directory, this also lowers the link count of its parent.
             self.drop_link(target);
@@ -404,7 +404,7 @@ impl Model {
     }
 
     /// Updates the link counts after a node has moved to another directory.
-    fn settle(&mut self, id: Id, dir: Id, before: Id) {
+    fn note_move(&mut self, id: Id, dir: Id, before: Id) {
         if self.is_dir(id) && dir != before {
             self.change(before, |node| node.nlink -= 1);
             self.change(dir, |node| node.nlink += 1);

@@ -199,7 +199,7 @@ impl World {
     }
 
     /// Rewrites until nothing is left, and tells what was done and stored.
-    fn settle(&mut self) -> String {
+    fn rewrite_all(&mut self) -> String {
         let mut told = Vec::new();
         for _ in 0..5 {
             let plans = self.plans(1000);
@@ -255,7 +255,7 @@ fn golden_rewrites() {
     ];
     for (what, story, result) in table {
         let (mut world, dir, file) = World::with_file();
-        assert_eq!(story(&mut world, dir, file).settle(), result, "{what}");
+        assert_eq!(story(&mut world, dir, file).rewrite_all(), result, "{what}");
     }
 }
 
@@ -265,7 +265,7 @@ fn a_clone_between_plan_and_swap_takes_no_space() {
     let plans = world.fill(file, 20, 8 * K, 8 * K).plans(9);
     assert_eq!(plans.len(), 1);
     world.copy(file, 0, 0, dir).carry_out(&plans);
-    assert_eq!(world.settle(), "=> 40 in 160K");
+    assert_eq!(world.rewrite_all(), "=> 40 in 160K");
     assert_eq!(world.set(dir, replicas(2)).plans(5).len(), 20, "crawls with little room find each block");
 }
 
@@ -275,7 +275,7 @@ fn a_write_between_plan_and_swap_stays_and_the_rest_is_folded() {
         let (mut world, _, file) = World::with_file();
         let plans = world.fill(file, 20, len, len).plans(9);
         world.fill(file, 1, len, 0).carry_out(&plans);
-        assert_eq!(world.settle(), result);
+        assert_eq!(world.rewrite_all(), result);
     }
 }
 
@@ -296,11 +296,15 @@ fn an_old_file_follows_the_safest_of_its_names() {
     world.fill(inode, 1, 8 * K, 0).must(Update::Link(Link { inode, parent: two, name: name("f") }));
     world.upgrade();
     assert!(
-        world.set(one, replicas(1)).set(two, replicas(2)).settle().starts_with("Class 8K 2 replicas; =>")
+        world
+            .set(one, replicas(1))
+            .set(two, replicas(2))
+            .rewrite_all()
+            .starts_with("Class 8K 2 replicas; =>")
     );
-    assert!(world.set(one, replicas(3)).settle().starts_with("Class 8K 3 replicas; =>"));
+    assert!(world.set(one, replicas(3)).rewrite_all().starts_with("Class 8K 3 replicas; =>"));
     world.must(Update::Unlink(Unlink { parent: one, name: name("f"), dir: false }));
-    assert!(world.settle().starts_with("Class 8K 2 replicas; =>"));
+    assert!(world.rewrite_all().starts_with("Class 8K 2 replicas; =>"));
 }
 
 #[test]
@@ -325,13 +329,13 @@ fn replaced_blocks_stay_for_the_last_two_dumps_but_not_for_ever() {
         rewrite::release_due(&world.view, Timestamp(world.now).plus_millis(days * 86_400_000)).unwrap()
     };
     world.fill(file, 1, 8 * K, 0).dump();
-    assert_eq!(world.set(dir, replicas(2)).settle(), "Class 8K 2 replicas; => 1 in 16K");
+    assert_eq!(world.set(dir, replicas(2)).rewrite_all(), "Class 8K 2 replicas; => 1 in 16K");
     assert!(due(&world, 7).is_none() && due(&world, 8).is_some());
     world.dump();
     assert_eq!(due(&world, 0), None);
     world.dump();
     world.release();
-    assert_eq!(world.settle(), "=> 1 in 8K");
+    assert_eq!(world.rewrite_all(), "=> 1 in 8K");
 }
 
 /// An append overwrites nothing, so a restore must bring back the log as it was. Later blocks are freed.
@@ -342,7 +346,7 @@ fn a_log_that_grows_after_a_dump_or_after_the_upgrade_keeps_its_earlier_blocks()
         let log = world.add(ROOT_INODE, "log", FileKind::File);
         world.fill(log, 5, 8 * K, 8 * K).upgrade();
         let dumped = if is_upgrade { world.block_ids() } else { world.append(log, 6).dump() };
-        world.append(log, 20).settle();
+        world.append(log, 20).rewrite_all();
         let kept = world.block_ids();
         assert_eq!(kept[..kept.len() - 1], dumped);
     }
@@ -392,5 +396,5 @@ fn rewrites_among_random_commands_change_no_file() {
     }
     println!("{count} rewrites");
     assert!(count > 0);
-    world.settle();
+    world.rewrite_all();
 }

@@ -111,7 +111,7 @@ async fn make_names(
     clients: &[Client],
     dir: &str,
     args: &MetaArgs,
-) -> Result<Vec<(Vec<Place>, u64)>, ClientError> {
+) -> Result<Vec<(Vec<Workplace>, u64)>, ClientError> {
     let made = progress::things(Some(NAMES), "names to look up");
     let names = NAMES / args.callers.len() as u64;
     let mut trees = Vec::new();
@@ -125,7 +125,7 @@ async fn make_names(
 }
 
 #[derive(Clone)]
-struct Place {
+struct Workplace {
     client: Client,
     caller: usize,
     parent: InodeId,
@@ -137,12 +137,12 @@ async fn places(
     dir: &str,
     callers: usize,
     shared: bool,
-) -> Result<Vec<Place>, ClientError> {
+) -> Result<Vec<Workplace>, ClientError> {
     let mut places = Vec::new();
     for caller in 0..callers {
         let path = if shared { dir.to_owned() } else { format!("{dir}/{caller}") };
         let parent = clients[0].mkdir_all(&path, 0o700).await?.inode;
-        places.push(Place { client: clients[caller % clients.len()].clone(), caller, parent });
+        places.push(Workplace { client: clients[caller % clients.len()].clone(), caller, parent });
     }
     Ok(places)
 }
@@ -187,7 +187,7 @@ impl Window {
 }
 
 /// Creates names in all `places`; `each` is the number of names for one place.
-async fn fill(places: &[Place], each: u64, made: &indicatif::ProgressBar) -> Result<(), ClientError> {
+async fn fill(places: &[Workplace], each: u64, made: &indicatif::ProgressBar) -> Result<(), ClientError> {
     let names = (0..each).flat_map(|number| places.iter().map(move |place| Ok((place, number))));
     stream::iter(names)
         .try_for_each_concurrent(FILLERS, async |(place, number)| {
@@ -200,7 +200,7 @@ async fn fill(places: &[Place], each: u64, made: &indicatif::ProgressBar) -> Res
         .await
 }
 
-async fn creates(place: Place, time: Duration) -> Result<Samples, ClientError> {
+async fn creates(place: Workplace, time: Duration) -> Result<Samples, ClientError> {
     let (window, mut samples, mut number) = (Window::of(time), Samples::default(), 0);
     loop {
         let from = runtime::now();
@@ -217,7 +217,7 @@ async fn creates(place: Place, time: Duration) -> Result<Samples, ClientError> {
 }
 
 /// Looks up random names that exist in `place`; `each` is the number of these names.
-async fn lookups(place: Place, each: u64, time: Duration) -> Result<Samples, ClientError> {
+async fn lookups(place: Workplace, each: u64, time: Duration) -> Result<Samples, ClientError> {
     let (window, mut samples) = (Window::of(time), Samples::default());
     loop {
         let from = runtime::now();

@@ -68,7 +68,7 @@ async fn copy(client: &Client, args: &GetArgs) -> Result<ExitCode, Failure> {
         Some(name) if args.target.is_dir() => args.target.join(name),
         _ => args.target.clone(),
     };
-    let entries = tree::walk(client, &args.source, attr, Err).await?;
+    let entries = tree::list_tree(client, &args.source, attr, Err).await?;
     let place = |entry: &Entry| {
         let below = entry.path.strip_prefix(&args.source).unwrap_or(Path::new(""));
         if below.as_os_str().is_empty() { target.clone() } else { target.join(below) }

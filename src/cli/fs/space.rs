@@ -120,7 +120,7 @@ pub(super) async fn du(client: &Client, args: &DuArgs) -> Result<ExitCode, Failu
     let mut failures = Failures::default();
     for path in &args.paths {
         let Some(attr) = failures.unless_refused(client.lstat(path).await)? else { continue };
-        let mut entries = tree::walk(client, path, attr, |e| failures.refused(e)).await?;
+        let mut entries = tree::list_tree(client, path, attr, |e| failures.refused(e)).await?;
         let mut seen = BTreeSet::new();
         entries.retain(|entry| seen.insert(entry.attr.inode));
         show(&sum_up(client, args, path, &entries, &mut failures).await?, args)?;

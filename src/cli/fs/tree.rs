@@ -45,7 +45,7 @@ pub(super) fn bar_beside_output() -> ProgressBar {
 
 /// Lists `root` and everything below it, each directory before its contents. `failed` gets the error of a
 /// directory that cannot be listed, and decides whether the walk goes on.
-pub(super) async fn walk(
+pub(super) async fn list_tree(
     client: &Client,
     root: &Path,
     attr: Attr,
@@ -57,7 +57,7 @@ pub(super) async fn walk(
     Ok(all)
 }
 
-/// Like [`walk`], but hands each entry to `found` instead of keeping it.
+/// Like [`list_tree`], but hands each entry to `found` instead of keeping it.
 pub(super) async fn visit(
     client: &Client,
     root: &Path,

@@ -178,7 +178,7 @@ async fn serve(dir: &Path, tell: bool, options: MountOptions) -> Result<ExitCode
         _ = term.recv() => return Err(Failure::new("a signal stopped the mount: nothing is mounted")),
         _ = int.recv() => return Err(Failure::new("a signal stopped the mount: nothing is mounted")),
     };
-    service.settle().await;
+    service.close_spare_client().await;
     if tell {
         // Detach only now: until the directory is mounted, an automounter admits only its own child processes
         // to the directory.

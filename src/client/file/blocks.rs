@@ -70,7 +70,10 @@ impl File {
 
     /// Waits for the oldest blocks while too many are not durable. Failed blocks count too: a program that
     /// ignores errors would otherwise fill the memory.
-    pub(in crate::client) async fn make_room(&self, state: &mut State) -> Result<(), ClientError> {
+    pub(in crate::client) async fn wait_for_oldest_blocks(
+        &self,
+        state: &mut State,
+    ) -> Result<(), ClientError> {
         // When the failed blocks of all files exceed `dirty_max`, each file may keep only one block.
         // Otherwise these files together would fill the memory.
         let is_crowded = self.core().failed.len() > self.core().options.dirty_max;

@@ -404,7 +404,7 @@ impl File {
         // Write in parts, so that at most one block is dirty, however long `data` is.
         let (mut at, mut rest) = (offset, data);
         while !rest.is_empty() {
-            self.make_room(state).await?;
+            self.wait_for_oldest_blocks(state).await?;
             let room = self.full_len().saturating_sub(state.dirty.len()).max(1);
             let part = rest.split_to(room.min(rest.len()));
             state.wrote_as(cred);
@@ -465,7 +465,7 @@ impl File {
         self.pack_dirty(state).await;
         // The last few bytes travel inside the publish; the rest becomes blocks.
         while state.dirty.len() > INLINE_LEN_MAX {
-            self.make_room(state).await?;
+            self.wait_for_oldest_blocks(state).await?;
             self.start_upload(state).await;
         }
         self.finish_uploads(state).await?;

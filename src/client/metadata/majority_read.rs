@@ -93,14 +93,14 @@ pub(in crate::client) struct Tried {
 
 /// Whether the next query should try a majority read.
 #[derive(Debug, Default)]
-pub(in crate::client) struct Beside {
+pub(in crate::client) struct MajorityReads {
     /// How many queries still skip the majority read.
     skipped: AtomicU32,
     /// How many queries skipped it after the last failure; 0 after a success.
     pause: AtomicU32,
 }
 
-impl Beside {
+impl MajorityReads {
     /// Asks a majority, if one is known and recent majority reads succeeded.
     pub(in crate::client) async fn ask(
         &self,

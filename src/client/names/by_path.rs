@@ -12,14 +12,13 @@ use std::path::Path;
 use bytes::Bytes;
 
 use crate::types::{
-    Attr, FileKind, Found, FsError, InodeId, Name, Query, ROOT_INODE, Rename, RenameMode, SetAttr, XattrMode,
+    Attr, FileKind, Found, FsError, InodeId, Name, Query, ROOT_INODE, Rename, RenameMode, SYMLINKS_MAX,
+    SetAttr, XattrMode,
 };
 
 use super::super::error::At;
 use super::super::{Client, ClientError};
 
-/// Maximum number of symlinks that are followed in one path, as in Linux.
-pub const SYMLINKS_MAX: u32 = 40;
 /// Maximum number of pending steps while a path is resolved, including the steps from symlinks. This bounds
 /// loops of symlinks with long targets.
 const STEPS_MAX: usize = 64 << 10;

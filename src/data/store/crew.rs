@@ -103,7 +103,7 @@ enum Answer<T> {
 }
 
 impl<T> Call<T> {
-    fn settle(&self, result: Result<thread::Result<T>, Silent>) {
+    fn set_result(&self, result: Result<thread::Result<T>, Silent>) {
         let mut answer = self.answer.lock();
         let Answer::Awaited(waker) = &mut *answer else { return };
         let waker = waker.take();
@@ -137,12 +137,12 @@ impl<T: Send> Job for Call<T> {
     fn run(&self) {
         // None: the call was given up before its turn came.
         let Some(work) = self.work.lock().take() else { return };
-        self.settle(Ok(catch_unwind(AssertUnwindSafe(work))));
+        self.set_result(Ok(catch_unwind(AssertUnwindSafe(work))));
     }
 
     fn give_up(&self) {
         drop(self.work.lock().take());
-        self.settle(Err(Silent));
+        self.set_result(Err(Silent));
     }
 }
 

@@ -108,7 +108,7 @@ impl OrphanTable {
     /// holds.
     pub(super) fn answered(&mut self, session: SessionId, handles: &[(InodeId, bool)]) {
         for (inode, _) in handles.iter().filter(|(_, held)| !held) {
-            self.settle(session, *inode);
+            self.stop_waiting_for(session, *inode);
         }
     }
 
@@ -129,7 +129,7 @@ impl OrphanTable {
         }
     }
 
-    fn settle(&mut self, session: SessionId, inode: InodeId) {
+    fn stop_waiting_for(&mut self, session: SessionId, inode: InodeId) {
         if let Some(waiting) = self.waiting.get_mut(&inode) {
             waiting.sessions.remove(&session);
         }

@@ -34,7 +34,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::RaftError;
 
 use super::log::{Standing, StoredVote};
-use super::membership::Place;
+use super::membership::OwnMembership;
 use super::messages::{Probed, Roster, kind, pack, unpack};
 use super::network::Lane;
 use super::store::log_id;
@@ -167,7 +167,7 @@ impl Consensus {
             });
             note.await.map_err(|e| failed(e.to_string()))?;
         }
-        self.set_place(Place::Unknown);
+        self.set_own_membership(OwnMembership::Unknown);
         self.take_part(standing).await?;
         if verdict == Verdict::Found {
             self.found(&servers).await?;
@@ -221,7 +221,7 @@ impl Consensus {
             match verdict {
                 Verdict::Wait => {}
                 Verdict::Stranger => {
-                    if self.set_place(Place::Stranger) {
+                    if self.set_own_membership(OwnMembership::Stranger) {
                         tracing::warn!(
                             node = %me, command = format!("pohmelfs cluster add {me} ADDRESS"),
                             "this server is not a member of the cluster: it waits until it is added"

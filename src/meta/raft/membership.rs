@@ -61,7 +61,7 @@ pub enum Change {
 
 /// What a node has learnt about its own membership, in addition to what its log says.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum OwnMembership {
     /// Nothing more than the log says.
     #[default]
     Unknown,
@@ -143,13 +143,13 @@ impl Consensus {
     /// This node was a member and no longer is. Once true, this stays true.
     #[must_use]
     pub fn is_removed(&self) -> bool {
-        *self.shared.place.borrow() == Place::Removed
+        *self.shared.place.borrow() == OwnMembership::Removed
     }
 
     /// The cluster does not know this node, and its disk is empty.
     #[must_use]
     pub fn is_stranger(&self) -> bool {
-        *self.shared.place.borrow() == Place::Stranger
+        *self.shared.place.borrow() == OwnMembership::Stranger
     }
 
     /// This node leads, or a leader spoke to it lately: the other members reach it.
@@ -173,7 +173,7 @@ impl Consensus {
         self.shared.raft.get().is_none()
     }
 
-    pub(super) fn set_place(&self, place: Place) -> bool {
+    pub(super) fn set_own_membership(&self, place: OwnMembership) -> bool {
         self.shared.place.send_if_modified(|before| std::mem::replace(before, place) != place)
     }
 
@@ -382,7 +382,7 @@ impl Consensus {
         if let Some(raft) = self.shared.raft.get() {
             raft.runtime_config().elect(false);
         }
-        if self.set_place(Place::Removed) {
+        if self.set_own_membership(OwnMembership::Removed) {
             self.shared.leader.send_replace(None);
             tracing::error!(
                 node = %self.shared.config.node, index = %at,

@@ -50,7 +50,7 @@ use crate::wire::Applied;
 use super::{Machine, Room, StoreError};
 use log::{Log, Standing};
 use machine::StateMachine;
-use membership::{Heard, Place};
+use membership::{Heard, OwnMembership};
 use network::Network;
 use promises::Promises;
 use read::ReadIndexes;
@@ -168,7 +168,7 @@ struct Shared {
     /// The members as of the applied state.
     members: MembersCell,
     /// What this node has learnt about its own membership, in addition to what its log says.
-    place: watch::Sender<Place>,
+    place: watch::Sender<OwnMembership>,
     heard: Heard,
     promises: Promises,
     /// When this node started. The node does not remember which leader it followed before the start.
@@ -223,7 +223,7 @@ impl Consensus {
             reads: ReadIndexes::default(),
             applied: watch::Sender::new(LogIndex(0)),
             members: MembersCell::default(),
-            place: watch::Sender::new(Place::Unknown),
+            place: watch::Sender::new(OwnMembership::Unknown),
             heard: Heard::default(),
             promises: Promises::default(),
             began: runtime::now(),
@@ -504,12 +504,6 @@ impl Consensus {
     #[must_use]
     pub fn voters(&self) -> Option<Arc<BTreeSet<NodeId>>> {
         self.shared.members.voters().filter(|voters| voters.contains(&self.shared.config.node))
-    }
-
-    /// Watches the last index that the state of this node has applied.
-    #[must_use]
-    pub fn watch_applied(&self) -> watch::Receiver<LogIndex> {
-        self.shared.applied.subscribe()
     }
 
     /// The leader, as far as this node knows.

@@ -119,7 +119,7 @@ impl Consensus {
             if !room.is_short() && !room.is_low(room.reserve.max(reserve)) {
                 return Ok(room);
             }
-            machine.make_room();
+            machine.delete_spare_files();
             machine.room()
         };
         let room = match runtime::blocking("room", look).await {

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use openraft::ServerState;
 
 use super::log::Standing;
-use super::membership::Place;
+use super::membership::OwnMembership;
 use super::types::{TypeConfig, log_index, log_index_of};
 use crate::types::{LogIndex, NodeAddress, NodeId};
 
@@ -72,15 +72,15 @@ pub struct RaftStatus {
 pub(super) fn status(
     node: NodeId,
     standing: Standing,
-    place: Place,
+    place: OwnMembership,
     metrics: Option<openraft::RaftMetrics<TypeConfig>>,
     log_bytes: u64,
     failure: Option<String>,
 ) -> RaftStatus {
     let metrics = metrics.unwrap_or_else(|| openraft::RaftMetrics::new_initial(node.0));
     let state = match (standing, metrics.state) {
-        _ if place == Place::Removed => RaftState::Removed,
-        (Standing::Blank, _) if place == Place::Stranger => RaftState::Stranger,
+        _ if place == OwnMembership::Removed => RaftState::Removed,
+        (Standing::Blank, _) if place == OwnMembership::Stranger => RaftState::Stranger,
         (Standing::Blank, _) => RaftState::Blank,
         (_, ServerState::Shutdown) => RaftState::Stopped,
         _ if metrics.running_state.is_err() => RaftState::Stopped,

@@ -139,7 +139,7 @@ impl Part {
 
     /// Makes room for one more record that takes `heap` bytes on the heap, within the limit, and in a new
     /// table if need be. False if other records must be dropped first.
-    fn make_room(&mut self, heap: u64, bytes_max: u64) -> bool {
+    fn try_reserve(&mut self, heap: u64, bytes_max: u64) -> bool {
         let (len, heap) = (self.table.len(), self.heap + heap);
         if len < self.table.capacity() {
             return self.table.allocation_size() as u64 + heap <= bytes_max;
@@ -256,7 +256,7 @@ impl ReadCache {
         let Err(known) = part.replace(hash, &key, Known::of(value), self.part_bytes) else { return };
         part.remove(hash, &key);
         let record = Record { key, known, used: AtomicBool::new(false) };
-        while !part.make_room(record.heap(), self.part_bytes) {
+        while !part.try_reserve(record.heap(), self.part_bytes) {
             if part.table.is_empty() {
                 return;
             }
@@ -270,7 +270,7 @@ impl ReadCache {
         let hash = xxh3_64(&key);
         let record = Record { key, known: Known::of(Some(value)), used: AtomicBool::new(false) };
         let mut part = self.part(hash).write();
-        if part.find(hash, &record.key).is_none() && part.make_room(record.heap(), self.part_bytes) {
+        if part.find(hash, &record.key).is_none() && part.try_reserve(record.heap(), self.part_bytes) {
             part.add(hash, record);
         }
     }

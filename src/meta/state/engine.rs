@@ -105,7 +105,7 @@ impl SledEngine {
 
     /// Prepares for this many records, which are about to be read or written.
     pub(super) fn expect(&self, records: u64) {
-        self.filter.make_room(records);
+        self.filter.grow_for(records);
     }
 
     /// Bytes of sled's files.
@@ -181,7 +181,7 @@ impl SledEngine {
         let failed =
             |reason: String| StoreError::new(format!("writing the view {}", self.dir.display()), reason);
         if let Some(stamp) = stamp {
-            self.filter.make_room(stamp.tally.records);
+            self.filter.grow_for(stamp.tally.records);
         }
         let mut batch = sled::Batch::default();
         let mut pages: BTreeMap<PageKey, PageChanges<'_>> = BTreeMap::new();

@@ -121,7 +121,7 @@ impl KeyFilter {
     /// Makes room for `records` keys. The first layer is made for 1.5 times that number. Later, when the
     /// newest layer is full, a new layer is made for twice that number, unless the existing layers together
     /// already have that capacity.
-    pub(super) fn make_room(&self, records: u64) {
+    pub(super) fn grow_for(&self, records: u64) {
         let (mut made, mut keys_max, mut full) = (0, 0_u64, true);
         for layer in self.made() {
             (made, keys_max, full) = (made + 1, keys_max.saturating_add(layer.keys_max), layer.is_full());
@@ -194,7 +194,7 @@ mod tests {
         for i in 0..records {
             filter.add(&key(i));
             if i % 1024 == 0 {
-                filter.make_room(i);
+                filter.grow_for(i);
             }
         }
         assert_eq!(filter.made().count(), 3);
@@ -215,7 +215,7 @@ mod tests {
         for i in 0..FIRST_KEYS * 8 {
             filter.add(&key(i));
             if i % 1024 == 0 {
-                filter.make_room(FIRST_KEYS);
+                filter.grow_for(FIRST_KEYS);
             }
         }
         assert!(keys_max(&filter) <= FIRST_KEYS * 4, "{} keys", keys_max(&filter));
@@ -225,9 +225,9 @@ mod tests {
     #[test]
     fn keys_that_are_expected_have_one_layer() {
         let filter = KeyFilter::new();
-        filter.make_room(FIRST_KEYS * 2);
+        filter.grow_for(FIRST_KEYS * 2);
         (0..FIRST_KEYS * 2).for_each(|i| filter.add(&key(i)));
-        filter.make_room(FIRST_KEYS * 2);
+        filter.grow_for(FIRST_KEYS * 2);
         assert_eq!(filter.made().count(), 1);
         assert!(passed(&filter, 100_000) < 500, "{} of 100,000 absent keys pass", passed(&filter, 100_000));
     }
@@ -242,7 +242,7 @@ mod tests {
                     for i in (part..FIRST_KEYS * 2).step_by(4) {
                         filter.add(&key(i));
                         if i % 4096 == part {
-                            filter.make_room(i);
+                            filter.grow_for(i);
                         }
                     }
                 });

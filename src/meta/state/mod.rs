@@ -127,11 +127,11 @@ pub struct StateStatus {
 /// [`State::shutdown`], the log brings back what sled lacks, as after a crash of the process.
 #[derive(Clone)]
 pub struct State {
-    owner: Arc<Owner>,
+    owner: Arc<StopOnDrop>,
 }
 
 /// Ends the writer when the last handle is dropped.
-struct Owner {
+struct StopOnDrop {
     core: Arc<Core>,
     writer: Mutex<Option<Writer>>,
 }
@@ -143,7 +143,7 @@ enum Writer {
     Task(Task<()>),
 }
 
-impl Owner {
+impl StopOnDrop {
     fn end_writer(&self, drain: bool) {
         self.core.queue.stop(drain);
         match self.writer.lock().take() {
@@ -162,7 +162,7 @@ impl Owner {
     }
 }
 
-impl Drop for Owner {
+impl Drop for StopOnDrop {
     fn drop(&mut self) {
         self.end_writer(false);
     }
@@ -195,7 +195,7 @@ impl State {
                 Writer::Thread(thread.map_err(|e| StoreError::new("starting the writer of the view", e))?)
             }
         };
-        let state = Self { owner: Arc::new(Owner { core, writer: Mutex::new(Some(writer)) }) };
+        let state = Self { owner: Arc::new(StopOnDrop { core, writer: Mutex::new(Some(writer)) }) };
         let (levels, dir) = (state.core().config.levels, &state.core().config.dir);
         let of_state = || format!("the state in {}", dir.display());
         match state.read(namespace::level) {
@@ -327,7 +327,7 @@ impl Machine for State {
         self.core().room()
     }
 
-    fn make_room(&self) {
+    fn delete_spare_files(&self) {
         if let Err(error) = self.core().snapshots.keep_newest() {
             tracing::warn!(%error, "the disk is nearly full, and an older snapshot cannot be removed");
         }

@@ -16,7 +16,7 @@ mod dumps;
 mod golden;
 mod places;
 
-use self::places::{Place, on_both};
+use self::places::{TestFolder, on_both};
 use super::manifest::Manifest;
 use super::record::Tally;
 use super::snapshots::Snapshots;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Observed;
-use super::path_walk::walk;
+use super::path_walk::resolve_path;
 use super::word;
 use crate::namespace::{self, ViewError};
 use crate::runtime;
@@ -29,7 +29,7 @@ pub(super) async fn lookup(parts: &Observed, path: Vec<u8>) -> Result<PathStatus
         })
     };
     let looked = parts.state.read(|view| {
-        let found = match walk(view, &path)? {
+        let found = match resolve_path(view, &path)? {
             Ok(found) => found,
             Err(e) => return Ok(Err(e)),
         };

@@ -1,19 +1,19 @@
-//! Follows a path from the root through symlinks, within one state. For status pages; clients follow paths
-//! themselves.
+//! Follows a path from the root through symlinks, within one state. For status pages.
+//!
+//! Not here: how clients follow paths (`client/names/by_path`). They send many names in each request, with
+//! the caller's rights, and the state may change between two requests.
 
 use crate::namespace::{self, View, ViewError};
 use crate::types::{
     Cred, FileKind, Found, FsError, FsResult, InodeId, Name, NameError, Query, QueryReply, ROOT_INODE,
+    SYMLINKS_MAX,
 };
-
-/// Maximum number of symlinks on a path (`SYMLOOP_MAX` of Linux).
-const SYMLINKS_MAX: usize = 40;
 
 /// The inode at the end of `path`. A symlink is followed unless it is the last name.
 ///
 /// # Errors
 /// When the state cannot be read.
-pub fn walk(view: &dyn View, path: &[u8]) -> Result<FsResult<Found>, ViewError> {
+pub fn resolve_path(view: &dyn View, path: &[u8]) -> Result<FsResult<Found>, ViewError> {
     let root = Cred::root();
     // The names that remain, in reverse order.
     let mut todo: Vec<Vec<u8>> = Vec::new();

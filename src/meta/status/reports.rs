@@ -126,7 +126,7 @@ impl MetaStatusSource {
             let mut ask = |query: &Query| {
                 (began.elapsed() < WALK_MAX).then(|| state.read(|view| namespace::query(view, &root, query)))
             };
-            usage::walk(&mut ask, &map, InodeId(found.attr.inode), &found.path)
+            usage::sum_below(&mut ask, &map, InodeId(found.attr.inode), &found.path)
         });
         walked.await.map_err(unreadable)
     }

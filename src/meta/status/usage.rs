@@ -48,7 +48,12 @@ struct Walk<'a> {
 }
 
 /// The usage below the directory `inode`, whose percent-encoded path is `path`.
-pub(super) fn walk(ask: Ask<'_>, map: &ClusterMap, inode: InodeId, path: &str) -> Result<Usage, ViewError> {
+pub(super) fn sum_below(
+    ask: Ask<'_>,
+    map: &ClusterMap,
+    inode: InodeId,
+    path: &str,
+) -> Result<Usage, ViewError> {
     let top = Pending { inode, after: Cookie(0), path: path.trim_end_matches('/').to_owned(), entry: None };
     let mut walk = Walk {
         ask,
@@ -168,7 +173,7 @@ mod tests {
     #[test]
     fn a_walk_is_incomplete_when_its_time_is_over_but_not_when_a_directory_is_gone() {
         let map = ClusterMap::default();
-        assert!(!walk(&mut |_| None, &map, ROOT_INODE, "/").unwrap().complete);
-        assert!(walk(&mut |_| Some(Ok(Err(FsError::Stale))), &map, ROOT_INODE, "/").unwrap().complete);
+        assert!(!sum_below(&mut |_| None, &map, ROOT_INODE, "/").unwrap().complete);
+        assert!(sum_below(&mut |_| Some(Ok(Err(FsError::Stale))), &map, ROOT_INODE, "/").unwrap().complete);
     }
 }

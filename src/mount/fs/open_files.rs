@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use super::known::Owner;
 use super::locks::Endings;
-use super::locks::late_unlocks::Owed;
+use super::locks::late_unlocks::LateUnlocks;
 use super::mapped::Pages;
 use crate::client::{Client, ClientError, File, Reader, Told, Untold};
 use crate::types::{Cred, InodeId};
@@ -80,7 +80,7 @@ pub(super) struct OpenFile {
     /// latest lock was taken.
     pub(super) locked: Mutex<Option<u64>>,
     /// Locks on the file that stay until the bytes written under them are stored.
-    pub(super) owed: Arc<Owed>,
+    pub(super) owed: Arc<LateUnlocks>,
     /// Closes of the file that are giving locks back.
     pub(super) endings: Arc<Endings>,
     /// The pages of the file that the kernel has.
@@ -89,13 +89,13 @@ pub(super) struct OpenFile {
 
 impl OpenFile {
     /// Notes that a lock was taken through this opener, in the current session.
-    pub(super) async fn has_locked(&self) {
+    pub(super) async fn note_locked(&self) {
         self.file.renew().await;
         *self.locked.lock() = Some(self.file.locks_lost());
     }
 
     /// Notes that nothing is locked through this opener any more.
-    pub(super) fn has_unlocked(&self) {
+    pub(super) fn note_unlocked(&self) {
         *self.locked.lock() = None;
     }
 
@@ -118,7 +118,7 @@ struct Slot {
     written: bool,
     /// The owner that the mount last reported to the kernel.
     owner: Option<Owner>,
-    owed: Arc<Owed>,
+    owed: Arc<LateUnlocks>,
     endings: Arc<Endings>,
     pages: Arc<Pages>,
 }
@@ -189,7 +189,7 @@ impl OpenInodes {
             slot.releases += 1;
             return Some(slot.file.clone());
         }
-        // If a flush after a close is still running, `settle` removes the slot later.
+        // If a flush after a close is still running, `forget_if_closed` removes the slot later.
         if slot.releases == 0
             && let Some(slot) = inodes.remove(&inode)
         {
@@ -214,9 +214,9 @@ impl OpenInodes {
 
     /// Notes that a flush after a close has ended. Forgets the file after the last such flush, unless a
     /// program has opened it again. If some bytes could not be stored, returns the file instead: the caller
-    /// must [give them up](File::give_up) and settle again.
+    /// must [give them up](File::give_up) and call this again.
     #[must_use]
-    pub(super) fn settle(&self, inode: InodeId) -> Option<File> {
+    pub(super) fn forget_if_closed(&self, inode: InodeId) -> Option<File> {
         let mut inodes = self.slots.lock();
         let slot = inodes.get_mut(&inode)?;
         if slot.opens == 0 && slot.releases == 1 && !slot.file.overlay().is_empty() {
@@ -233,7 +233,7 @@ impl OpenInodes {
     }
 
     /// Locks of the file that are given back late, and closes that are giving locks back.
-    pub(super) fn unlocks(&self, inode: InodeId) -> (Arc<Owed>, Arc<Endings>) {
+    pub(super) fn unlocks(&self, inode: InodeId) -> (Arc<LateUnlocks>, Arc<Endings>) {
         let inodes = self.slots.lock();
         inodes.get(&inode).map(|slot| (slot.owed.clone(), slot.endings.clone())).unwrap_or_default()
     }
@@ -304,13 +304,13 @@ mod tests {
             file.write_at(0, text.into()).await.unwrap();
             closing.push(inodes.close(inode).expect("there is something to flush"));
         }
-        assert!(inodes.settle(inode).is_none());
+        assert!(inodes.forget_if_closed(inode).is_none());
         let third = inodes.open(&client, inode).await.unwrap();
         assert_eq!(third.read_at(0, 10).await.unwrap(), "two");
         third.flush().await.unwrap();
         assert!(inodes.close(inode).is_none());
         assert!(inodes.get(inode).is_some(), "the second close is still running");
-        assert!(inodes.settle(inode).is_none());
+        assert!(inodes.forget_if_closed(inode).is_none());
         assert!(inodes.get(inode).is_none());
     }
 
@@ -326,7 +326,7 @@ mod tests {
         assert!(inodes.keep(inode));
         assert!(inodes.close(inode).is_none());
         assert!(inodes.get(inode).is_some());
-        assert!(inodes.settle(inode).is_none());
+        assert!(inodes.forget_if_closed(inode).is_none());
         assert!(inodes.get(inode).is_none() && !inodes.keep(inode));
     }
 }

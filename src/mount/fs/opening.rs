@@ -233,7 +233,7 @@ impl MountFs {
                 if let Err(error) = file.flush().await {
                     tracing::warn!(inode = inode.0, %error, "a closed file cannot be stored");
                 }
-                fs.settle(inode).await;
+                fs.finish_close(inode).await;
             })
             .detach();
         }
@@ -241,8 +241,8 @@ impl MountFs {
 
     /// Notes that work after a close has ended. If the file is not open and some bytes could not be stored,
     /// they are lost now; the next program that opens the file and syncs it gets the error.
-    pub(super) async fn settle(&self, inode: InodeId) {
-        while let Some(file) = self.shared.inodes.settle(inode) {
+    pub(super) async fn finish_close(&self, inode: InodeId) {
+        while let Some(file) = self.shared.inodes.forget_if_closed(inode) {
             tracing::error!(inode = inode.0, "written bytes are lost: the file is closed");
             file.give_up(|| !self.shared.inodes.is_open(inode)).await;
         }
@@ -305,7 +305,7 @@ impl MountFs {
                 let closed = fs.close_one(open, owner.map(|owner| (lock_owner, owner))).await;
                 drop(ending);
                 if is_kept {
-                    fs.settle(inode).await;
+                    fs.finish_close(inode).await;
                 }
                 // The request may have been given up.
                 let _ = told.send(closed);

@@ -396,7 +396,7 @@ async fn bytes_of_a_closed_file_stay_when_it_is_opened_again_in_time() {
     let file = fs.shared.inodes.close(inode).expect("something is to be flushed");
     file.flush().await.unwrap_err();
     let later = open(&fs, inode, READ_WRITE).await;
-    fs.settle(inode).await;
+    fs.finish_close(inode).await;
     fake.data.values().for_each(|server| server.set(Fault::None));
     fs.fsync(later).await.unwrap();
     assert_eq!(fake.client().await.stat("/a").await.unwrap().size, 10_000);

@@ -40,7 +40,7 @@ pub struct Mountpoint {
 
 impl Mountpoint {
     /// Mounts `dir`. Requests for it then arrive through the device. Once they are answered, call
-    /// [`Mountpoint::settle`].
+    /// [`Mountpoint::mount_subdir`].
     pub fn mount(dir: &Path, options: &Options) -> Result<(Self, Device), MountError> {
         let mut mountpoint = Self { dir: check(dir)?, minor: 0, mounted: false, tree: None };
         if !rustix::process::geteuid().is_root() {
@@ -67,7 +67,7 @@ impl Mountpoint {
     }
 
     /// Mounts the directory `subdir` of the filesystem, unless its root is mounted already.
-    pub fn settle(&mut self, subdir: &Path) -> Result<(), MountError> {
+    pub fn mount_subdir(&mut self, subdir: &Path) -> Result<(), MountError> {
         let Some(tree) = self.tree.take() else { return Ok(()) };
         let part = tree.below(subdir, &self.dir).map_err(MountError::Subdir)?;
         part.attach(&self.dir).map_err(|errno| MountError::System { what: "mount", errno })?;

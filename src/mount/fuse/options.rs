@@ -137,12 +137,6 @@ pub struct Negotiated {
 }
 
 impl Negotiated {
-    /// True if the kernel can be told to ask for a name again ([`super::Notification::Expired`]).
-    #[must_use]
-    pub const fn expires_names(&self) -> bool {
-        self.capabilities & super::abi::cap::HAS_EXPIRE_ONLY != 0
-    }
-
     /// True if files that bypass the kernel's cache can still be mapped shared.
     pub(super) const fn maps_shared(&self) -> bool {
         self.capabilities & super::abi::cap::DIRECT_IO_ALLOW_MMAP != 0

@@ -238,7 +238,7 @@ fn start<F: Filesystem>(
             }
         }
     })?;
-    mountpoint.settle(&options.subdir)?;
+    mountpoint.mount_subdir(&options.subdir)?;
     mountpoint.set_read_ahead(options.read_ahead_kb);
     Ok(Mount { mountpoint, device, notifier: notifier.clone(), stats, negotiated, phases: watching })
 }

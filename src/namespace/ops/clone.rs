@@ -65,7 +65,7 @@ pub(crate) fn clone(txn: &mut Txn<'_>, caller: &Caller<'_>, clone: &CloneRange) 
     for piece in pieces {
         edit.insert(piece)?;
     }
-    let used = edit.settle()?;
+    let used = edit.write_counts()?;
     let superblock = txn.founded()?;
     superblock.used = used.of_all(superblock.used);
     drop_capability(txn, to, &target)?;

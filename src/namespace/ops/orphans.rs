@@ -26,7 +26,7 @@ fn free_one(txn: &mut Txn<'_>, id: InodeId, budget: &mut usize) -> Result<(), Vi
     // If the removal uses up the budget exactly, extents may be left. The next command finds out.
     let mut edit = Edit::new(&txn.records, id);
     let mut freed = edit.remove_some(*budget)?;
-    let used = edit.settle()?;
+    let used = edit.write_counts()?;
     for range in [keys::xattrs(id), keys::dentries(id)] {
         freed += txn.records.delete_range(&range, *budget - freed)?;
     }

@@ -57,7 +57,7 @@ pub(crate) fn publish(txn: &mut Txn<'_>, caller: &Caller<'_>, publish: &Publish)
         }
         edit.insert(piece)?;
     }
-    let used = edit.settle()?;
+    let used = edit.write_counts()?;
     let superblock = txn.founded()?;
     superblock.used = used.of_all(superblock.used);
     if changes {

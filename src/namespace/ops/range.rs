@@ -55,7 +55,7 @@ pub(crate) fn range(txn: &mut Txn<'_>, caller: &Caller<'_>, range: &RangeChange)
             edit.shift(offset, end)?;
         }
     }
-    let used = edit.settle()?;
+    let used = edit.write_counts()?;
     let superblock = txn.founded()?;
     superblock.used = used.of_all(superblock.used);
     drop_capability(txn, id, &inode)?;

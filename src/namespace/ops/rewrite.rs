@@ -108,7 +108,7 @@ fn swap(txn: &mut Txn<'_>, at: Timestamp, named: BlockRef, pieces: &[SwapPiece])
         let is_first = run.offset == 0;
         let mut edit = Edit::new(&txn.records, inode);
         edit.insert(run)?;
-        edit.settle()?;
+        edit.write_counts()?;
         txn.with_inode(inode, |file| file.home = file.home.filter(|_| !is_first).or(Some(named.group)))?;
     }
     Ok(())

@@ -105,7 +105,7 @@ fn check_times(
 fn truncate(txn: &mut Txn<'_>, id: InodeId, size: u64) -> Result<(), ViewError> {
     let mut edit = Edit::new(&txn.records, id);
     edit.cut(size, u64::MAX)?;
-    let used = edit.settle()?;
+    let used = edit.write_counts()?;
     let superblock = txn.founded()?;
     superblock.used = used.of_all(superblock.used);
     txn.with_inode(id, |inode| {

@@ -26,19 +26,19 @@ const SHORT_WRITES: usize = 16;
 
 /// One end of a connection: the number of the connection, and which end.
 #[derive(Clone)]
-struct Place {
+struct Endpoint {
     world: Arc<Mutex<World>>,
     id: u64,
     this: usize,
 }
 
-impl fmt::Debug for Place {
+impl fmt::Debug for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "end {} of connection {}", self.this, self.id)
     }
 }
 
-impl Place {
+impl Endpoint {
     fn end(&self) -> Option<MappedMutexGuard<'_, End>> {
         let world = self.world.lock();
         MutexGuard::try_map(world, |world| Some(&mut world.connections.get_mut(&self.id)?.ends[self.this]))
@@ -87,14 +87,14 @@ pub(in crate::net) struct Stream {
 
 /// The direction from the peer.
 #[derive(Debug)]
-pub(in crate::net) struct ReadHalf(Place);
+pub(in crate::net) struct ReadHalf(Endpoint);
 
 /// The direction to the peer.
 #[derive(Debug)]
-pub(in crate::net) struct WriteHalf(Place);
+pub(in crate::net) struct WriteHalf(Endpoint);
 
 impl Stream {
-    fn new(place: Place) -> Self {
+    fn new(place: Endpoint) -> Self {
         Self { read: ReadHalf(place.clone()), write: WriteHalf(place) }
     }
 
@@ -111,7 +111,7 @@ impl Stream {
 
 /// Waits until connection `id` is established. It was begun earlier.
 pub(super) async fn connect(world: &Arc<Mutex<World>>, id: u64) -> io::Result<Stream> {
-    let stream = Stream::new(Place { world: world.clone(), id, this: 0 });
+    let stream = Stream::new(Endpoint { world: world.clone(), id, this: 0 });
     poll_fn(|cx| {
         let mut world = world.lock();
         let Some(connection) = world.connections.get_mut(&id) else {
@@ -258,7 +258,7 @@ impl Listener {
                 return Poll::Pending;
             };
             let remote = world.connections.get(&id).map_or(self.address, |c| c.ends[0].address);
-            Poll::Ready(Ok((Stream::new(Place { world: self.world.clone(), id, this: 1 }), remote)))
+            Poll::Ready(Ok((Stream::new(Endpoint { world: self.world.clone(), id, this: 1 }), remote)))
         })
         .await
     }
@@ -270,7 +270,7 @@ impl Drop for Listener {
         let Some(port) = world.hosts[self.host].ports.remove(&self.address.port()) else { return };
         drop(world);
         for id in port.waiting {
-            drop(Stream::new(Place { world: self.world.clone(), id, this: 1 }));
+            drop(Stream::new(Endpoint { world: self.world.clone(), id, this: 1 }));
         }
     }
 }

@@ -59,7 +59,7 @@ impl World {
     }
 
     /// Returns the last plan, which has no steps.
-    fn settle(&mut self) -> Plan {
+    fn move_all(&mut self) -> Plan {
         for _ in 0..1000 {
             let stayers =
                 |group: &Group| Group { group: group.group, members: self.map.stayers(group).to_vec() };
@@ -127,7 +127,7 @@ fn shards_spread_evenly_over_too_few_domains_beside_replicas() {
     let mut world = World::of(map_of(&domains), groups, TOTAL / 20);
     for lost in [None, Some(104)] {
         lost.into_iter().for_each(|id| world.lose(id));
-        assert!(world.settle().homeless.is_empty() && world.facts.jobs(&world.map).is_empty());
+        assert!(world.move_all().homeless.is_empty() && world.facts.jobs(&world.map).is_empty());
         for group in world.map.groups.values() {
             assert!(
                 if is_coded(group) { is_even(&world.map, group) } else { group.members.len() == 3 },
@@ -154,7 +154,7 @@ fn only_an_empty_group_shrinks_when_its_class_is_too_wide() {
 fn a_new_server_gets_its_share_and_no_byte_moves_twice() {
     for percent in [20, 80, 100] {
         let mut world = World::new(&["a", "b", "c", "d"], 3, percent);
-        world.settle();
+        world.move_all();
         let least = TOTAL / 100 * percent * 3 / 4;
         println!(
             "{percent} %: gap {}, moved {} of {least}, {} groups",
@@ -173,7 +173,7 @@ fn servers_of_different_sizes_become_equally_full() {
     let mut world = World::new(&["a", "b", "c", "d", "e", "f"], 4, 70);
     world.map.data.get_mut(&NodeId(105)).unwrap().capacity.total = 2 * TOTAL;
     world.map.data.get_mut(&NodeId(106)).unwrap().capacity.total = TOTAL / 4;
-    world.settle();
+    world.move_all();
     assert!(world.gap() <= GAP_MAX, "{}", world.gap());
 }
 
@@ -183,7 +183,7 @@ fn a_lost_server_costs_its_own_bytes() {
     world.facts.orders.paused.insert(Job::Rebalance);
     let stored = world.stored(102);
     world.lose(102);
-    world.settle();
+    world.move_all();
     assert!(!world.map.grouped().contains(&NodeId(102)));
     assert!(world.moved.abs_diff(stored) < BLOCK);
 }
@@ -224,10 +224,10 @@ fn a_repair_uses_all_servers_with_room_to_spare_and_a_drain_only_the_emptiest() 
 fn without_room_a_lost_server_stays_in_its_groups() {
     let mut world = World::new(&["a", "b", "c"], 3, 50);
     world.lose(101);
-    assert_eq!(world.settle().homeless, [GroupId(1)].into());
+    assert_eq!(world.move_all().homeless, [GroupId(1)].into());
     let mut world = World::new(&["a", "b", "c", "d"], 4, 90);
     world.lose(101);
-    assert!(!world.settle().homeless.is_empty() && world.moved > 0);
+    assert!(!world.move_all().homeless.is_empty() && world.moved > 0);
     assert!(world.map.groups.len() < 1000, "{}", world.map.groups.len());
 }
 
@@ -255,7 +255,7 @@ fn a_leaver_stays_if_the_new_stayer_is_lost_or_has_no_room() {
 fn blocks_follow_a_change_of_failure_domains() {
     let mut world = World::new(&["a", "b", "c", "d", "e"], 5, 30);
     world.map.data.get_mut(&NodeId(102)).unwrap().domain = DomainLabel("a".into());
-    world.settle();
+    world.move_all();
     assert!(world.map.groups.values().all(|group| domain_count(&world.map, &group.members) == 3));
 }
 
@@ -265,10 +265,10 @@ fn fewer_replicas_copy_nothing_and_more_copy_each_block_once() {
     let mut world = World::of(map_of(&["a", "b", "c"]), groups, TOTAL / 100);
     world.put(thin_out(&world.map, &world.facts, 2));
     world.map.layout.replica_count = 2;
-    world.settle();
+    world.move_all();
     assert_eq!((world.moved, world.gap()), (0, 0));
     world.map.layout.replica_count = 3;
-    world.settle();
+    world.move_all();
     assert_eq!(world.moved, world.facts.total_len(StorageClass::DEFAULT));
 }
 
@@ -295,7 +295,7 @@ fn a_thousand_servers() {
     };
     let measure = |what: &str, world: &mut World| {
         time(what, world);
-        world.settle();
+        world.move_all();
         println!("{what}: {} MiB moved, gap {}", std::mem::take(&mut world.moved) >> 20, world.gap());
         assert!(world.gap() <= GAP_MAX);
     };

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 
-use super::record::{self, Behind, EntryId, EntryKind, HardState, Place, StoredEntry};
+use super::record::{self, Behind, EntryId, EntryKind, HardState, RecordPosition, StoredEntry};
 use super::scan::{FIRST_SEGMENT, path, scan};
 use crate::runtime::disk::{Disk, MemoryDisk};
 
@@ -51,8 +51,8 @@ pub(crate) fn segment(input: &[u8]) {
     }
 }
 
-fn at(offset: u32) -> Place {
-    Place { number: FIRST_SEGMENT, behind: Behind::Room, offset }
+fn at(offset: u32) -> RecordPosition {
+    RecordPosition { number: FIRST_SEGMENT, behind: Behind::Room, offset }
 }
 
 fn place(out: &[u8]) -> u32 {

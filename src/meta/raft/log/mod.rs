@@ -32,7 +32,7 @@ use crate::runtime::{self, Task};
 use crate::types::LogIndex;
 use record::{Behind, HEADER_LEN};
 use scan::{Segment, Slot, io_error, next};
-use writer::{Before, Place};
+use writer::{Before, SegmentFolder};
 
 pub(super) use read::ReadError;
 pub(super) use record::{EntryId, EntryKind, HardState, INDEX_MAX, Standing, StoredEntry, StoredVote};
@@ -142,8 +142,8 @@ fn boot_of(disk: &dyn Disk) -> u128 {
 }
 
 impl Shared {
-    fn place(&self) -> Place<'_> {
-        Place { disk: &*self.disk, dir: &self.dir, segment_len: self.options.segment_len }
+    fn place(&self) -> SegmentFolder<'_> {
+        SegmentFolder { disk: &*self.disk, dir: &self.dir, segment_len: self.options.segment_len }
     }
 
     fn wake(&self) {
@@ -214,7 +214,7 @@ impl Log {
         state.want_sync(None);
         let first = std::mem::take(&mut state.queue);
         state.queued_len = 0;
-        let place = Place { disk: &*disk, dir, segment_len: options.segment_len };
+        let place = SegmentFolder { disk: &*disk, dir, segment_len: options.segment_len };
         for chunk in &first {
             let written = writer::write(&place, chunk, Before::Unknown).inspect_err(|_| {
                 if let (false, Ok(file)) = (chunk.creates, chunk.segment.file()) {
@@ -304,7 +304,11 @@ impl Log {
                 let found = entry.id.index;
                 return Err(io::Error::other(format!("entry {found} cannot stand where {expected} is next")));
             }
-            state.make_room(&self.shared().dir, entry.record_len(), self.shared().options.segment_len);
+            state.begin_segment_if_full(
+                &self.shared().dir,
+                entry.record_len(),
+                self.shared().options.segment_len,
+            );
             state.put_entry(entry);
         }
         state.want_sync(Some(done));
@@ -328,7 +332,7 @@ impl Log {
         }
         // If a new segment is needed, begin it before the change is applied: a segment must begin with the
         // marks as they were at the end of the previous segment.
-        state.make_room(&self.shared().dir, HEADER_LEN + 256, self.shared().options.segment_len);
+        state.begin_segment_if_full(&self.shared().dir, HEADER_LEN + 256, self.shared().options.segment_len);
         state.hard = hard;
         state.trim();
         state.put_state();
@@ -494,9 +498,9 @@ impl State {
         self.queue.last_mut().expect("a chunk was just pushed")
     }
 
-    fn put(&mut self, put: impl FnOnce(&mut Vec<u8>, record::Place, u32)) -> (u32, u32) {
+    fn put(&mut self, put: impl FnOnce(&mut Vec<u8>, record::RecordPosition, u32)) -> (u32, u32) {
         let (tail, offset, synced) = (self.tail(), self.tail_len, self.synced_len());
-        let place = record::Place { number: tail.number, behind: tail.behind, offset };
+        let place = record::RecordPosition { number: tail.number, behind: tail.behind, offset };
         let chunk = self.chunk();
         let before = chunk.bytes.len();
         put(&mut chunk.bytes, place, synced);
@@ -530,7 +534,7 @@ impl State {
     }
 
     /// Begins a new segment if the last one has no room for a record of `len` bytes.
-    fn make_room(&mut self, dir: &Path, len: usize, segment_len: u32) {
+    fn begin_segment_if_full(&mut self, dir: &Path, len: usize, segment_len: u32) {
         if self.tail_len as usize + len > segment_len as usize {
             self.roll(dir);
         }

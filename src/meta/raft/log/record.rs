@@ -169,7 +169,7 @@ fn sealed(header: &[u8]) -> bool {
     crc32c::crc32c(&header[..24]).to_le_bytes() == header[24..28]
 }
 
-fn put_header(out: &mut [u8], place: Place, synced: u32, kind: u8) {
+fn put_header(out: &mut [u8], place: RecordPosition, synced: u32, kind: u8) {
     let (header, body) = out.split_at_mut(HEADER_LEN);
     let len = u32::try_from(body.len()).expect("a body is at most BODY_LEN_MAX");
     header[0..4].copy_from_slice(&MAGIC.to_le_bytes());
@@ -197,7 +197,7 @@ fn header_crc(header: &[u8], number: u64, offset: u32) -> u32 {
 
 /// The position at which a record will be written.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Place {
+pub(super) struct RecordPosition {
     /// The number of its segment.
     pub(super) number: u64,
     pub(super) behind: Behind,
@@ -205,7 +205,7 @@ pub(super) struct Place {
 }
 
 /// Appends the record of `entry`, which will be written at `place`.
-pub(super) fn put_entry(out: &mut Vec<u8>, entry: &StoredEntry, place: Place, synced: u32) {
+pub(super) fn put_entry(out: &mut Vec<u8>, entry: &StoredEntry, place: RecordPosition, synced: u32) {
     let start = out.len();
     out.resize(start + HEADER_LEN, 0);
     out.extend_from_slice(&entry.id.term.to_le_bytes());
@@ -220,7 +220,7 @@ pub(super) fn put_entry(out: &mut Vec<u8>, entry: &StoredEntry, place: Place, sy
 }
 
 /// Appends the record of `state`, which will be written at `place`.
-pub(super) fn put_state(out: &mut Vec<u8>, state: &HardState, place: Place, synced: u32) {
+pub(super) fn put_state(out: &mut Vec<u8>, state: &HardState, place: RecordPosition, synced: u32) {
     let start = out.len();
     out.resize(start + HEADER_LEN, 0);
     codec::encode_into(state, out).expect("a state is some hundred bytes");
@@ -229,7 +229,7 @@ pub(super) fn put_state(out: &mut Vec<u8>, state: &HardState, place: Place, sync
 
 /// Appends a record with any kind and body, and with valid checksums. A fuzzer needs this, because it cannot
 /// guess checksums.
-pub(super) fn put_body(out: &mut Vec<u8>, kind: u8, body: &[u8], place: Place) {
+pub(super) fn put_body(out: &mut Vec<u8>, kind: u8, body: &[u8], place: RecordPosition) {
     let start = out.len();
     out.resize(start + HEADER_LEN, 0);
     out.extend_from_slice(body);

@@ -483,7 +483,7 @@ async fn after_one_failed_write_all_fail() {
 fn golden_segments() {
     use super::record::{HardState, put_entry, put_state, segment_header};
 
-    let place = record::Place { number: 0x0102, behind: Behind::End, offset: 28 };
+    let place = record::RecordPosition { number: 0x0102, behind: Behind::End, offset: 28 };
     let header = |behind| segment_header(0x0102, behind);
     let mut samples = vec![
         ("header of a segment".to_owned(), header(Behind::End)),

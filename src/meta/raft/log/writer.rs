@@ -38,7 +38,7 @@ const BLOCK_LEN: u32 = 4096;
 const FULL_PAUSE: Duration = Duration::from_millis(100);
 
 /// Where segments are written, and how long they get.
-pub(super) struct Place<'a> {
+pub(super) struct SegmentFolder<'a> {
     pub(super) disk: &'a dyn Disk,
     pub(super) dir: &'a Path,
     pub(super) segment_len: u32,
@@ -220,7 +220,7 @@ fn for_good(synced: io::Result<()>) -> io::Result<()> {
 /// Appends the bytes of `chunk` to its segment, and creates the file if the segment is new. If the chunk asks
 /// for a sync, all earlier bytes of the segment are synced too. If the call fails because the disk is full,
 /// the same chunk may be written again.
-pub(super) fn write(to: &Place<'_>, chunk: &Chunk, before: Before) -> io::Result<()> {
+pub(super) fn write(to: &SegmentFolder<'_>, chunk: &Chunk, before: Before) -> io::Result<()> {
     let segment = &chunk.segment;
     let len = u32::try_from(chunk.bytes.len()).expect("a chunk is within its segment");
     let offset = u64::from(chunk.end - len);
@@ -230,7 +230,7 @@ pub(super) fn write(to: &Place<'_>, chunk: &Chunk, before: Before) -> io::Result
     let making = segment.path.with_extension(SUFFIX_NEW);
     let file = to.disk.create(&making)?;
     file.write_at(&chunk.bytes, 0)?;
-    make_room(to, &*file, chunk);
+    preallocate(to, &*file, chunk);
     file.sync()?;
     to.disk.rename(&making, &segment.path)?;
     to.disk.sync_dir(to.dir)?;
@@ -238,7 +238,7 @@ pub(super) fn write(to: &Place<'_>, chunk: &Chunk, before: Before) -> io::Result
 }
 
 fn write_behind(
-    to: &Place<'_>,
+    to: &SegmentFolder<'_>,
     file: &dyn DiskFile,
     chunk: &Chunk,
     offset: u64,
@@ -248,7 +248,7 @@ fn write_behind(
         return file.write_through(&chunk.bytes, offset);
     }
     file.write_at(&chunk.bytes, offset)?;
-    make_room(to, file, chunk);
+    preallocate(to, file, chunk);
     if chunk.sync { for_good(file.sync()) } else { Ok(()) }
 }
 
@@ -268,7 +268,7 @@ pub(super) fn blank(file: &dyn DiskFile, chunk: &Chunk) {
 
 /// Preallocates zeros after a chunk that made the file longer. Does nothing for a segment of version 1, which
 /// must end with its last record.
-fn make_room(to: &Place<'_>, file: &dyn DiskFile, chunk: &Chunk) {
+fn preallocate(to: &SegmentFolder<'_>, file: &dyn DiskFile, chunk: &Chunk) {
     let room = &chunk.segment.room;
     if chunk.segment.behind == Behind::End || chunk.end <= room.load(Ordering::Relaxed) {
         return;

@@ -25,7 +25,7 @@ pub(super) struct MemMachine {
     pub(super) breaks: AtomicBool,
     /// Room on its disk.
     pub(super) room: Mutex<Room>,
-    /// Bytes that `make_room` frees.
+    /// Bytes that `delete_spare_files` frees.
     pub(super) spare: Mutex<u64>,
     incoming: AtomicU64,
 }
@@ -109,7 +109,7 @@ impl Machine for MemMachine {
         Ok(replies)
     }
 
-    fn make_room(&self) {
+    fn delete_spare_files(&self) {
         self.room.lock().free += std::mem::take(&mut *self.spare.lock());
     }
 

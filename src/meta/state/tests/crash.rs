@@ -7,7 +7,7 @@ use crate::runtime::disk::{CrashKeeps, Disk, MemoryDisk};
 
 /// Opens a state, applies changes, builds snapshots, reopens the state and installs the snapshot `received`,
 /// until a step fails. Sets `kept` to the last index that the log may have purged.
-fn story(place: &Place, model: &mut Model, received: &[u8], kept: &mut u64) -> Result<(), StoreError> {
+fn story(place: &TestFolder, model: &mut Model, received: &[u8], kept: &mut u64) -> Result<(), StoreError> {
     let mut rng = Rng(77);
     let run = |state: &State, model: &mut Model, rng: &mut Rng, sets: usize| {
         (0..sets).try_for_each(|_| {
@@ -41,7 +41,7 @@ fn story(place: &Place, model: &mut Model, received: &[u8], kept: &mut u64) -> R
 
 /// The snapshot that the story installs.
 fn leaders_snapshot() -> Vec<u8> {
-    let place = Place::on(Arc::new(MemoryDisk::new()));
+    let place = TestFolder::on(Arc::new(MemoryDisk::new()));
     let (mut model, mut rng) = (Model::new(), Rng(77));
     (0..8 + 8 + 3 + 3 + 2 + 5).for_each(|_| model.grow(&mut rng, 12, 300));
     let state = place.open();
@@ -50,7 +50,7 @@ fn leaders_snapshot() -> Vec<u8> {
     place.disk.read(&snapshot.path).unwrap()
 }
 
-fn come_back(place: &Place, model: &Model, kept: u64, what: &str) {
+fn come_back(place: &TestFolder, model: &Model, kept: u64, what: &str) {
     let state = State::open(place.config()).unwrap_or_else(|e| panic!("{what}: {e}"));
     assert!(state.hash().0.0 >= kept, "{what}: at {}, but the log begins after {kept}", state.hash().0.0);
     model.replay(&state);
@@ -65,7 +65,7 @@ fn whenever_the_machine_stops_the_next_start_has_what_is_in_snapshot_and_log() {
         let received = leaders_snapshot();
         let calls = {
             let disk = Arc::new(MemoryDisk::new());
-            story(&Place::on(disk.clone()), &mut Model::new(), &received, &mut 0).unwrap();
+            story(&TestFolder::on(disk.clone()), &mut Model::new(), &received, &mut 0).unwrap();
             disk.calls()
         };
         assert!(calls > 100, "{calls} calls");
@@ -73,7 +73,7 @@ fn whenever_the_machine_stops_the_next_start_has_what_is_in_snapshot_and_log() {
             for keeps in [CrashKeeps::Nothing, CrashKeeps::All, CrashKeeps::Some(stop)] {
                 let what = format!("{keeps:?}, stopped after {stop} calls");
                 let disk = Arc::new(MemoryDisk::new());
-                let place = Place::on(disk.clone());
+                let place = TestFolder::on(disk.clone());
                 let (mut model, mut kept) = (Model::new(), 0);
                 disk.stop_after(stop);
                 let ended = story(&place, &mut model, &received, &mut kept);
@@ -94,7 +94,7 @@ fn whenever_the_machine_stops_the_next_start_has_what_is_in_snapshot_and_log() {
 fn a_view_survives_a_killed_process_but_not_a_reboot() {
     without_threads(|| {
         let disk = Arc::new(MemoryDisk::new());
-        let place = Place::on(disk.clone());
+        let place = TestFolder::on(disk.clone());
         let (mut model, mut rng) = (Model::new(), Rng(5));
         model.grow(&mut rng, 50, 300);
         let state = place.open();
@@ -124,7 +124,7 @@ fn a_view_survives_a_killed_process_but_not_a_reboot() {
 fn a_journal_that_is_cut_anywhere_is_the_state_of_its_whole_batches() {
     without_threads(|| {
         let disk = Arc::new(MemoryDisk::new());
-        let place = Place::on(disk.clone());
+        let place = TestFolder::on(disk.clone());
         let (mut model, mut rng) = (Model::new(), Rng(6));
         let state = place.open();
         for _ in 0..4 {
@@ -160,7 +160,7 @@ fn a_journal_that_is_cut_anywhere_is_the_state_of_its_whole_batches() {
 /// runtime, as in a simulation.
 #[tokio::test]
 async fn the_task_writes_what_is_due() {
-    let place = Place::on(Arc::new(MemoryDisk::new()));
+    let place = TestFolder::on(Arc::new(MemoryDisk::new()));
     let (mut model, mut rng) = (Model::new(), Rng(8));
     let state = State::open(StateConfig { overlay_bytes_max: 64 << 10, ..place.config() }).unwrap();
     while state.status().overlay_bytes < 40 << 10 {

@@ -4,13 +4,13 @@ use super::*;
 use crate::runtime::disk::{Disk, MemoryDisk, RealDisk};
 
 /// A directory for one state.
-pub(super) struct Place {
+pub(super) struct TestFolder {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) dir: PathBuf,
     _temporary: Option<TempDir>,
 }
 
-impl Place {
+impl TestFolder {
     fn on_the_system() -> Self {
         let temporary = TempDir::new().unwrap();
         Self { disk: Arc::new(RealDisk), dir: temporary.path().to_owned(), _temporary: Some(temporary) }
@@ -52,9 +52,9 @@ pub(super) fn without_threads(test: impl FnOnce()) {
 
 /// Runs `test` twice, with states in sled and with states in a journal. Gives it a function
 /// that makes places.
-pub(super) fn on_both(test: impl Fn(&dyn Fn() -> Place)) {
-    test(&Place::on_the_system);
-    without_threads(|| test(&|| Place::on(Arc::new(MemoryDisk::new()))));
+pub(super) fn on_both(test: impl Fn(&dyn Fn() -> TestFolder)) {
+    test(&TestFolder::on_the_system);
+    without_threads(|| test(&|| TestFolder::on(Arc::new(MemoryDisk::new()))));
 }
 
 /// A frozen copy that does not fit on the disk is refused, and the error says how much space is needed and
@@ -63,7 +63,7 @@ pub(super) fn on_both(test: impl Fn(&dyn Fn() -> Place)) {
 fn a_copy_that_has_no_room_is_refused_with_the_numbers() {
     without_threads(|| {
         let disk = Arc::new(MemoryDisk::new());
-        let place = Place::on(disk.clone());
+        let place = TestFolder::on(disk.clone());
         let (mut model, mut rng) = (Model::new(), Rng(7));
         let state = place.open();
         for _ in 0..20 {

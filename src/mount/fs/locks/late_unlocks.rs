@@ -24,7 +24,7 @@ pub(in crate::mount::fs) const TRY_AGAIN: Duration = Duration::from_secs(1);
 /// The late unlocks of one file, by all its openers on this mount. Locked for writing while a lock is given
 /// back, so that the owner cannot take the same lock at that moment.
 #[derive(Debug, Default)]
-pub(in crate::mount::fs) struct Owed(RwLock<Debts>);
+pub(in crate::mount::fs) struct LateUnlocks(RwLock<Debts>);
 
 /// Late unlocks that are still to be done.
 #[derive(Debug, Default)]
@@ -40,7 +40,7 @@ pub(super) struct Debts {
 /// While this guard lives, no late unlock is done.
 pub(super) type Forgiven<'a> = RwLockReadGuard<'a, Debts>;
 
-impl Owed {
+impl LateUnlocks {
     /// Number of late unlocks done so far.
     pub(super) async fn late_count(&self) -> u64 {
         self.0.read().await.late_count
@@ -99,7 +99,7 @@ impl MountFs {
         runtime::spawn("mount-unlock", async move {
             while fs.give_back_late(&open).await {}
             if is_kept {
-                fs.settle(inode).await;
+                fs.finish_close(inode).await;
             }
         })
         .detach();
@@ -151,7 +151,7 @@ mod tests {
         let range = |first, last| LockRange { first, last };
         let owner = |id| LockOwner { kind: LockKind::Posix, id };
         let unlock = |id, range| Unlock { inode: InodeId(5), owner: owner(id), range };
-        let owed = Owed::default();
+        let owed = LateUnlocks::default();
         owed.0.write().await.unlocks = vec![unlock(1, range(10, 29)), unlock(2, range(10, 29))];
         let left = async |id, range| owed.forgive(owner(id), range).await.unlocks.clone();
         assert_eq!(left(1, range(30, u64::MAX)).await.len(), 2);

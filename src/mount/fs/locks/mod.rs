@@ -251,7 +251,7 @@ impl MountFs {
                 other => other,
             };
             locked.map_err(|e| errno(&e))?;
-            if self.has_locked(&open, &call, wanted, late_count).await? {
+            if self.confirm_lock(&open, &call, wanted, late_count).await? {
                 self.show(&open, wanted, had_before).await?;
                 return Ok(Answer::Done);
             }
@@ -281,7 +281,7 @@ impl MountFs {
     ///
     /// # Errors
     /// EBADF if the owner has closed the file through this descriptor.
-    async fn has_locked(
+    async fn confirm_lock(
         &self,
         open: &Arc<OpenFile>,
         call: &LockCall,
@@ -295,7 +295,7 @@ impl MountFs {
         // Late unlocks may run again from here on; the guard has blocked them so far.
         drop(owed);
         if is_same_owner {
-            open.has_locked().await;
+            open.note_locked().await;
             return Ok(is_sure && self.shared.client.has_locked(inode, owner));
         }
         let is_open = open.lockers.lock().contains(&call.owner);
@@ -342,7 +342,7 @@ impl MountFs {
             // partial unlock, the program may still believe that it holds other parts.
             open.file.renew().await;
             if range == LockRange::WHOLE || open.keeps_locks() {
-                open.has_unlocked();
+                open.note_unlocked();
             }
         }
         Ok(Answer::Done)
@@ -390,7 +390,7 @@ impl MountFs {
                 () = given_up => return Err(Errno::INTR),
             };
             locked.map_err(|e| errno(&e))?;
-            if self.has_locked(&open, &call, wanted, late_count).await? {
+            if self.confirm_lock(&open, &call, wanted, late_count).await? {
                 // The lock is granted. From now on, only a signal that kills the caller ends the call.
                 let killed = async {
                     interrupt.interrupted().await;
