@@ -87,7 +87,7 @@ fn positions_of_variants_are_those_of_the_sources() {
 }
 
 #[test]
-fn positions_are_the_encoding() {
+fn a_variant_is_encoded_as_its_position() {
     let position = |bytes: Vec<u8>| bytes[0];
     assert_eq!(position(codec::encode(&message::MetaRequest::Status).unwrap()), 10);
     assert_eq!(position(codec::encode(&message::MetaReply::Done).unwrap()), 12);

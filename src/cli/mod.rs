@@ -78,7 +78,7 @@ pub(crate) struct Global {
     /// Metadata servers, HOST:PORT, separated by commas
     #[arg(long, global = true, env = "POHMELFS_CLUSTER", hide_env_values = true, value_name = "ADDRESSES", help_heading = COMMON)]
     pub(crate) cluster: Option<String>,
-    /// The key to show, from `pohmelfs keys`. Default: POHMELFS_KEY, or the key of this machine's servers
+    /// The key to use, from `pohmelfs keys`. Default: POHMELFS_KEY, or the key of this machine's servers
     #[arg(long = "key", global = true, value_name = "FILE", help_heading = COMMON)]
     pub(crate) key_file: Option<PathBuf>,
     /// What to log: a level, or directives such as `info,pohmelfs::net=debug`

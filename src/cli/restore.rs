@@ -48,9 +48,9 @@ Examples:
   pohmelfs dump --verify metadata.dump                                   what is in it
   pohmelfs restore --cluster host1:7001,host2:7001,host3:7001 metadata.dump
 
-When all metadata servers are lost: start new ones with empty directories, run this command once, and start the data
-servers. They register by themselves if their `meta_servers` name the new servers. Then unmount and mount again on all
-clients. If the command was interrupted, run it again with the same file. Exit codes: 0 restored, 1 not restored or
+When all metadata servers are lost: start new ones with empty directories, run this command once, and start the data \
+servers. They register by themselves if their `meta_servers` name the new servers. Then unmount and mount again on all \
+clients. If the command was interrupted, run it again with the same file. Exit codes: 0 restored, 1 not restored or \
 `pohmelfs check` found an error, 2 wrong arguments.")]
 pub(super) struct RestoreArgs {
     /// A file that `pohmelfs dump` made

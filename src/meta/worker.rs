@@ -124,7 +124,7 @@ async fn learn_cluster(
     let keep = move || identity.adopt(cluster).map(|()| identity);
     match runtime::blocking("keep-cluster", keep).await {
         Ok(identity) => keep_level(&service, identity, &stop).await,
-        Err(error) => tracing::error!(%error, "the directory does not keep the cluster"),
+        Err(error) => tracing::error!(%error, "cannot store the cluster id in this server's directory"),
     }
 }
 
@@ -134,7 +134,7 @@ fn allow_preallocation(service: &Service, identity: &Identity) {
     if identity.level() >= Level::PACKED
         && let Err(error) = service.consensus.room_ahead()
     {
-        tracing::warn!(%error, "the raft log has no room ahead");
+        tracing::warn!(%error, "the raft log cannot preallocate its files");
     }
 }
 
@@ -151,7 +151,7 @@ async fn keep_level(service: &Service, mut identity: Identity, stop: &StopSignal
                 identity = match runtime::blocking("keep-level", keep).await {
                     Ok(identity) => identity,
                     Err(error) => {
-                        return tracing::error!(%error, "the directory does not keep the format level");
+                        return tracing::error!(%error, "cannot store the format level in this server's directory");
                     }
                 };
                 allow_preallocation(service, &identity);
@@ -198,7 +198,7 @@ async fn lead(
     // The read index of a leader covers its own first entry, and so all entries of earlier terms.
     if let Err(error) = service.linearize(runtime::now() + TAKE_OVER).await {
         if let Some(failures) = failures.failed(&error) {
-            tracing::warn!(term, %error, failures, "cannot take over yet");
+            tracing::warn!(term, %error, failures, "the new leader cannot take over yet");
         }
         return;
     }
@@ -214,7 +214,7 @@ async fn lead(
     let upkeep = Arc::new(Upkeep::new(service.reader.clone(), service.proposer.clone(), patience));
     *service.upkeep.write() = Some(upkeep.clone());
     service.leader.send_replace(Some(leader.clone()));
-    tracing::info!(term, node = %service.node, "leads");
+    tracing::info!(term, node = %service.node, "this server is now the leader");
     let newest = service.state.read(namespace::superblock).ok().flatten().map(|s| s.newest);
     if let Some(note) = newest.and_then(|newest| notes::of_times(newest, runtime::wall_clock())) {
         tracing::warn!(term, "{note}");
@@ -240,7 +240,7 @@ async fn lead(
     service.leader.send_replace(None);
     rewriter.cancel().await;
     *service.state.changed() = None;
-    tracing::info!(term, node = %service.node, "leads no more");
+    tracing::info!(term, node = %service.node, "this server is no longer the leader");
 }
 
 fn leads_in(service: &Service, term: u64) -> bool {
@@ -276,7 +276,7 @@ async fn tick_through(
         // A single voter leads on, but gives all sessions and data servers their full time again, as after a
         // crash.
         if runtime::now().saturating_duration_since(rests) > STOOD_STILL {
-            tracing::warn!(term, node = %service.node, "stood still");
+            tracing::warn!(term, node = %service.node, "this server was suspended: it drops the tables of the leader");
             break;
         }
     }
@@ -288,13 +288,13 @@ async fn tick(service: &Arc<Service>, config: &LeaderConfig, leader: &Leader) ->
     let founded = service.cluster().is_some();
     if !founded {
         let cluster = ClusterId(runtime::random_u128());
-        tracing::info!(%cluster, "founds the cluster");
+        tracing::info!(%cluster, "this server founds the cluster");
         let op = Op::Found { cluster, hash_seed: runtime::random_u64(), layout: config.layout };
         match service.proposer.submit(op).await? {
             // The new cluster holds nothing yet that an older program would have to read.
             Ok(_) => service.membership.begin_to_raise(),
             // Another leader has founded the cluster first.
-            Err(refused) => tracing::debug!(%refused, "founded already"),
+            Err(refused) => tracing::debug!(%refused, "another leader has founded the cluster"),
         }
     }
     service.membership.finish_change().await;

@@ -182,7 +182,7 @@ impl Service {
         if table::at(dir).is_some_and(|entry| entry.device == number)
             && let Err(error) = sharing::let_go(dir.to_owned()).await
         {
-            tracing::warn!(dir = %dir.display(), %error, "stays mounted");
+            tracing::warn!(dir = %dir.display(), %error, "cannot unmount the directory");
         }
         true
     }

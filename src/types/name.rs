@@ -31,7 +31,7 @@ pub enum NameError {
     #[error("a name has at most 255 bytes, this one has {0}")]
     TooLong(usize),
     /// Holds `/` or NUL.
-    #[error("a name holds neither '/' nor NUL")]
+    #[error("a name must not contain '/' or NUL")]
     BadByte,
     /// `.` or `..`, which every directory has anyway.
     #[error("'.' and '..' cannot be created, removed or renamed")]

@@ -287,7 +287,7 @@ fn init_writes_files_that_agree_and_replaces_none() {
     assert!(d["meta"].is_null() && d["data"]["advertise"] == "d:9020");
     assert_eq!(d["data"]["meta_servers"], serde_json::json!(["a:7000", "10.0.0.2:7000", "[fd00::3]:7000"]));
     folder.done("init --hosts a, 10.0.0.2 [fd00::3],");
-    folder.refused("init --hosts x,y,a", 1, "a.toml exists and says something else");
+    folder.refused("init --hosts x,y,a", 1, "a.toml exists with other contents");
     assert!(!folder.0.path().join("x.toml").exists());
     for (hosts, why) in [
         ("x,y,X", "listed only once"),

@@ -49,12 +49,12 @@ pub fn print(plan: &Plan, verdict: &Verdict) {
         ("of which nobody knows the outcome", verdict.unknown.to_string()),
         ("records put into files", verdict.records.to_string()),
         ("reads of them", verdict.reads.to_string()),
-        ("calls of the load beside, acknowledged", verdict.acked.to_string()),
+        ("acknowledged calls of the background load", verdict.acked.to_string()),
         ("of which failed", verdict.failed.to_string()),
         ("files compared", verdict.compared.to_string()),
         ("kept files read at the end", verdict.kept.to_string()),
         ("blocks and good replicas at the end", format!("{} and {}", verdict.blocks, verdict.replicas)),
-        ("looks at metadata servers", verdict.looks.to_string()),
+        ("checks of metadata servers", verdict.looks.to_string()),
         ("promises broken", broken.len().to_string()),
     ];
     for (what, value) in pairs {

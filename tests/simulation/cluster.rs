@@ -33,9 +33,10 @@ pub const OLDER: NodeId = NodeId(3);
 /// Time until a server that gave up is started again.
 const RESTART_AFTER: Duration = Duration::from_millis(500);
 
-/// Shared by all parts of a run: the time since the start in nanoseconds, and why servers gave up.
+/// The state and the settings that all parts of a run share.
 #[derive(Clone, Default)]
 pub struct Shared {
+    /// The time since the start of the run, in nanoseconds.
     pub clock: Arc<AtomicU64>,
     /// The host name and the error of each server that gave up, oldest first.
     pub gave_up: Arc<Mutex<Vec<(String, String)>>>,

@@ -51,7 +51,7 @@ Examples:
   pohmelfs cluster upgrade                        when every server runs the new program
   pohmelfs cluster label \"build farm\"
 
-A new data server joins by itself. A new metadata server is started first, with `join = true` in its configuration, an
+A new data server joins by itself. A new metadata server is started first, with `join = true` in its configuration, an \
 empty directory and a node id that was never used. Every command can be repeated: a change is not made twice.")]
 pub(super) struct ClusterArgs {
     #[command(subcommand)]
@@ -181,7 +181,7 @@ Examples:
   pohmelfs cluster members            shows the program and levels of each server
   pohmelfs cluster upgrade
 
-Before the switch, servers can go back to the older program. After it, a server whose program does not know the level
+Before the switch, servers can go back to the older program. After it, a server whose program does not know the level \
 neither starts nor joins.")]
     Upgrade,
     /// Show or set the name that people give the cluster

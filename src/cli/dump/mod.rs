@@ -51,8 +51,8 @@ Examples:
   pohmelfs dump - | ssh vault 'cat > metadata.dump'
   pohmelfs dump --verify metadata.dump              reads a dump and says what it contains; needs no cluster
 
-A dump contains names, attributes, small files, and where the blocks of larger files are. The blocks themselves stay on the
-data servers. `pohmelfs restore` makes a new metadata cluster from a dump. Exit codes: 0 the dump is complete, 1 it is not,
+A dump contains names, attributes, small files, and where the blocks of larger files are. The blocks themselves stay on the \
+data servers. `pohmelfs restore` makes a new metadata cluster from a dump. Exit codes: 0 the dump is complete, 1 it is not, \
 2 wrong arguments.")]
 pub(super) struct DumpArgs {
     /// The file to write, or `-` for standard output. An existing file is replaced once the new one is
@@ -62,8 +62,8 @@ pub(super) struct DumpArgs {
     /// Ask this metadata server, HOST:PORT, instead of any
     #[arg(long, value_name = "ADDRESS", conflicts_with = "verify")]
     from: Option<String>,
-    /// Take the state of this server although no majority confirms it. For when the other servers are lost
-    /// for good: the last changes before the loss may be missing
+    /// Take the state of this server although no majority confirms it. Use this if the other servers are
+    /// lost for good: the last changes before the loss may be missing
     #[arg(long, requires = "from")]
     as_it_is: bool,
     /// Read a dump, verify all its checksums, and say what it contains

@@ -121,7 +121,7 @@ struct ClientArgs {
     /// Count root as the user nobody
     #[arg(long, conflicts_with_all = ["uid", "gid"])]
     squash_root: bool,
-    /// Also allow members, policies, revocations, dumps and restores
+    /// Also allow changing members and policies, revoking keys, dumping and restoring
     #[arg(long, conflicts_with_all = ["path", "read_only", "uid", "gid", "squash_root"])]
     admin: bool,
     /// How long the key is valid

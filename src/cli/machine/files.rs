@@ -56,7 +56,7 @@ pub(super) fn is_new(file: &Path, machine: &Machine) -> Result<bool, Failure> {
     match Machine::load(&Source { file: Some(file.to_owned()), ..Source::default() }) {
         Ok(there) if there == loaded => Ok(false),
         _ => Err(Failure::new(format!(
-            "{} exists and says something else: edit it, or move it away; nothing was changed",
+            "{} exists with other contents: edit it, or move it away; nothing was changed",
             file.display()
         ))),
     }

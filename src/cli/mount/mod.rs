@@ -46,15 +46,16 @@ pub(crate) struct MountArgs {
     foreground: bool,
     /// Mount options, separated by commas: ro, suid, dev, noexec, sync, allow_other, subdir=PATH, transport=,
     /// memory=, timeout=, connect_timeout=SECONDS (longest wait for a cluster that does not answer yet;
-    /// default 10), log=FILE, fsname=NAME (shown as the source), separate (see
-    /// --help), writeback (changes are durable after fsync or a second), nowriteback, long_cookies,
+    /// default 10), log=FILE, fsname=NAME (shown as the source), separate (a filesystem of its
+    /// own), writeback (changes are durable after fsync or a second), nowriteback, long_cookies,
     /// noatime, nodiratime, key=FILE, remount, and those that only mount(8) reads
     #[arg(long = "options", short = 'o', value_name = "OPTIONS")]
     options: Vec<String>,
     /// How requests come from the kernel: auto, uring, dev
     #[arg(long, value_name = "TRANSPORT")]
     transport: Option<Transport>,
-    /// Limit for all buffers together, for instance 512M [default: 256M]
+    /// Limit for buffers of file data, for instance 512M. Cached names, the write-back log and io_uring take
+    /// more memory [default: 256M]
     #[arg(long, value_name = "SIZE", value_parser = options::size)]
     memory: Option<usize>,
     /// Longest time of an operation, in seconds. If no server answers, the operation fails after it [default:

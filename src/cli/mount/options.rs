@@ -12,7 +12,7 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 /// Default for the longest wait for a connection: enough for an election, and short enough for a person at a
 /// prompt.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Default limit for all buffers together, in bytes.
+/// Default limit for buffers of file data, in bytes.
 pub(super) const MEMORY: usize = 256 << 20;
 /// Upper limit of `list_ttl` and `call_window`. Useful values are far smaller; this leaves room for
 /// experiments.

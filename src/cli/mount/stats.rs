@@ -85,7 +85,7 @@ fn people(s: &MountStatus, before: Option<&MountStatus>) -> String {
     );
     let _ = writeln!(
         out,
-        "open: {} files, {} directories; dirty {}, cached {} ({} hits, {} misses); bound {}, resident {}",
+        "open: {} files, {} directories; dirty {}, cached {} ({} hits, {} misses); memory limit {}, resident {}",
         s.open_files,
         s.open_dirs,
         mib(s.dirty_bytes),
@@ -97,7 +97,7 @@ fn people(s: &MountStatus, before: Option<&MountStatus>) -> String {
     );
     let _ = writeln!(
         out,
-        "names and attributes: {} leases, {} kept, {} questions answered from them, {} asked, {} recalls",
+        "names and attributes: {} leases, {} kept, {} queries answered from the cache, {} sent to servers, {} recalls",
         s.leases,
         mib(s.record_bytes),
         s.record_hits,
@@ -206,7 +206,7 @@ fn prometheus(s: &MountStatus) -> String {
         ),
         ("claims", "gauge", "Files that the mount has claimed for writing.", s.claims),
         ("claim_recalls_total", "counter", "Claimed files that another client needed.", s.claim_recalls),
-        ("memory_max_bytes", "gauge", "Limit for all buffers together.", s.memory_max),
+        ("memory_max_bytes", "gauge", "Limit for buffers of file data.", s.memory_max),
         ("resident_bytes", "gauge", "Memory of the process.", s.resident_bytes),
     ]
     .into_iter()

@@ -174,7 +174,7 @@ impl Membership {
     }
 
     async fn hand_over(&self, to: NodeId) -> Result<Result<(), Refusal>, RpcError> {
-        tracing::info!(%to, "hands leadership over");
+        tracing::info!(%to, "this server transfers the leadership");
         match self.consensus.transfer_leader_to(to).await {
             Ok(true) => Ok(Ok(())),
             Ok(false) => Ok(Err(Refusal::NotTakenOver { to })),

@@ -196,7 +196,7 @@ fn of_data_servers(map: &ClusterMap, data: &[DataNodeStatus], groups: GroupTotal
         add(
             Health::Degraded,
             what,
-            "it goes on by itself, unless `catch_up` is paused: until it is done, these blocks have fewer replicas",
+            "wait: the server fetches them unless `catch_up` is paused; until then these blocks have fewer replicas",
         );
     }
     if groups.count == 0 {

@@ -56,7 +56,7 @@ mod tests {
     };
 
     #[test]
-    fn a_large_orphan_is_freed_in_steps_and_is_of_no_use_meanwhile() {
+    fn a_large_orphan_is_freed_in_steps_and_cannot_be_used_meanwhile() {
         let mut bench = Bench::new();
         let inode = bench.make_file("a");
         let name_of = bytes::Bytes::from_static(b"user.a");

@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn create_and_replace_say_what_must_be() {
+    fn create_needs_a_new_name_and_replace_an_existing_one() {
         let mut bench = Bench::new();
         let inode = bench.make_file("a");
         assert_eq!(bench.update(set(inode, b"user.a", b"1", XattrMode::Replace)), Err(FsError::NoXattr));

@@ -6,7 +6,8 @@
 //! queued records with one write and one fsync, and then reports the result to the callers.
 //!
 //! Holds: entries can be read as soon as `append` returns; success is reported after the fsync, in the order
-//! of the calls; after one failed write, all later calls fail. Not here: what an entry means.
+//! of the calls; a write that finds the disk full is repeated until there is room; after any other failed
+//! write, or a failed fsync, all later calls fail. Not here: what an entry means.
 
 pub(crate) mod fuzz;
 mod read;

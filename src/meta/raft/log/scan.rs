@@ -243,7 +243,7 @@ fn take(
         Record::Entry(entry) => {
             let expected = next(found.hard.last);
             if entry.id.index != expected {
-                return Err(format!("entry {} stands where {expected} is next", entry.id.index));
+                return Err(format!("found entry {}, expected entry {expected}", entry.id.index));
             }
             found.hard.last = Some(entry.id);
             let len = u32::try_from(len).map_err(|_| String::from("an entry is too long"))?;
