@@ -141,7 +141,7 @@ const COMMENT_COLUMNS_MAX: usize = 110;
 /// A function with more lines of code does more than one thing. Empty lines and comments do not count.
 const FUNCTION_LINES_MAX: usize = 70;
 
-/// Longer functions: (file, function). The list may only become shorter.
+/// Longer functions: (file, function). Split a function instead of adding it here.
 const LONG_FUNCTIONS: &[(&str, &str)] = &[
     ("benches/view.rs", "main"),
     ("src/cli/check/mod.rs", "check_page"),

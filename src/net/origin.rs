@@ -1,10 +1,10 @@
 //! Decides whether a request may begin, and when. There are limits for the whole server, for one connection,
 //! and for one address.
 //!
-//! `server` takes a [`Seat`] for each connection, `serve` a [`RequestPermit`] for each request. Holds: a flood from
-//! one client cannot take what others are entitled to. A quarter of the places is kept for connections that
-//! hold few of them, and a quarter of the connections for addresses that have few. Requests beyond the limits
-//! are answered with `Busy`, or wait.
+//! `server` takes a [`Seat`] for each connection, `serve` a [`RequestPermit`] for each request. Holds: a
+//! flood from one client cannot take what others are entitled to. A quarter of the places is kept for
+//! connections that hold few of them, and a quarter of the connections for addresses that have few. Requests
+//! beyond the limits are answered with `Busy`, or wait.
 //!
 //! ```text
 //!  requests in flight   0 ........................ 3/4 ............ all

@@ -29,7 +29,7 @@ impl Service {
         if cred.groups.len() > Cred::GROUPS_MAX {
             return Err(RpcError::Refused { reason: format!("more than {} groups", Cred::GROUPS_MAX) });
         }
-        // This query is answered later, from the state of that moment.
+        // A `LockWaits` query waits for the lock, and is answered from the state at the end of that wait.
         let waits_for_lock = matches!(query, Query::LockWaits { .. });
         let as_of = match reading {
             Reading::Stale => None,

@@ -1,8 +1,8 @@
 //! Runs an update on the leader: the checks that may refuse the update before it enters the log, and the
 //! waits before and after its commit.
 //!
-//! The leader calls it for every update. These are methods of [`Service`], because an update touches most of
-//! its parts: bounds, levels, disks, leases and the log.
+//! The functions here are methods of [`Service`], because an update touches most parts of the service:
+//! bounds, levels, disks, leases and the log.
 //! Not here: the order of updates (`proposer`), their meaning (`namespace`).
 
 use std::sync::atomic::Ordering;

@@ -159,7 +159,7 @@ pub(super) enum Fate {
     Superblock(Box<Superblock>),
     /// Stores the inode.
     Inode(InodeId, Box<Inode>),
-    /// Stores the data server, with the state Down.
+    /// Stores the data server as `Down`. A server that is `Draining` or `Removed` keeps its state.
     DataNode(DataNode),
     /// Stores the lineage, and adds this restore at the end.
     Lineage(Lineage),
