@@ -251,8 +251,8 @@ fn values() -> Vec<Sample> {
     all
 }
 
-/// Each table, and the name of a sample of its values. The format level has a file of its own
-/// (`ops/level.rs`).
+/// Each table, and the name of a sample of its values. The format level has a golden file of its own,
+/// which the tests in `ops/level.rs` check.
 const TABLES: [(u8, &str); 26] = [
     (keys::SUPERBLOCK[0], "superblock"),
     (keys::INODE, "inode (untouched)"),

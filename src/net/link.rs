@@ -260,7 +260,7 @@ impl Link {
             if let Some(frame) = self.decode()? {
                 return Ok(frame);
             }
-            self.allocate_body();
+            self.reserve_for_read();
             if std::future::poll_fn(|cx| self.poll_read(cx)).await? == 0 {
                 return Err(Broken::Closed);
             }
@@ -352,7 +352,7 @@ impl Link {
     ) -> Poll<Result<Event, Broken>> {
         self.paused = self.is_backed_up(outbox);
         if self.reading && !self.paused && !self.holds_frames {
-            self.allocate_body();
+            self.reserve_for_read();
             if let Poll::Ready(read) = self.poll_read(cx) {
                 return Poll::Ready(Ok(Event::Read(read?)));
             }
@@ -386,7 +386,7 @@ impl Link {
         Poll::Ready(Ok(len))
     }
 
-    fn allocate_body(&mut self) {
+    fn reserve_for_read(&mut self) {
         if self.body.is_some() {
             return;
         }

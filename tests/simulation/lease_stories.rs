@@ -102,7 +102,7 @@ pub async fn beside_older_server() -> Vec<String> {
     let mut had_lease = false;
     for leader in [node_of(0), OLDER] {
         drop(hand_over(&client, Some(leader)).await);
-        // Ask more than once, because nobody gets a lease on the root while other clients change it.
+        // Ask more than once, because a reader gets no lease on the root while other clients change it.
         for _ in 0..10 {
             had_lease |= client.getattr(ROOT_INODE).await.is_ok() && client.lease_count() > 0;
             runtime::sleep(MOMENT * 10).await;

@@ -433,7 +433,7 @@ impl Service {
         match error {
             RpcError::WrongCluster { caller, .. } if self.cluster() != Some(caller) => error,
             _ if matches!(error, RpcError::WrongCluster { .. }) || error.is_wrong_service() => {
-                tracing::warn!(%error, "not the leader answers at its address");
+                tracing::warn!(%error, "another server answers at the leader's address");
                 RpcError::NoLeader
             }
             other => other,

@@ -65,7 +65,8 @@ impl Service {
         Ok(reply)
     }
 
-    /// Answers the query of a client that does not recall: repeats `answer` until it meets no grant.
+    /// Answers a query for a client that does not recall grants itself. Recalls each grant that the query
+    /// meets, and calls `answer` again.
     async fn answer_past_owners(
         self: &Arc<Self>,
         answer: impl Fn() -> Result<MetaReply, RpcError>,

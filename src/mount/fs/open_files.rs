@@ -177,7 +177,7 @@ impl OpenInodes {
     }
 
     /// Removes an opener. Returns the file if this was the last opener and some writes are unpublished: the
-    /// caller must flush the file and then [settle](Self::settle) it.
+    /// caller must flush the file and then call [`Self::forget_if_closed`].
     pub(super) fn close(&self, inode: InodeId) -> Option<File> {
         let mut inodes = self.slots.lock();
         let slot = inodes.get_mut(&inode)?;
@@ -199,7 +199,7 @@ impl OpenInodes {
     }
 
     /// Keeps the file after its last close, because bytes are still to be stored: new openers share it until
-    /// the caller [settles](Self::settle) it. False if the file is gone already.
+    /// the caller calls [`Self::forget_if_closed`]. False if the file is gone already.
     pub(super) fn keep(&self, inode: InodeId) -> bool {
         let mut inodes = self.slots.lock();
         let Some(slot) = inodes.get_mut(&inode) else { return false };

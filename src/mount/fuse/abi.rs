@@ -301,8 +301,6 @@ pub mod notify {
     pub const INVAL_INODE: i32 = 2;
     pub const INVAL_ENTRY: i32 = 3;
     pub const DELETE: i32 = 6;
-    /// A flag of `INVAL_ENTRY`.
-    pub const EXPIRE_ONLY: u32 = 1;
 }
 
 /// The commands to a ring.

@@ -36,14 +36,6 @@ pub enum Notification {
         /// The name.
         name: Bytes,
     },
-    /// Like `Entry`, but the kernel keeps the name and what is below it, and asks for the name again at its
-    /// next use. Only if `HAS_EXPIRE_ONLY` was agreed on (Linux 6.2 and newer).
-    Expired {
-        /// The directory.
-        parent: u64,
-        /// The name.
-        name: Bytes,
-    },
     /// Like `Entry`, for a name that was removed. Programs that watch the directory are informed.
     Deleted {
         /// The directory.

@@ -1,8 +1,8 @@
 //! Decides how each record of a dump is restored, and keeps the history of restores.
 //!
-//! `steps` stores the records; `cli/dump` judges them with the same code before it sends them. Holds:
-//! every record of a dump belongs to a table and a version that this program knows; otherwise the whole dump
-//! is refused.
+//! `steps` stores the records; `cli/dump` judges them with the same code before `cli/restore` sends them.
+//! Holds: every record of a dump belongs to a table and a version that this program knows; otherwise the
+//! whole dump is refused.
 //!
 //! ```text
 //! stored        inodes, dentries, attributes, extents, blocks, orphans, groups, routes, orders, label,

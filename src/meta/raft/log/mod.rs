@@ -303,7 +303,7 @@ impl Log {
             let expected = if state.begins_with(&entry) { entry.id.index } else { expected };
             if entry.id.index != expected {
                 let found = entry.id.index;
-                return Err(io::Error::other(format!("entry {found} cannot stand where {expected} is next")));
+                return Err(io::Error::other(format!("cannot append entry {found}: {expected} is next")));
             }
             state.begin_segment_if_full(
                 &self.shared().dir,

@@ -189,7 +189,7 @@ async fn an_entry_that_does_not_follow_is_refused() {
     let log = open(dir.path(), SMALL).unwrap();
     let refused = |index| {
         let error = log.append(vec![entry(1, index, "too far")], Box::new(|_| ())).unwrap_err();
-        assert!(error.to_string().contains(&format!("entry {index} cannot stand")), "{error}");
+        assert!(error.to_string().contains(&format!("cannot append entry {index}")), "{error}");
     };
     refused(110);
     append(&log, entries(0..88)).await;

@@ -134,7 +134,7 @@ impl MountFs {
         }
         owed.is_watched = !owed.unlocks.is_empty();
         if !owed.is_watched {
-            self.shared.owners.settled(inode);
+            self.shared.owners.late_unlocks_done(inode);
         }
         owed.is_watched
     }

@@ -74,7 +74,7 @@ impl Owners {
 
     /// Notes that no late unlock of a file is left: forgets owners that have closed the file and requested no
     /// lock since.
-    pub(super) fn settled(&self, inode: InodeId) {
+    pub(super) fn late_unlocks_done(&self, inode: InodeId) {
         self.known.lock().retain(|_, owner| {
             if owner.files.get(&inode).is_some_and(BTreeMap::is_empty) {
                 owner.files.remove(&inode);
@@ -152,9 +152,9 @@ mod tests {
         // The kernel reuses the number of a process that is gone.
         owners.leave(7, A);
         owners.stay(7, first, A);
-        owners.settled(B);
+        owners.late_unlocks_done(B);
         assert_eq!(owners.asking(7), first);
-        owners.settled(A);
+        owners.late_unlocks_done(A);
         assert_ne!(locking(7, A), first);
     }
 
