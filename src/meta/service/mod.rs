@@ -1,10 +1,10 @@
 //! Answers requests, whichever server was asked: this server answers queries, and the leader runs updates.
 //!
-//! `net::Server` calls it for every frame.
+//! `net::Server` passes each request that it admits to [`Entrance`].
 //! Holds: when an update is answered, a majority has it on disk. A query that is not marked stale sees every
-//! write that was acknowledged before it began. Requests that only the leader can answer are forwarded to it
-//! while the caller waits, and after a failure to the next leader; the request id makes the repetition
-//! harmless.
+//! write that was acknowledged before it began. If only the leader can answer a request, this server forwards
+//! the request while the caller waits. If that leader fails, this server tries the next one; the request id
+//! makes the repetition harmless.
 //! Not here: the steps of a query and of an update (`queries`, `updates`), namespace rules,
 //! batching (`proposer`), how the leader watches over others (`leader`, `worker`).
 
@@ -62,8 +62,8 @@ use crate::wire::{Applied, Program, Role, RpcError};
 /// Longest time that a request waits for this server to take over after its election.
 const TAKE_OVER_MAX: Duration = Duration::from_millis(200);
 
-/// The parts of a metadata server. Each owns its state and was handed what it needs; a request goes to one of
-/// them.
+/// The parts of a metadata server. Each part owns its state; the service hands each request to the parts
+/// that it needs.
 pub struct Service {
     /// This server.
     pub(super) node: NodeId,
@@ -345,7 +345,8 @@ impl Service {
     async fn dump(self: &Arc<Self>, request: DumpRequest, deadline: Instant) -> Result<MetaReply, RpcError> {
         if request == DumpRequest::Begin && self.level()? >= Level::POLICIES {
             let note = MetaRequest::Order(Order::Files(FilesOrder::Dumping));
-            // The dump goes on even if the note fails: a cluster that can no longer commit needs a dump most.
+            // Tell the leader that a dump begins, so that rewrites retain the blocks of the dump. Dump even
+            // if that fails: a cluster that can no longer commit needs a dump most.
             let until = deadline.min(runtime::now() + LEADER_PATIENCE);
             let noting = Box::pin(self.through_leader(encode(&note)?.into(), note, until));
             let noted = runtime::timeout_at(until, noting).await;
@@ -372,7 +373,7 @@ impl Service {
         deadline: Instant,
     ) -> Result<MetaReply, RpcError> {
         // A change of the members takes several commits, and is not begun again while it is in progress.
-        // Parts of a dump may have to wait until there is room for them.
+        // A step of a restore may have to wait until there is room for its part of the dump.
         let is_long = matches!(request, MetaRequest::Members(_) | MetaRequest::Restore(_));
         let patience = if is_long { Duration::MAX } else { LEADER_PATIENCE };
         let deadline =
@@ -616,7 +617,8 @@ impl Handler for Entrance {
     async fn handle(&self, from: &PeerInfo, request: Request) -> Result<Reply, RpcError> {
         let Self(service) = self;
         if let Proof::Key(key) = &from.proof {
-            // The guard decides about each `MetaRequest`. All other kinds pass between servers.
+            // For a `MetaRequest`, check only the caller's role here; the guard checks the request later.
+            // All other kinds need a server's key.
             if request.kind == kind::META { Need::of_role(from.role) } else { Need::Server }.check(key)?;
         }
         if let (Role::Data, Some(node)) = (from.role, from.node) {

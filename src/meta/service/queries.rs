@@ -84,7 +84,7 @@ impl Service {
         }
     }
 
-    /// Answers a query with a lease, once it meets no grants.
+    /// Recalls the grants that the query meets, and then answers the query with a lease.
     pub(super) async fn lease_past_owners(&self, request: LeaseRequest) -> Result<MetaReply, RpcError> {
         let until = runtime::now() + ClaimsRequest::WAIT_MAX;
         loop {
