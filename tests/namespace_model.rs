@@ -518,14 +518,14 @@ fn random_commands_agree_with_a_simple_tree() {
 }
 
 #[test]
-fn they_agree_when_all_names_collide() {
+fn random_commands_agree_with_a_simple_tree_when_all_names_collide() {
     run(seed() ^ 0xabcdef, steps(1500), 2);
 }
 
 /// Two voters that apply the same log in batches of different sizes have the same records, and have made the
 /// same changes in all.
 #[test]
-fn batches_do_not_matter() {
+fn the_size_of_batches_does_not_change_the_records() {
     let one = run(seed() ^ 0x77, 600, 63);
     for batch in [1, 3, 64, usize::MAX] {
         let mut view = MemoryView::default();

@@ -84,7 +84,7 @@ fn pretend(mut config: config::MetaConfig) -> Result<config::MetaConfig, Failure
     let levels = LevelRange { first: Level(levels.0), last: Level(levels.1) };
     config.program = Program { version: version.to_owned(), levels };
     config.versions = VersionRange { first, last };
-    tracing::warn!(program = %config.program, protocol = %config.versions, "pretends to be another program");
+    tracing::warn!(program = %config.program, protocol = %config.versions, "this server pretends to be another program");
     Ok(config)
 }
 

@@ -620,7 +620,7 @@ impl Core {
                 self.records.follow_map(map.epoch);
                 // The probing worker contacts servers that are new in the map.
                 self.probe_wanted.notify_one();
-                tracing::debug!(epoch = map.epoch.0, "cluster map");
+                tracing::debug!(epoch = map.epoch.0, "got a new cluster map");
                 Ok(map)
             }
             QueryReply::Map(None) => Ok(self.map()),

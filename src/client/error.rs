@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_outcome_is_said() {
+    fn an_error_says_that_the_outcome_is_unknown() {
         let last = Box::new(RpcError::NoLeader);
         let e =
             ClientError::Rpc { last, attempts: 3, after: Duration::from_secs(30), applied: Applied::Maybe };

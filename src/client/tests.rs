@@ -491,7 +491,7 @@ async fn a_block_lost_everywhere_is_named_with_its_servers() {
 
 /// A block that is gone is no error if the file was overwritten after its extents were read.
 #[tokio::test]
-async fn a_block_that_was_replaced_meanwhile_is_no_error() {
+async fn a_read_succeeds_if_its_block_was_replaced_meanwhile() {
     let fake = Fake::start(1, 3).await;
     let client = fake.client().await;
     client.put(&pattern(50_000, 5)[..], "/f", PutOptions::default()).await.unwrap();
@@ -672,7 +672,7 @@ async fn a_late_publish_does_not_overwrite_a_newer_one() {
 }
 
 #[tokio::test]
-async fn exclusive_and_wrong_kinds_are_refused_before_anything_is_sent() {
+async fn put_and_get_refuse_a_taken_name_a_directory_or_a_forbidden_file() {
     let fake = Fake::start(1, 0).await;
     let client = fake.client().await;
     client.mkdir("/d", 0o755).await.unwrap();

@@ -549,7 +549,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_addresses() {
+    fn invalid_addresses_are_refused() {
         refused_for("listen", |c| c.listen = "7001".into());
         refused_for("listen", |c| c.listen = "meta-1:7001".into());
         refused_for("listen", |c| c.listen = "127.0.0.1:70001".into());

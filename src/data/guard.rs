@@ -90,7 +90,7 @@ impl Guard {
                 }
             }
             // `membership` warns of metadata servers that do not answer.
-            Err(error) => tracing::debug!(%error, "no news of revoked keys"),
+            Err(error) => tracing::debug!(%error, "cannot ask the metadata servers for revoked keys"),
         }
     }
 

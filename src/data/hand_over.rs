@@ -221,7 +221,7 @@ mod tests {
 
     /// Each of two servers believes that the other one keeps the block, as after a move and a move back.
     #[tokio::test]
-    async fn two_servers_never_rely_on_each_other() {
+    async fn two_servers_never_both_hand_a_block_over_to_each_other() {
         let place = tempfile::tempdir().unwrap();
         let mut fake = Fake::start(0xc1).await;
         let one = DataServer::start(config(101, place.path(), &[&fake.address])).await.unwrap();

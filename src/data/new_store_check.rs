@@ -122,7 +122,7 @@ mod tests {
     use crate::types::GroupId;
 
     #[test]
-    fn stayers_that_a_repair_has_added_prove_nothing() {
+    fn a_stayer_that_a_repair_has_added_is_not_an_old_member() {
         let old = |members: &[u64]| -> Vec<u64> {
             let group = Group { group: GroupId(1), members: members.iter().copied().map(NodeId).collect() };
             (1..=6).filter(|id| is_old_member(&ClusterMap::default(), &group, NodeId(*id))).collect()

@@ -166,7 +166,7 @@ fn read(store: &BlockStore, wanted: BlockRef, start: u32, end: u32) -> Result<By
     let stored = store.stat(wanted.id)?;
     if !is_meant(&stored, &wanted) {
         tracing::error!(block = %wanted.id, len = stored.len, checksum = %stored.checksum,
-            wanted_len = wanted.len, wanted_checksum = %wanted.checksum, "the stored block is not the one that the reader means");
+            wanted_len = wanted.len, wanted_checksum = %wanted.checksum, "the stored block has another length or checksum than requested");
         return Err(StoreError::BlockCorrupt { block: wanted.id, fault: CopyFault::Head });
     }
     store.get(wanted.id, start..end)

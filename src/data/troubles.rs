@@ -57,7 +57,9 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
                     Ok((MetaReply::Done, _)) => told = now,
                     // Metadata servers of the previous release do not know this request.
                     Ok(_) | Err(RpcError::Refused { .. }) => told = now,
-                    Err(error) => tracing::debug!(%error, "cannot tell the leader what is wrong here"),
+                    Err(error) => {
+                        tracing::debug!(%error, "cannot report this server's troubles to the leader")
+                    }
                 }
             }
         };
@@ -155,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_is_named_with_what_to_do() {
+    fn a_trouble_names_the_directory_and_its_state() {
         let usage = |state, error: Option<&str>| DirectoryUsage {
             path: "/disk2".into(),
             state,

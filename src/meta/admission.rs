@@ -29,7 +29,7 @@ pub(super) fn admit(
         return not_ready(REMOVED);
     }
     if consensus.is_stranger() {
-        return not_ready("it is no member of the cluster yet");
+        return not_ready("it is not a member of the cluster yet");
     }
     if pulses.is_double() { not_ready(DOUBLE) } else { Ok(()) }
 }

@@ -102,7 +102,7 @@ mod tests {
     const SLOW: Duration = Duration::from_millis(3);
 
     #[test]
-    fn the_only_entry_leaves_at_once_and_another_one_when_it_is_large() {
+    fn an_entry_leaves_at_once_if_none_is_in_flight_and_otherwise_when_it_is_large() {
         let now = runtime::now();
         let mut pace = Pace::default();
         assert_eq!(pace.next(0, now), Next::Stays, "nothing to propose");
@@ -151,7 +151,7 @@ mod tests {
 
     /// While operations are queued, an entry is in flight or the wait has an end, whatever comes and goes.
     #[test]
-    fn nothing_waits_for_ever() {
+    fn queued_operations_never_wait_for_ever() {
         let (mut pace, mut now, mut state) = (Pace::default(), runtime::now(), 1_u64);
         let (mut queued, mut flying) = (0, Vec::new());
         let mut below = |bound: usize| {

@@ -169,7 +169,7 @@ impl Peers {
     pub async fn status(&self, of: NodeId, deadline: Duration) -> Result<String, RpcError> {
         match decode(&self.call(of, &PeerRequest::Status, deadline).await?)? {
             MetaReply::Status(json) => Ok(json),
-            other => Err(RpcError::Internal { reason: format!("{other:?} is no status") }),
+            other => Err(RpcError::Internal { reason: format!("expected a status, but got {other:?}") }),
         }
     }
 

@@ -412,7 +412,7 @@ pub(super) async fn run(pulses: Arc<Pulses>, consensus: Consensus, peers: Arc<Pe
         if pulses.is_double.swap(is_double, Ordering::Relaxed) != is_double {
             consensus.let_elect(!is_double);
             if is_double {
-                tracing::error!(called_at = ?called.addresses, own = %pulses.own.address, reason = DOUBLE, "this server answers nothing");
+                tracing::error!(called_at = ?called.addresses, own = %pulses.own.address, reason = DOUBLE, "this server refuses all requests");
             }
         }
         let disks = pulses.disks(&consensus);
@@ -480,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_is_off_that_differs_from_the_one_in_the_middle() {
+    fn a_clock_is_off_if_it_differs_from_the_median() {
         const SECOND: i64 = Timestamp::NANOS;
         let clocks = |ahead: &[(i64, i64)]| {
             let seconds = |(least, most): &(i64, i64)| (least * SECOND, most * SECOND);

@@ -142,7 +142,7 @@ impl Trustee {
                 // If a change is dropped here, the next leader proposes it again.
                 () = stop.stopped() => return,
                 looked = look => if let Err(error) = looked {
-                    tracing::debug!(%error, "the signing key stays until the next look");
+                    tracing::debug!(%error, "cannot check or replace the signing key: tried again later");
                 },
             }
         }

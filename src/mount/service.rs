@@ -232,7 +232,7 @@ impl Server {
             // for any directory.
             match Self::serve(client, dir, options, ROOT_INODE, &options.subdir).await {
                 Err(StartError::Mount(MountError::Subdir(error))) => {
-                    tracing::info!(%error, "other mounts cannot join this filesystem for directories of the cluster outside of this one");
+                    tracing::info!(%error, "other mounts can join this filesystem only for this directory of the cluster or one below it");
                 }
                 started => return started,
             }

@@ -58,7 +58,7 @@ impl Turn {
             File::options().create(true).append(true).open(Path::new(ROOT_SOCKETS).join("mounting.lock"))
         };
         let given_up = |error: io::Error| {
-            tracing::warn!(%error, "no lock against mounts that start at the same time: they may become separate filesystems");
+            tracing::warn!(%error, "cannot take the mount lock: mounts that start at the same time may become separate filesystems");
         };
         let file = open().map_err(given_up).ok()?;
         let deadline = runtime::now() + TURN_TIMEOUT;
@@ -175,7 +175,7 @@ impl Others {
         let asked = filesystems.into_values().map(|entries| async {
             let status = status::ask(entries.first()?).await;
             let status =
-                status.inspect_err(|reason| tracing::info!(%reason, "another mount is ignored")).ok()?;
+                status.inspect_err(|reason| tracing::info!(%reason, "cannot get the status of another mount: that mount is ignored")).ok()?;
             Some(Other { has_same_rights: status.settings.get(KEY) == key.as_ref(), entries, status })
         });
         let found = join_all(asked).await.into_iter().flatten();
@@ -276,7 +276,9 @@ impl Other {
         if let Some(obstacle) = self.obstacle(options) {
             return Err(obstacle);
         }
-        let Some(first) = self.entries.first() else { return Err("it was unmounted".to_owned()) };
+        let Some(first) = self.entries.first() else {
+            return Err("the other mount was unmounted".to_owned());
+        };
         let root = Path::new("/").join(&self.status.root);
         let wanted = Path::new("/").join(&options.subdir);
         let Ok(below) = wanted.strip_prefix(&root) else {
@@ -296,7 +298,7 @@ impl Other {
         });
         let (entry, program) = joined.await.map_err(|error| match error {
             MountError::System { errno: Errno::INVAL, .. } | MountError::Subdir(Errno::INVAL) => {
-                "this kernel cannot join them (Linux 5.15 and newer can)".to_owned()
+                "this kernel cannot join mounts (Linux 5.15 and newer can)".to_owned()
             }
             error => error.to_string(),
         })?;
@@ -371,7 +373,7 @@ impl Joined {
 pub(super) async fn let_go(dir: PathBuf) -> Result<(), MountError> {
     let unmounted = runtime::blocking("unmount", move || match unmount(&dir, UnmountFlags::NOFOLLOW) {
         Err(Errno::BUSY) => {
-            tracing::warn!(dir = %dir.display(), "in use: files that are open there stay open");
+            tracing::warn!(dir = %dir.display(), "the directory is in use and is detached: files that are open there stay open");
             unmount(&dir, UnmountFlags::NOFOLLOW | UnmountFlags::DETACH)
         }
         other => other,

@@ -232,7 +232,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn what_is_no_list_is_refused() {
+    fn a_malformed_access_list_is_refused() {
         let full = value(&ALL);
         for len in (1..full.len()).filter(|len| *len != 4) {
             assert!(Acl::parse(&full[..len]).is_err(), "{len} bytes of it");

@@ -142,10 +142,10 @@ impl Check<'_> {
         let mut names: BTreeSet<(InodeId, &Name)> = BTreeSet::new();
         for ((parent, cookie), slot) in &slots {
             let Some(directory) = self.inodes.get_mut(parent) else {
-                self.bad.push(format!("a dentry stands in directory {parent}, which is missing"));
+                self.bad.push(format!("a dentry is in directory {parent}, which is missing"));
                 continue;
             };
-            hold!(self, directory.inode.is_dir(), "a dentry stands in inode {parent}, which is no directory");
+            hold!(self, directory.inode.is_dir(), "a dentry is in inode {parent}, which is not a directory");
             let Some(entry) = &slot.entry else {
                 hold!(self, slot.chain > 0, "the tombstone at {parent}/{cookie} has an empty chain");
                 continue;
@@ -157,7 +157,7 @@ impl Check<'_> {
             let home = rule.home(&entry.name);
             let chain = slots.get(&(*parent, home)).map_or(0, |s| s.chain);
             let reached = (0..=chain).any(|steps| dentry::behind(home, steps) == *cookie);
-            hold!(self, reached, "{at} cannot be found from its home");
+            hold!(self, reached, "{at} cannot be found by its name");
             let Some(child) = self.inodes.get_mut(&entry.inode) else {
                 self.bad.push(format!("{at} names inode {}, which is missing", entry.inode));
                 continue;
@@ -215,7 +215,7 @@ impl Check<'_> {
                 match self.inodes.get(&at) {
                     Some(directory) if directory.inode.is_dir() => at = directory.inode.parent,
                     _ => {
-                        self.bad.push(format!("directory {id} hangs below {at}, which is no directory"));
+                        self.bad.push(format!("directory {id} is below {at}, which is not a directory"));
                         break;
                     }
                 }
@@ -309,7 +309,7 @@ impl Check<'_> {
                 return Ok(ControlFlow::Continue(()));
             };
             counted.used = counted.used.saturating_add(extent.len);
-            hold!(self, counted.inode.kind == FileKind::File, "{at}: the inode is no file");
+            hold!(self, counted.inode.kind == FileKind::File, "{at}: the inode is not a file");
             let reserved = extent.source == ExtentSource::Zero;
             hold!(
                 self,
@@ -549,7 +549,7 @@ mod tests {
                 *key.last_mut().unwrap() ^= 1;
                 b.view.records.insert(key, value);
             },
-            "cannot be found from its home",
+            "cannot be found by its name",
         );
     }
 }

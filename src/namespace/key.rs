@@ -154,7 +154,7 @@ mod tests {
     /// Keys compare as their bytes do: short and long keys, keys with zeros at the end, prefixes of each
     /// other, and lengths on both sides of the bound.
     #[test]
-    fn keys_are_what_their_bytes_are() {
+    fn keys_compare_as_their_bytes_do() {
         let mut all: Vec<Vec<u8>> = vec![vec![], vec![0], vec![0, 0], vec![1], vec![1, 0], vec![255; 17]];
         for len in [7, 8, 9, 16, 17, 22, 23, 24, 25, 264] {
             all.extend([vec![0; len], vec![3; len], vec![255; len]]);

@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn steps_end_at_the_first_that_leads_nowhere() {
+    fn the_steps_of_a_path_end_at_the_first_name_that_is_not_found() {
         let mut bench = Bench::new();
         let dir = bench.made(MakeNode { kind: FileKind::Dir, ..bench.file("d") });
         let file = bench.made(MakeNode { parent: dir, ..bench.file("f") });

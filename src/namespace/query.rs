@@ -307,7 +307,7 @@ mod tests {
     /// Free space counts only what fits with the replicas of each block in different failure domains: the
     /// third domain here is the bottleneck, however much room the servers of the other two have.
     #[test]
-    fn what_fits_is_what_fits_in_different_domains() {
+    fn free_space_counts_only_what_fits_in_different_domains() {
         let node = |id: u64, domain: &str, free| DataNode {
             node: NodeId(id),
             name: format!("data-{id}"),

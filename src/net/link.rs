@@ -277,7 +277,7 @@ impl Link {
     pub(super) async fn linger(&mut self, bound: Duration) {
         match timeout(bound, self.pipe.drain()).await {
             Ok(Ok(())) | Err(_) => {}
-            Ok(Err(error)) => tracing::debug!(%error, "connection broke at its end"),
+            Ok(Err(error)) => tracing::debug!(%error, "connection broke while it was being closed"),
         }
     }
 

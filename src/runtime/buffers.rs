@@ -95,7 +95,7 @@ impl Memory {
         {
             let begin = map.as_ptr().align_offset(HUGE).min(HUGE);
             if let Err(error) = map.advise_range(Advice::HugePage, begin, len - len % HUGE) {
-                tracing::trace!(%error, "no huge pages");
+                tracing::trace!(%error, "cannot use huge pages");
             }
             return Self::Huge { map, begin, len };
         }

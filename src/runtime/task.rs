@@ -85,7 +85,7 @@ impl Tasks {
     /// the group has stopped already, `future` is dropped and never runs.
     pub fn spawn(&self, name: &'static str, future: impl Future<Output = ()> + Send + 'static) {
         if self.group.tracker.is_closed() && self.group.stop.is_cancelled() {
-            tracing::debug!(task = name, "not started: its group has stopped");
+            tracing::debug!(task = name, "task not started: its group has stopped");
             return;
         }
         let id = self.group.next.fetch_add(1, Ordering::Relaxed);
@@ -141,7 +141,7 @@ impl Tasks {
         // An aborted task ends at its next await. The timeout keeps a task that never awaits from delaying
         // the stop.
         if super::timeout(ABORT_TIMEOUT, self.group.tracker.wait()).await.is_err() {
-            tracing::error!(left = self.running_count(), "tasks run on after their abort");
+            tracing::error!(left = self.running_count(), "tasks still run although they were aborted");
         }
     }
 }

@@ -93,7 +93,7 @@ pub enum RestoreRefusal {
         dump: DumpStamp,
     },
     /// No restore is running.
-    #[error("the cluster is not being restored, or that has ended: see `pohmelfs status`")]
+    #[error("the cluster is not being restored, or the restore has ended: see `pohmelfs status`")]
     NotRestoring,
     /// A part that does not follow the previous one, or has an invalid record.
     #[error(

@@ -122,7 +122,7 @@ pub enum Refusal {
     },
     /// Another server answers at this address.
     #[error(
-        "at {address} answers server {found}, not {expected}: correct the id, the address, or `node` in its configuration"
+        "server {found} answers at {address}, not server {expected}: correct the id, the address, or `node` in its configuration"
     )]
     OtherNode {
         /// The address.

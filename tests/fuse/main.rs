@@ -121,7 +121,7 @@ fn child() {
 }
 
 #[test]
-fn a_tour_of_calls() {
+fn common_calls_work_on_each_transport() {
     on_each(plain, |fixture| {
         let file = fixture.path("file");
         fs::write(&file, "hello").unwrap();

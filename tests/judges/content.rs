@@ -205,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pieces_do_not_matter() {
+    fn equal_bytes_are_equal_contents_however_they_were_written() {
         let mut content = Content::from("abc");
         content.append(&"defg".into());
         assert_eq!(content, "abcdefg".into());

@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_that_misses_what_was_acknowledged_or_goes_back() {
+    fn a_read_that_misses_acknowledged_bytes_or_goes_back_is_found() {
         let mut log = written();
         read(&mut log, bytes(&[(1, 1), (1, 2), (2, 1)]));
         read(&mut log, bytes(&[(1, 1), (1, 2)]));

@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_one_after_the_other() {
+    fn correct_calls_in_sequence_are_accepted() {
         good(vec![
             call(1, 0, 1, create("/a"), made()),
             call(1, 2, 3, append("/a", "x"), ok()),
@@ -446,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stale_read_after_an_acknowledged_write() {
+    fn a_stale_read_after_an_acknowledged_write_is_found() {
         let lines = |read_from| {
             vec![
                 call(1, 0, 1, create("/a"), made()),
@@ -464,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn an_acknowledged_create_that_is_lost() {
+    fn the_loss_of_an_acknowledged_create_is_found() {
         bad(vec![call(1, 0, 1, create("/a"), made()), call(2, 2, 3, stat("/a"), no(Errno::NotFound))]);
         bad(vec![call(1, 0, 1, create("/a"), made()), call(2, 2, 3, readdir("/"), names(&[]))]);
         bad(vec![call(1, 0, 1, create("/a"), made()), call(2, 2, 3, stat("/a"), no(Errno::Other(5)))]);
@@ -472,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn a_create_that_took_effect_twice() {
+    fn a_create_that_took_effect_twice_is_found() {
         // The first create is applied again after another client has removed the file.
         bad(vec![
             call(1, 0, 9, create("/a"), made()),
@@ -485,14 +485,14 @@ mod tests {
     }
 
     #[test]
-    fn two_exclusive_creates_that_both_succeed() {
+    fn two_exclusive_creates_that_both_succeed_are_found() {
         let both = |second| vec![call(1, 0, 5, create("/a"), made()), call(2, 1, 4, create("/a"), second)];
         good(both(no(Errno::Exists)));
         bad(both(made()));
     }
 
     #[test]
-    fn a_rename_that_is_half_visible() {
+    fn a_half_visible_rename_is_found() {
         let during = |a: Outcome, b: Outcome| {
             vec![
                 call(1, 0, 1, create("/a"), made()),
@@ -520,7 +520,7 @@ mod tests {
     }
 
     #[test]
-    fn an_append_doubled_lost_torn_or_reordered() {
+    fn a_doubled_lost_torn_or_reordered_append_is_found() {
         let seen = |seen| {
             vec![
                 call(1, 0, 1, create("/a"), made()),
@@ -536,7 +536,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_that_go_back_in_time() {
+    fn reads_that_go_back_in_time_are_found() {
         let reads = |second| {
             vec![
                 call(1, 0, 1, create("/a"), made()),
@@ -568,7 +568,7 @@ mod tests {
     }
 
     #[test]
-    fn two_lost_calls_of_which_one_needs_the_other() {
+    fn a_lost_call_may_depend_on_another_lost_call() {
         let lines = |with_mkdir: bool| {
             let mut lines = vec![lost(2, 1, create("/d/f")), call(3, 5, 6, lookup("/d/f"), was_there())];
             if with_mkdir {

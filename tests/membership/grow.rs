@@ -5,7 +5,7 @@ use crate::common::{Cluster, Load, Shape, until};
 use crate::{already, cluster_command, done, noticed, stranger, with_role};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn all_three_are_replaced_one_by_one_under_load() {
+async fn all_three_voters_are_replaced_one_by_one_under_load() {
     let mut cluster = Cluster::of(Shape::default().with_snapshots(100, 20)).await;
     let load = Load::creators(&cluster, "/load", 4).await;
     let blocks = Load::writers(&cluster, "/blocks", 2, 300_000).await;

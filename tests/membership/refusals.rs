@@ -49,9 +49,9 @@ async fn each_mistake_is_refused_with_advice() {
     refused(&cluster, &["replace", "3", "3", &third], &["own place"]);
     refused(&cluster, &["add", "3", &fourth], &["is a member already", &third]);
     refused(&cluster, &["add", "4", &third], &["is the address of metadata server 3"]);
-    refused(&cluster, &["add", "5", &fourth], &["answers server 4, not 5"]);
+    refused(&cluster, &["add", "5", &fourth], &["server 4 answers at", "not server 5"]);
     refused(&cluster, &["add", "4", "127.0.0.1:1"], &["does not answer", "start it"]);
-    refused(&cluster, &["add", "5", &data], &["answers server 101, not 5"]);
+    refused(&cluster, &["add", "5", &data], &["server 101 answers at", "not server 5"]);
     refused(&cluster, &["add", "101", &fourth], &["not an id"]);
     refused(&cluster, &["add", "0", &fourth], &["not an id"]);
     refused(&cluster, &["transfer-leader", "4"], &["is not a member"]);

@@ -85,7 +85,7 @@ fn ranges(a: &Path, b: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_copy_shares_blocks_until_the_last_is_gone() {
+async fn copies_share_blocks_until_the_last_copy_is_gone() {
     if !possible() {
         return;
     }

@@ -212,7 +212,7 @@ async fn directories_beside_each_other_are_one_filesystem_too() {
 
 /// The order of the mounts does not matter: at boot the lines of fstab are mounted at the same time.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_order_does_not_matter() {
+async fn the_order_of_mounts_does_not_matter() {
     if !possible() {
         return;
     }

@@ -4,7 +4,7 @@
 use crate::common::{Cluster, Load, rounds};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn all_six_killed_at_once_lose_nothing() {
+async fn all_six_servers_killed_at_once_lose_nothing() {
     let mut cluster = Cluster::start(3, 3).await;
     for round in 0..rounds(2) {
         let names = Load::creators(&cluster, &format!("/names-{round}"), 12).await;

@@ -206,7 +206,7 @@ async fn a_key_that_expires_or_is_revoked_loses_its_connections() {
 }
 
 #[tokio::test]
-async fn both_ways_admit_peers_without_a_key_but_no_bad_key() {
+async fn allow_keyless_admits_peers_without_a_key_but_no_bad_key() {
     let authority = Authority::new().unwrap();
     let both = authority.key(&server()).unwrap().allowing_keyless(true);
     let setup = serve_with(both.clone()).await;

@@ -250,7 +250,7 @@ async fn errors_and_panics_of_a_handler_reach_its_caller_alone() {
 }
 
 #[tokio::test]
-async fn a_break_fails_every_call_in_flight_at_once() {
+async fn a_broken_connection_fails_every_call_in_flight_at_once() {
     a_break_is_noticed(serve().await).await;
     a_break_is_noticed(serve_beside().await).await;
 }

@@ -182,7 +182,7 @@ impl Memory {
 }
 
 #[test]
-fn memory_is_that_of_the_last_process() {
+fn memory_growth_is_judged_by_the_last_process_of_a_server() {
     let grows = |from: u64, by: u64| {
         (0..200).map(move |at| Sample { age: Duration::from_secs(5 * at), bytes: (from + by * at) << 20 })
     };

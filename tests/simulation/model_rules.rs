@@ -107,7 +107,7 @@ fn links_are_one_node() {
 }
 
 #[test]
-fn contents_attributes_and_targets() {
+fn contents_attributes_and_targets_are_read_as_written() {
     let xattr = |path: &str| Op::GetXattr { path: path.into(), name: "user.a".into() };
     let set = |path: &str| Op::SetXattr { path: path.into(), name: "user.a".into(), value: "v".into() };
     run(

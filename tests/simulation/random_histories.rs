@@ -300,7 +300,7 @@ fn one_wrong_answer_is_found() {
 }
 
 #[test]
-fn two_thousand_calls_take_a_moment() {
+fn two_thousand_calls_are_judged_quickly() {
     let seed = number("SEED", 1);
     for (what, load) in [("", LARGE), (" in a wild tree", Load { wild: true, ..LARGE })] {
         for round in 0..number("ROUNDS", 1) {

@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_that_needs_all_stays() {
+    fn a_list_whose_items_are_all_needed_is_not_shrunk() {
         let found = shrink(&[1, 2, 3, 4], 1000, |list| list.len() == 4);
         assert_eq!((found.list, found.minimal), (vec![1, 2, 3, 4], true));
     }

@@ -235,7 +235,8 @@ async fn lookups(place: Workplace, each: u64, time: Duration) -> Result<Samples,
 
 fn name(caller: usize, number: u64) -> Name {
     // A letter, digits and a hyphen always form a valid name.
-    Name::new(format!("f{caller}-{number}")).unwrap_or_else(|e| unreachable!("digits are no name: {e}"))
+    Name::new(format!("f{caller}-{number}"))
+        .unwrap_or_else(|e| unreachable!("a generated name is invalid: {e}"))
 }
 
 fn show(lines: &[Line], json: bool) -> Result<(), Failure> {

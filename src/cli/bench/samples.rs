@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percentiles_are_of_the_sorted_times() {
+    fn percentiles_are_taken_from_the_sorted_times() {
         let mut samples = Samples::default();
         for ms in (1..=100).rev() {
             samples.push(Duration::from_millis(ms));

@@ -39,7 +39,7 @@ impl Drain<'_> {
         let node = node_of(&status, self.node)?;
         if find(&status, node).is_none_or(|server| !server.answers()) {
             let reason =
-                format!("{} is no data server that is up: see `pohmelfs cluster members`", self.node);
+                format!("{} is not a data server that is up: see `pohmelfs cluster members`", self.node);
             return refuse(&reason, self.json);
         }
         let shift = status.upkeep.as_ref().and_then(|upkeep| upkeep.of(Job::Shift.name()));

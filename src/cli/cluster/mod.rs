@@ -313,7 +313,9 @@ async fn replace(
         .await;
     }
     let address = address.ok_or_else(|| {
-        Failure::usage(format!("node {old} is no data server, and a new metadata server needs its ADDRESS"))
+        Failure::usage(format!(
+            "node {old} is not a data server, and a new metadata server needs its ADDRESS"
+        ))
     })?;
     let outcome =
         operator.replace(old, new, address.clone(), waiting.timeout.unwrap_or(CATCH_UP_MAX)).await?;

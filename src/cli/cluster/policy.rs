@@ -179,7 +179,7 @@ async fn run(global: &Global, client: &Client, args: &PolicyArgs) -> Result<Exit
 }
 
 fn no_directory(path: &Path) -> Failure {
-    Failure::usage(format!("{} is no directory: a file has the policy of its directory", path.display()))
+    Failure::usage(format!("{} is not a directory: a file has the policy of its directory", path.display()))
 }
 
 fn with(old: PolicyOf, values: Values) -> Result<Policy, Failure> {

@@ -219,7 +219,7 @@ impl<R: Read> DumpReader<R> {
         let (found, records_len) = (u32_at(&head, 0), u32_at(&head, 4) as usize);
         let longest = lz4_flex::block::get_maximum_output_size(DUMP_BLOCK_LEN_MAX);
         if found != number || len > longest || records_len > DUMP_BLOCK_LEN_MAX {
-            return Err(damaged("has a wrong head"));
+            return Err(damaged("has an invalid header"));
         }
         let compressed = read(&mut self.input, len)?;
         let crc = crc32c::crc32c_append(crc32c::crc32c(&len_bytes), &head[..8]);
@@ -231,7 +231,7 @@ impl<R: Read> DumpReader<R> {
             .filter(|packed| packed.len() == records_len)
             .ok_or_else(|| damaged("cannot be decompressed"))?;
         let packed = Bytes::from(packed);
-        let records = unpack_records(&packed).ok_or_else(|| damaged("has records that do not fit it"))?;
+        let records = unpack_records(&packed).ok_or_else(|| damaged("has malformed records"))?;
         for (key, value) in &records {
             if *key <= self.last_key {
                 return Err(damaged("has records out of order"));

@@ -73,7 +73,7 @@ pub(in crate::cli) async fn run(global: &Global, args: &InitArgs) -> Result<Exit
         machines[0].meta.iter().map(|meta| format!("The page is at http://{}/\n", meta.http_address())),
     );
     if machines.len() < 3 {
-        report += "With fewer than three hosts, the cluster is down while the first one is.\n";
+        report += "With fewer than three hosts, the cluster is down if the first host is down.\n";
     }
     text::end(text::print(&report), ExitCode::SUCCESS)
 }

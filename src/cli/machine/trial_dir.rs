@@ -138,7 +138,7 @@ impl TrialDir {
         // files.
         if let Some(outside) = server.directories.iter().find(|dir| !is_here(dir)) {
             return Err(Failure::usage(format!(
-                "{} names {}, which is elsewhere: if the directory was moved or copied, correct the paths in its .toml files",
+                "{} names {}, which is outside this directory: if the directory was moved or copied, correct the paths in its .toml files",
                 file.display(),
                 outside.display()
             )));

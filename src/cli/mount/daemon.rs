@@ -78,7 +78,7 @@ pub(super) fn start(args: &MountArgs, log_file: Option<PathBuf>) -> Result<ExitC
 /// In the child: starts a session of its own, so that signals of the terminal do not reach it.
 pub(super) fn detach() {
     if let Err(error) = rustix::process::setsid() {
-        tracing::warn!(%error, "cannot start a session: signals of the terminal reach this program");
+        tracing::warn!(%error, "cannot detach from the terminal: its signals reach this program");
     }
     // A process whose working directory is on a mount would prevent unmounting it.
     let _ = rustix::process::chdir("/");

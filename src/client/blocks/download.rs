@@ -231,7 +231,7 @@ impl Core {
                     return Ok(bytes);
                 }
                 Err(error) => {
-                    tracing::debug!(block = %block.id, replica = server.node.0, step = "get", reason = %error, "next replica");
+                    tracing::debug!(block = %block.id, replica = server.node.0, step = "get", reason = %error, "cannot read a replica: asking the next server");
                     let definite = matches!(
                         error,
                         RpcError::BlockNotFound { .. }

@@ -321,7 +321,7 @@ async fn store(
             Err(error) if error.denial().is_some() => attempt.last_error = Some(error.to_string()),
             Err(error) => {
                 if let Some(failures) = server.refusals.failed(&error) {
-                    tracing::warn!(block = %id, replica = server.node.0, step = "put", reason = %error, failures, "replica refused");
+                    tracing::warn!(block = %id, replica = server.node.0, step = "put", reason = %error, failures, "a data server did not store a replica");
                 }
                 attempt.last_error = Some(error.to_string());
                 if matches!(error, RpcError::NoSpace) {
@@ -394,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn a_straggler_gets_a_quarter_second_or_four_times_the_usual() {
+    fn a_slow_replica_gets_a_quarter_second_or_four_times_the_usual_time() {
         let ms = Duration::from_millis;
         assert_eq!(patience(true, None), ms(250));
         assert_eq!(patience(true, Some(ms(10))), ms(250));

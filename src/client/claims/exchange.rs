@@ -66,7 +66,7 @@ impl Core {
 
     async fn end_claims(&self, claims: Vec<Claim>) {
         if let Err(error) = self.ask_about_claims(ClaimsRequest::End(claims), self.deadline()).await {
-            tracing::debug!(%error, "claims stay until another client recalls them");
+            tracing::debug!(%error, "cannot end claims: they stay until another client recalls them");
         }
     }
 
@@ -75,7 +75,7 @@ impl Core {
         if let Some(session) = self.live_session() {
             match self.ask_about_claims(ClaimsRequest::Watch(session.id()), runtime::now() + PATIENCE).await {
                 Ok(claims) => return claims,
-                Err(error) => tracing::debug!(%error, "the leader does not tell of recalled claims"),
+                Err(error) => tracing::debug!(%error, "cannot ask the leader for recalled claims"),
             }
         }
         runtime::sleep(RETRY_PAUSE).await;

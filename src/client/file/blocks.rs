@@ -130,7 +130,7 @@ impl Client {
                 if pending.stored_len() > 0 && kept > self.core.options.dirty_max {
                     kept -= pending.stored_len();
                     if let Err(error) = pending.finish(&self.core.failed).await {
-                        tracing::debug!(inode = file.inode().0, %error, "the next flush stores a block again");
+                        tracing::debug!(inode = file.inode().0, %error, "cannot store a block: the next flush tries again");
                     }
                 }
             }

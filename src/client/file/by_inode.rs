@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_orphan_is_opened_until_the_session_has_denied_it() {
+    async fn an_orphan_can_be_opened_until_the_session_has_denied_holding_it() {
         let fake = Fake::start(1, 0).await;
         let (one, two) = (fake.client().await, fake.client().await);
         let held = one.open_at(ROOT_INODE, &name("a"), OpenOptions::writing()).await.unwrap();

@@ -190,7 +190,7 @@ impl File {
             // End the claim anyway: the file must stay readable and removable while data servers are full or
             // away.
             Err(error) => {
-                tracing::warn!(inode = self.inode().0, %error, "other clients do not see bytes that cannot be stored");
+                tracing::warn!(inode = self.inode().0, %error, "cannot store written bytes: other clients do not see them");
             }
         }
         if state.claim.take().is_some_and(|claim| (1..=WASTED_WRITES_MAX).contains(&claim.write_count)) {

@@ -54,7 +54,7 @@ impl Client {
                 Err(error) => {
                     // An older server does not know this query. Other errors will come back from the truncate
                     // itself.
-                    tracing::debug!(%error, inode = inode.0, "cut in one step");
+                    tracing::debug!(%error, inode = inode.0, "cannot plan steps: the file is truncated in one step");
                     return Ok(Vec::new());
                 }
             }

@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stranger_among_the_servers_is_passed_by_and_strangers_alone_are_an_error() {
+    fn a_server_of_another_cluster_is_skipped_and_the_call_fails_if_all_are_such() {
         let error = RpcError::WrongCluster { caller: ClusterId(1), server: ClusterId(2) };
         assert_eq!(next(&error, 1, 1, 3, 0), Step::Again(Duration::ZERO));
         assert!(matches!(next(&error, 9, 1, 3, 0), Step::Again(_)), "the others have no leader yet");

@@ -499,7 +499,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_suspect_gets_calls_only_when_all_are() {
+    async fn a_suspect_server_gets_calls_only_when_all_servers_are_suspect() {
         let options = ClientOptions { spread: Spread::Even, ..ClientOptions::default() };
         let servers = MetaServers::new(&addresses(&["a:1", "b:1", "c:1"]), &options, None);
         let bad = servers.list()[1].clone();
@@ -516,7 +516,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_pinned_client_moves_once_a_failure() {
+    async fn a_pinned_client_changes_its_server_once_per_failure() {
         let servers = MetaServers::new(&addresses(&["a:1", "b:1"]), &ClientOptions::default(), None);
         let start = servers.start();
         servers.leave(start);

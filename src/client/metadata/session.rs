@@ -458,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn in_flight_and_window_are_bounded_and_a_slot_comes_back() {
+    fn requests_in_flight_and_the_window_are_bounded_and_slots_are_reused() {
         let session = Arc::new(Session::new(SessionId(7), Duration::from_secs(15), None));
         let (settle, _kept) = mpsc::unbounded_channel();
         let mut tickets: Vec<_> = (0..IN_FLIGHT_MAX).map(|_| ticket(&session, &settle).unwrap()).collect();
@@ -490,7 +490,7 @@ mod tests {
     /// A handle is late if the session has already told the cluster that it does not hold the inode. In a
     /// renewed session, the first handle on any inode is late.
     #[test]
-    fn an_open_is_late_after_the_session_said_no() {
+    fn an_open_is_late_after_the_session_has_denied_holding_the_inode() {
         let session = Arc::new(Session::new(SessionId(7), Duration::from_secs(15), None));
         assert!(!session.hold(InodeId(3)).is_late());
         assert!(!session.may_hold(InodeId(3)));

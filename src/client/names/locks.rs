@@ -53,7 +53,7 @@ async fn in_the_end(
     loop {
         match core.update_for_sure(session, cred, update.clone()).await {
             Err(ClientError::Rpc { last, .. }) if !session.is_gone() && last.retry() != RetryClass::Never => {
-                tracing::debug!(error = %last, "a lock is still to be given back");
+                tracing::debug!(error = %last, "cannot give a lock back yet; trying again");
                 runtime::sleep(FAILED_PAUSE).await;
             }
             settled => return settled,
@@ -122,7 +122,7 @@ impl Request {
                     return Err(ClientError::SessionExpired { session, applied: Applied::Maybe });
                 }
                 Err(ClientError::Rpc { last, .. }) => {
-                    tracing::debug!(error = %last, inode = self.lock.inode.0, "no word about a lock yet");
+                    tracing::debug!(error = %last, inode = self.lock.inode.0, "cannot ask whether a lock was granted; trying again");
                     runtime::sleep(FAILED_PAUSE).await;
                 }
                 Err(e) => return Err(e),
@@ -144,7 +144,7 @@ impl Request {
             for range in stray {
                 let unlock = Update::Unlock(Unlock { inode, owner, range });
                 if let Err(error) = in_the_end(&self.core, &self.session, &self.cred, unlock).await {
-                    tracing::debug!(%error, inode = inode.0, "a lock that nobody waits for ends with its file or session");
+                    tracing::debug!(%error, inode = inode.0, "cannot release an abandoned lock: it ends with its file or session");
                     if error.fs().is_some() {
                         // Record the lock as held, so that it is released with the other locks of its owner.
                         self.asked.held();

@@ -296,7 +296,7 @@ impl Core {
     pub(in crate::client) async fn end_write_back(&self) {
         self.owner.state.write().end();
         if let Err(error) = self.flush_log(Some(self.deadline())).await {
-            tracing::warn!(%error, "the client ends although its log is not empty");
+            tracing::warn!(%error, "the client ends before all its changes are written back");
         }
     }
 

@@ -157,7 +157,7 @@ impl Core {
                 // The session is gone, so sending the batch will fail and report that.
                 Err(_) if session.is_gone() => {}
                 Err(error) => {
-                    tracing::warn!(%error, "the contents of closed files go to the metadata servers instead");
+                    tracing::warn!(%error, "cannot store closed files in a block: their bytes go to the metadata servers");
                     self.owner.state.write().habits.stop_packing(runtime::now());
                 }
             }
@@ -216,7 +216,7 @@ impl Core {
             self.send_log().await;
         }
         if let Err(error) = self.take(inodes).await {
-            tracing::debug!(%error, "nothing was taken: changes are sent one by one");
+            tracing::debug!(%error, "cannot take inodes: changes are sent one by one");
             let mut state = self.owner.state.write();
             state.habits.pause(runtime::now());
             state.end();

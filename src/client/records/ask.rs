@@ -140,7 +140,7 @@ impl Core {
             Err(error) => {
                 let is_refused = matches!(error, RpcError::Refused { .. } | RpcError::LevelTooLow { .. });
                 self.records.pause(if is_refused { REFUSED_PAUSE } else { SILENT_PAUSE });
-                tracing::debug!(server = %server.address(), %error, "no records were to be had");
+                tracing::debug!(server = %server.address(), %error, "cannot fetch records");
                 None
             }
         }
@@ -185,7 +185,7 @@ async fn ask(core: &Core, request: &MetaRequest) -> Option<Terms> {
             _ => None,
         },
         Err(error) => {
-            tracing::debug!(server = %server.address(), %error, "the leader does not tell of recalls");
+            tracing::debug!(server = %server.address(), %error, "cannot ask the leader for recalls");
             None
         }
     }

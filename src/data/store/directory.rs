@@ -622,7 +622,7 @@ impl Files {
         if let Err(error) = self.disk.unlink(path)
             && error.kind() != io::ErrorKind::NotFound
         {
-            tracing::warn!(file = %path.display(), reason = %error, "leftover of a failed write stays");
+            tracing::warn!(file = %path.display(), reason = %error, "cannot delete the leftover of a failed write");
         }
     }
 

@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_share_a_folder_and_sessions_spread() {
+    fn consecutive_blocks_share_a_folder_and_sessions_spread_over_folders() {
         let at = |session, index| fanout(BlockId { session: SessionId(session), index });
         assert_eq!(at(5, 0), at(5, 1023));
         let used: std::collections::BTreeSet<usize> = (0..2000).map(|session| at(session, 0)).collect();

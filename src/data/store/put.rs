@@ -70,7 +70,7 @@ impl BlockStore {
         let stale = known.map_or(0, |entry| entry.copies & !copies);
         for (_, directory) in self.holders(stale) {
             if let Err(error) = directory.unlink(&head.block) {
-                tracing::warn!(block = %id, dir = %directory.path.display(), reason = %error, "damaged copy stays");
+                tracing::warn!(block = %id, dir = %directory.path.display(), reason = %error, "cannot delete a damaged copy");
             }
         }
         self.index.lock().set(id, Entry { len, checksum, copies, bad: 0 });

@@ -363,7 +363,7 @@ fn write_marker(directory: &Directory, content: Option<Vec<u8>>) -> io::Result<(
             // On a full disk the marker stays empty, and the drain goes on without a successor after a
             // restart.
             if let Err(error) = file.write(&[&content]) {
-                tracing::warn!(dir = %path.display(), %error, "the successor of a data directory was not noted");
+                tracing::warn!(dir = %path.display(), %error, "cannot record the successor of a data directory");
             }
             file.sync()?;
         } else if let Err(error) = disk.unlink(&marker)

@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_look_sees_all_earlier_writes() {
+    fn a_check_of_free_space_includes_all_earlier_writes() {
         let mut taken = Taken::default();
         taken.note(5, 100);
         assert_eq!(taken.since_look(150), 150, "the time of the first look is unknown");
@@ -140,7 +140,7 @@ mod tests {
 
     /// Only room for whole blocks counts: two directories with room for half a block each can take none.
     #[test]
-    fn room_is_room_for_whole_blocks() {
+    fn only_room_for_whole_blocks_counts() {
         let len = u64::from(BLOCK_LEN_MAX);
         let of = |rooms: &[(u64, u64)], copies| room(rooms.iter().copied(), copies) / len;
         assert_eq!(of(&[(len * 3 / 4, 1), (len * 3 / 4, 1)], 1), 0);

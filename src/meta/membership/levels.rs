@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_level_is_told_with_the_way_out() {
+    fn the_error_for_an_unknown_level_says_what_to_do() {
         let said = LevelRange { first: Level(1), last: Level(2) }.unknown(Level(3));
         assert!(
             said.contains("level 3") && said.contains("1 to 2") && said.contains("start the program"),

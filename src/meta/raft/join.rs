@@ -151,7 +151,11 @@ impl Consensus {
                 self.retire(LogIndex(0)).await;
                 return Ok(());
             }
-            Verdict::Stranger | Verdict::Wait => return Err(failed("nothing is clear".into())),
+            Verdict::Stranger | Verdict::Wait => {
+                return Err(failed(
+                    "the other metadata servers have not said whether this one is a member".into(),
+                ));
+            }
         };
         if standing == Standing::Member && self.shared.machine.position().index > LogIndex(0) {
             return Err(failed(

@@ -83,7 +83,7 @@ impl StateMachine {
         if replies.len() != count {
             return Err(StoreError::new(
                 format!("applying {count} entries up to {index}"),
-                format!("the state answered {}", replies.len()),
+                format!("the state returned {} replies", replies.len()),
             ));
         }
         self.applied.send_replace(index);

@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_that_takes_nothing_while_others_commit_is_late() {
+    fn a_disk_that_writes_nothing_while_others_commit_is_late() {
         let began = runtime::now();
         let after = |tenths: u64| began + Duration::from_millis(100 * tenths);
         let mut lag = Lag::new(None, None, began);

@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_question_waits_for_one_line_of_memory_a_layer() {
+    fn a_block_of_the_filter_is_one_cache_line() {
         assert_eq!((size_of::<Block>(), align_of::<Block>()), (64, 64));
     }
 }

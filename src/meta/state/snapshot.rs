@@ -280,7 +280,7 @@ impl SnapshotReader {
 fn payload(file: &mut impl Read, head: &[u8], number: u32, packing: Packing) -> Result<Option<Bytes>, Fault> {
     let (len, found) = (u32_at(head, 0) as usize, u32_at(head, 4));
     if found != number {
-        return Err(Fault::Damaged(format!("block {number} is called {found}")));
+        return Err(Fault::Damaged(format!("block {number} has the wrong number {found}")));
     }
     if len == 0 {
         return Ok(None);

@@ -164,7 +164,7 @@ fn of_data_servers(map: &ClusterMap, data: &[DataNodeStatus], groups: GroupTotal
     let members = map.grouped();
     for node in map.data.values().filter(|n| !matches!(n.state, NodeState::Up | NodeState::Removed)) {
         let (health, hint) = if node.state == NodeState::Draining {
-            (Health::Ok, "it is removed once it is empty: `pohmelfs workers` shows the progress")
+            (Health::Ok, "the server is removed once it is empty: `pohmelfs workers` shows the progress")
         } else if members.contains(&node.node) || members.is_empty() {
             (
                 Health::Degraded,
@@ -270,7 +270,7 @@ mod tests {
 
     /// A voter that cannot vote yet is named: if the next server were stopped, there would be no majority.
     #[test]
-    fn a_voter_without_its_vote_is_a_reason() {
+    fn the_health_names_a_voter_that_cannot_vote_yet() {
         let server = |role: &str, state: &str| MetaNodeStatus {
             name: "meta-3".into(),
             reachable: true,
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_without_room_for_a_snapshot_is_a_reason() {
+    fn the_health_names_a_disk_without_room_for_a_snapshot() {
         let server = |free| MetaNodeStatus {
             name: "meta-3".into(),
             reachable: true,
@@ -359,7 +359,7 @@ mod tests {
 
     /// A data server that lacks blocks is named, although all servers are up.
     #[test]
-    fn a_data_server_that_is_behind_is_a_reason() {
+    fn the_health_names_a_data_server_that_lacks_blocks() {
         let said = |compared, lacking| {
             let data = DataNodeStatus {
                 name: "data-2".into(),

@@ -390,7 +390,7 @@ fn readiness(raft: &super::raft::RaftStatus, superblock: Option<&SuperblockInfo>
         () if raft.state == RaftState::Stranger => (
             false,
             format!(
-                "it is no member of the cluster: `pohmelfs cluster add {} ADDRESS` makes it one",
+                "it is not a member of the cluster: `pohmelfs cluster add {} ADDRESS` makes it one",
                 raft.node
             ),
         ),
@@ -625,7 +625,7 @@ mod tests {
     /// A server at an address that the others do not know gets no log. It is not ready, and says where they
     /// look for it.
     #[test]
-    fn a_server_that_nobody_calls_says_where_they_look_for_it() {
+    fn a_server_that_gets_no_calls_names_the_address_that_the_others_use() {
         let called = |at: &[&str]| {
             let addresses = at.iter().map(|a| crate::types::NodeAddress((*a).to_owned())).collect();
             unheard(&Called { addresses, is_double: false }, "new:1")
@@ -655,7 +655,7 @@ mod tests {
     }
 
     #[test]
-    fn who_runs_an_older_program_is_named() {
+    fn a_server_that_runs_an_older_program_is_named() {
         let line = |node: u64, last: Option<u16>| MetaNodeStatus {
             node: NodeId(node),
             name: format!("meta-{node}"),

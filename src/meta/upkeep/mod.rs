@@ -267,7 +267,7 @@ impl Upkeep {
                 return Ok(false);
             }
             for Group { group, members } in groups {
-                tracing::info!(%group, ?members, "a group has other members");
+                tracing::info!(%group, ?members, "the members of a group changed");
             }
             epoch = epoch.next();
         }

@@ -79,7 +79,7 @@ fn add_class(map: &ClusterMap, facts: &Facts, class: StorageClass) -> Verdict {
 fn server(map: &ClusterMap, node: NodeId) -> Result<&DataNode, String> {
     map.data
         .get(&node)
-        .ok_or_else(|| format!("node {node} is no data server: see `pohmelfs cluster members`"))
+        .ok_or_else(|| format!("node {node} is not a data server: see `pohmelfs cluster members`"))
 }
 
 /// An error if the other servers cannot take the blocks of `node`. The takers in `facts` exclude `node`.

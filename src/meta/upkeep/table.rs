@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn many_servers_that_are_down_at_once_are_lost_later() {
+    fn servers_count_as_lost_later_when_many_are_down_at_once() {
         let (mut table, mut map) = moving();
         let mut lost = |map: &ClusterMap, minutes: u64| {
             table

@@ -243,7 +243,10 @@ impl MountFs {
     /// they are lost now; the next program that opens the file and syncs it gets the error.
     pub(super) async fn finish_close(&self, inode: InodeId) {
         while let Some(file) = self.shared.inodes.forget_if_closed(inode) {
-            tracing::error!(inode = inode.0, "written bytes are lost: the file is closed");
+            tracing::error!(
+                inode = inode.0,
+                "written bytes are lost: the file is closed, and they could not be stored"
+            );
             file.give_up(|| !self.shared.inodes.is_open(inode)).await;
         }
     }

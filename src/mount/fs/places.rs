@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_are_forgotten_and_no_number_grows_too_large() {
+    fn the_oldest_places_are_forgotten_and_no_number_grows_too_large() {
         let mut places = Places { count: NOTED_COUNT - 5, ..Places::default() };
         let numbers: Vec<u64> = (0..KEPT_MAX as u64 + 9).map(|n| places.number(n, Next::Unknown)).collect();
         assert!(numbers.iter().all(|number| (NOTED_FIRST..=i32::MAX as u64).contains(number)));

@@ -93,7 +93,7 @@ async fn a_file_that_may_not_be_linked_gets_no_name() {
 }
 
 #[tokio::test]
-async fn a_copy_takes_what_is_written_and_ends_with_the_source() {
+async fn a_copy_includes_dirty_bytes_and_stops_at_the_end_of_the_source() {
     let fake = Fake::start(1, 0).await;
     let fs = mounted(&fake).await;
     let create = async |name: &'static str| {
@@ -471,7 +471,7 @@ async fn only_a_signal_that_may_kill_ends_an_fsync() {
 /// A writer may take the capabilities of a program away: the kernel does so in the name of the writer, who
 /// need not own the file.
 #[tokio::test]
-async fn a_writer_takes_the_capabilities_of_a_program() {
+async fn a_writer_may_remove_the_capabilities_of_a_program() {
     let fake = Fake::start(1, 0).await;
     let fs = mounted(&fake).await;
     let (inode, _) = create(&fs, "a").await;

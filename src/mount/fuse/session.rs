@@ -135,7 +135,7 @@ impl Mount {
         let minor = mountpoint.minor();
         let mut unmounting = Box::pin(runtime::blocking("unmount", move || {
             mountpoint.unmount().or_else(|e| {
-                tracing::warn!(dir = %mountpoint.dir().display(), error = %e, "in use: unmounted by force");
+                tracing::warn!(dir = %mountpoint.dir().display(), error = %e, "cannot unmount normally: unmounting by force");
                 mountpoint.unmount_by_force()
             })
         }));
@@ -180,7 +180,9 @@ fn start<F: Filesystem>(
     let (mut mountpoint, device) = Mountpoint::mount(dir, options)?;
     let negotiated = agree(&device, options, rings.is_some())?;
     if rings.is_some() && negotiated.transport != Transport::Uring {
-        return Err(MountError::Uring("the kernel does not offer it (Linux 6.14 and newer do)".to_owned()));
+        return Err(MountError::Uring(
+            "the kernel does not offer FUSE over io_uring (Linux 6.14 and newer do)".to_owned(),
+        ));
     }
     let (phases, watching) = watch::channel(Phase::Mounted);
     let stats = Arc::new(Stats::default());

@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_has_a_bound_and_says_how_far_it_came() {
+    fn one_command_clones_a_bounded_number_of_extents_and_says_how_far_it_got() {
         let count = CloneRange::EXTENTS_MAX as u64 * 2 + 100;
         let spotted = |inode: InodeId, first: u64| {
             let one = |i: u64| {

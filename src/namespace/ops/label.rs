@@ -45,7 +45,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_is_called_by_what_root_says() {
+    fn only_root_sets_the_label_of_a_cluster() {
         let mut bench = Bench::new();
         assert_eq!(bench.update(to("lab")), Err(FsError::Unsupported), "at level 1");
         assert!(bench.command(Op::RaiseLevel(Level(2))).is_ok());

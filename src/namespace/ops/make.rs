@@ -159,7 +159,7 @@ mod tests {
     /// know the mark of a vouched caller, and all servers must reach the same state, so the mark counts only
     /// from format level 3 on.
     #[test]
-    fn from_level_3_on_a_vouched_caller_may_make_what_the_kernel_says() {
+    fn from_level_3_on_a_vouched_caller_makes_files_without_a_permission_check() {
         let mut bench = Bench::new();
         let private = MakeNode { kind: FileKind::Dir, mode: 0o700, ..bench.file("private") };
         let parent = bench.made(private);

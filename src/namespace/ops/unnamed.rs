@@ -50,7 +50,7 @@ mod tests {
     }
 
     #[test]
-    fn once_linked_it_is_a_file_like_all_others() {
+    fn a_linked_unnamed_file_is_like_any_other_file() {
         let mut bench = Bench::new();
         let inode = unnamed(&mut bench, true);
         bench.write(inode, 0, b"some bytes");
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn only_its_session_links_it_and_only_if_it_is_linkable() {
+    fn an_unnamed_file_is_linked_only_by_its_session_and_only_if_linkable() {
         let mut bench = Bench::new();
         let (open_to_all, sealed) = (unnamed(&mut bench, true), unnamed(&mut bench, false));
         assert_eq!(bench.update(link(sealed)), Err(FsError::NotFound));
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn its_directory_must_be_writable() {
+    fn an_unnamed_file_needs_a_writable_directory() {
         let mut bench = Bench::new();
         bench.request = bench.request.next();
         let make = MakeUnnamed { parent: ROOT_INODE, mode: 0o666, umask: 0, linkable: true };

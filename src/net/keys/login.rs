@@ -104,7 +104,7 @@ mod tests {
     use crate::types::{KeyRole, KeySerial, KeyUsers};
 
     #[test]
-    fn a_token_holds_only_unchanged_in_time_and_from_a_key_that_sees_all() {
+    fn a_login_token_must_be_unchanged_unexpired_and_from_an_unconfined_key() {
         let authority = Authority::new().unwrap();
         let server = authority.key(&KeyInfo::new(KeySerial(1), "host", KeyRole::Server)).unwrap();
         let client = KeyInfo::new(KeySerial(2), "laptop", KeyRole::Client);

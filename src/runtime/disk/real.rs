@@ -82,7 +82,7 @@ impl DiskFile for RealFile {
             // failure does no harm.
             let len = NonZeroU64::new(room.len() as u64);
             if let Err(error) = rustix::fs::fadvise(&self.file, offset, len, Advice::WillNeed) {
-                tracing::debug!(%error, "no read-ahead");
+                tracing::debug!(%error, "cannot ask the kernel to read ahead");
             }
         }
         let mut done = 0;

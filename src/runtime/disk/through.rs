@@ -57,7 +57,7 @@ impl Through {
         if matches!(self, Self::Closed) {
             *self = open(file).map_or_else(
                 |error| {
-                    tracing::debug!(%error, "no writes past the page cache");
+                    tracing::debug!(%error, "cannot bypass the page cache for writes");
                     Self::Unable
                 },
                 |file| Self::Open(Blocks { file, stage: Vec::new(), last: Vec::new(), last_at: 0 }),

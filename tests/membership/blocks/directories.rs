@@ -27,7 +27,7 @@ async fn a_new_directory_takes_its_share_and_then_replaces_the_old_one() {
     let drain = format!("cluster drain data-1 --dir {}/", old.display());
     refused(&cluster, &drain, "0 working directories would be left");
     refused(&cluster, "cluster drain data-1 --dir /nowhere", "is not among");
-    refused(&cluster, "cluster remove meta-1 --dir /nowhere", "is no data server");
+    refused(&cluster, "cluster remove meta-1 --dir /nowhere", "is not a data server");
 
     restart_with(&mut cluster, &[&old, &new]).await;
     until("even directories", async || {

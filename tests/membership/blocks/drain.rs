@@ -12,7 +12,7 @@ async fn a_drain_under_load_is_called_off_and_then_outlasts_the_leader_and_a_res
     let files = Files(40, 500_000).write(&cluster).await;
     let load = steady_load(&cluster).await;
     refused(&cluster, "cluster drain data-1", "but there are 2 (of 3)");
-    refused(&cluster, "cluster drain meta-1", "is no data server");
+    refused(&cluster, "cluster drain meta-1", "is not a data server");
     refused(&cluster, "cluster drain data-9", "no server is called");
     refused(&cluster, "workers limit 5", "at least 1.00 MiB");
     let (old, new) = (cluster.data_indexes().start, join(&mut cluster).await);

@@ -88,7 +88,7 @@ async fn the_replicas_of_a_directory_change_under_load_and_across_a_change_of_le
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn new_files_follow_at_once_and_moved_ones_later() {
+async fn new_files_follow_a_policy_at_once_and_moved_ones_later() {
     let (mut cluster, client) = start(1, 3).await;
     run(&cluster, "fs mkdir -p /a/b /tree").unwrap();
     for path in ["/file", "/tree/f"] {
@@ -102,7 +102,7 @@ async fn new_files_follow_at_once_and_moved_ones_later() {
         ("set /a --erasure 3", "such as 4+2"),
         ("set /a --cold-after 1d", "needs an erasure code"),
         ("set /a --erasure 2+1 --cold-after 30", "with its unit"),
-        ("set /file --replicas 2", "no directory"),
+        ("set /file --replicas 2", "not a directory"),
         ("set / --replicas 4 --block-size 1M", "4 replicas need 4 data servers"),
         ("unset / --replicas", "cannot inherit"),
     ] {

@@ -7,7 +7,7 @@ use crate::common::rounds;
 
 /// With `POHMELFS_ROUNDS=5`, none of the first five servers is left at the end.
 #[tokio::test(flavor = "multi_thread")]
-async fn servers_are_lost_one_after_the_other_under_load() {
+async fn blocks_survive_the_loss_of_one_server_after_another_under_load() {
     let mut cluster = start(3, 5).await;
     let round_count = rounds(2).min(5);
     let files = Files(4 * round_count * round_count, 1 << 20).write(&cluster).await;

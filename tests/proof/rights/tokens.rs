@@ -37,7 +37,7 @@ fn get(block: BlockRef, len: u32) -> DataRequest {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_counts_for_its_bytes_its_key_and_its_time() {
+async fn a_token_is_valid_only_for_its_bytes_its_key_and_its_time() {
     let (keyed, admin) = Keyed::start(1, 1).await;
     let parent = admin.mkdir("/photos", 0o755).await.unwrap().inode;
     let ((inode, block), (_, secret)) = (write(&admin, "/photos/a").await, write(&admin, "/secret").await);

@@ -158,7 +158,7 @@ fn read_runs(runs: &[Run]) -> io::Result<Vec<StoredEntry>> {
             match record::record(&bytes.slice(at..), slot.segment, slot.offset) {
                 Ok((Record::Entry(entry), _)) if entry.id == *id => entries.push(entry),
                 Ok(_) => return Err(wrong("it holds another record than was written there")),
-                Err(record::Bad::Short) => return Err(wrong("a record is cut")),
+                Err(record::Bad::Short) => return Err(wrong("a record is cut short")),
                 Err(record::Bad::Damaged(reason)) => return Err(wrong(reason)),
             }
         }

@@ -282,7 +282,7 @@ fn preallocate(to: &SegmentFolder<'_>, file: &dyn DiskFile, chunk: &Chunk) {
     let until = match file.write_at(&zeros, u64::from(chunk.end)) {
         Ok(()) => until,
         Err(e) => {
-            tracing::debug!(segment = %chunk.segment.path.display(), error = %e, "no room ahead in the raft log");
+            tracing::debug!(segment = %chunk.segment.path.display(), error = %e, "cannot preallocate room in the raft log");
             chunk.end
         }
     };

@@ -159,7 +159,7 @@ fn a_journal_that_is_cut_anywhere_is_the_state_of_its_whole_batches() {
 /// A writer that runs as a task writes the same as one that runs as a thread. The task is alone in its
 /// runtime, as in a simulation.
 #[tokio::test]
-async fn the_task_writes_what_is_due() {
+async fn a_writer_that_runs_as_a_task_writes_what_is_due() {
     let place = TestFolder::on(Arc::new(MemoryDisk::new()));
     let (mut model, mut rng) = (Model::new(), Rng(8));
     let state = State::open(StateConfig { overlay_bytes_max: 64 << 10, ..place.config() }).unwrap();

@@ -119,7 +119,10 @@ impl MountFs {
             if self.shared.inodes.is_open(inode) {
                 return true;
             }
-            tracing::error!(inode = inode.0, "bytes written under a lock are lost with it");
+            tracing::error!(
+                inode = inode.0,
+                "bytes written under a lock are lost: they could not be stored before the unlock"
+            );
             open.file.give_up(|| !self.shared.inodes.is_open(inode)).await;
         }
         let mut owed = open.owed.0.write().await;
@@ -129,7 +132,7 @@ impl MountFs {
             owed.unlocks.remove(at);
             owed.late_count += 1;
             if let Err(error) = self.shared.client.unlock(unlock).await {
-                tracing::warn!(inode = inode.0, %error, "a lock is not released: it ends with the session");
+                tracing::warn!(inode = inode.0, %error, "cannot release a lock: it is held until the session ends");
             }
         }
         owed.is_watched = !owed.unlocks.is_empty();

@@ -417,7 +417,7 @@ impl MountFs {
             match &flushed {
                 Ok(()) | Err(ClientError::SessionExpired { .. }) => {
                     if let Err(error) = self.shared.client.unlock(unlock).await {
-                        tracing::warn!(inode = inode.0, %error, "a lock is not released: it ends with the session");
+                        tracing::warn!(inode = inode.0, %error, "cannot release a lock: it is held until the session ends");
                     }
                 }
                 Err(_) => self.unlock_later(open.clone(), unlock, None).await,
@@ -433,7 +433,7 @@ mod tests {
     /// A request for a busy lock waits for closes that are giving locks back, but no close waits for another
     /// one.
     #[tokio::test(start_paused = true)]
-    async fn a_close_is_waited_for_and_waits_for_nobody() {
+    async fn a_wait_for_closes_covers_only_those_that_began_before_it() {
         let (endings, began) = (Arc::<Endings>::default(), runtime::now());
         assert!(!endings.any_since(0).await, "no close has begun");
         let first = endings.begin();
