@@ -45,7 +45,8 @@ use rand::RngExt;
 /// - A wiped server was sent entries whose predecessors had been purged meanwhile.
 /// - A leader proposed its own removal, was cut off, and stayed leader without followers.
 /// - A server was removed before it knew any member, and then asked nobody.
-const BROKE_ONCE: [u64; 8] = [
+/// - A leader began a change of the members just after its own removal.
+const BROKE_ONCE: [u64; 9] = [
     708_199_578,
     708_200_553,
     708_200_639,
@@ -54,6 +55,7 @@ const BROKE_ONCE: [u64; 8] = [
     2_575_048_814,
     2_575_049_385,
     9_122_027_908,
+    7_122_800_343,
 ];
 /// Number of new seeds in a normal test run; `scripts/results` runs thousands before a release.
 const FRESH: u64 = 6;

@@ -186,7 +186,14 @@ impl Consensus {
     pub async fn change_members(&self, change: Change) -> Result<(), ConsensusError> {
         let members = self.members();
         let (change, keep) = in_words(change, |node| members.voters.contains(&node));
-        match self.raft()?.change_membership(change, keep).await {
+        let raft = self.raft()?;
+        // openraft lets a leader go on for 150 ms after its own removal. A change in that time breaks an
+        // assertion of openraft, so leave the change to the next leader.
+        let newest = raft.metrics().borrow_watched().membership_config.clone();
+        if newest.membership().get_node(&self.shared.config.node.0).is_none() {
+            return Err(ConsensusError::NotLeader { leader: None });
+        }
+        match raft.change_membership(change, keep).await {
             Ok(_) => Ok(()),
             Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(forward))) => {
                 Err(ConsensusError::LeaderLost { leader: self.forward(&forward) })

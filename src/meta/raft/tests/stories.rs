@@ -11,7 +11,7 @@ use futures::future::join_all;
 use super::cluster::{Cluster, until};
 use crate::meta::raft::messages::{kind, pack};
 use crate::meta::raft::types::Vote;
-use crate::meta::raft::{ConsensusError, RaftConfig, RaftState};
+use crate::meta::raft::{Change, ConsensusError, RaftConfig, RaftState};
 use crate::net::{Channel, ChannelOptions};
 use crate::runtime;
 use crate::types::{LogIndex, NodeId};
@@ -380,6 +380,19 @@ async fn a_leader_whose_disk_hangs_hands_over() {
         runtime::sleep(Duration::from_millis(50)).await;
     }
     while !cluster.propose("after").await {}
+}
+
+/// A leader that has removed itself leads for a moment longer, but leaves further changes to its successor.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removed_leader_changes_no_members() {
+    let cluster = Cluster::running(plain).await;
+    while !cluster.propose("before").await {}
+    let leader = cluster.leader().await;
+    let consensus = cluster.consensus(leader);
+    // If a busy machine has caused an election, this node is not the leader, and must refuse as well.
+    drop(consensus.change_members(Change::Remove(NodeId(leader))).await);
+    let refused = consensus.change_members(Change::AddLearner(NodeId(9), cluster.address(leader))).await;
+    assert!(!matches!(refused, Ok(()) | Err(ConsensusError::Stopped { .. })), "{refused:?}");
 }
 
 /// If the state machine fails to apply an entry, its server stops and says why. The other servers continue.
