@@ -17,6 +17,7 @@ use crate::types::{NodeAddress, NodeId, codec};
 use crate::wire::RpcError;
 use crate::wire::members::{MembersOutcome, MembersRequest, Refusal};
 use crate::wire::message::{MetaReply, MetaRequest, kind};
+use crate::wire::rights::Denial;
 use crate::wire::status::ClusterStatus;
 use crate::wire::upkeep::{Order, Ordered};
 
@@ -228,7 +229,8 @@ impl Operator {
                         "{address} does not know this command: install this program on all metadata servers, then run `pohmelfs cluster upgrade` ({error})"
                     )));
                 }
-                if let RpcError::Refused { .. } | RpcError::LevelTooLow { .. } = error {
+                let is_forbidden = matches!(error.denial(), Some(Denial::Forbidden));
+                if is_forbidden || matches!(error, RpcError::Refused { .. } | RpcError::LevelTooLow { .. }) {
                     return Err(Failure::new(format!("{address}: {error}")));
                 }
                 last = format!("{address}: {error}");

@@ -200,7 +200,8 @@ async fn with_keys_only_an_admin_sets_a_policy_and_every_client_follows_it() {
     for role in [KeyRole::Client, KeyRole::Admin] {
         let mut program = program_at(&keyed.place(&key(role)));
         let output = program.args(["policy", "set", "/a", "--replicas", "1"]).output().unwrap();
-        let is_denied = String::from_utf8_lossy(&output.stderr).contains("admin's key");
+        let said = String::from_utf8_lossy(&output.stderr);
+        let is_denied = said.contains("admin's key") && !said.contains("outcome is unknown");
         assert_eq!(
             (output.status.success(), is_denied),
             (role == KeyRole::Admin, role != KeyRole::Admin),
