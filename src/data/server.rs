@@ -171,6 +171,7 @@ impl DataServer {
         tasks.spawn("scrub", scrub::run(core.clone(), stop()));
         tasks.spawn("shift", super::shift::run(core.clone(), stop()));
         tasks.spawn("troubles", troubles::run(core.clone(), stop()));
+        tasks.spawn("free-buffers", runtime::free_idle_buffers(stop()));
         for index in 0..core.store.directory_count() {
             tasks.spawn("directory", directories::run(core.clone(), index, stop()));
         }

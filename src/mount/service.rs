@@ -267,6 +267,7 @@ impl Server {
         let tasks = Tasks::new();
         tasks.spawn("mount-flush", fs.clone().flush_behind(tasks.stopping()));
         tasks.spawn("mount-access-times", fs.clone().report_reads(tasks.stopping()));
+        tasks.spawn("free-buffers", runtime::free_idle_buffers(tasks.stopping()));
         let root_dir = if root == ROOT_INODE { Path::new("/") } else { &options.subdir };
         let server = Self { mount, fs, tasks };
         server.tell(options, root_dir);

@@ -3,10 +3,10 @@
 //! `net` receives blocks into them; the block store and the command line read files into them. The system
 //! zeroes each page of new memory at its first use, which for blocks costs as much as copying them (decision
 //! 0012). So a dropped buffer is kept for the next request.
-//! Holds: at most [`KEPT_MAX`] unused bytes are kept; each drop of a buffer frees the buffers that were
-//! unused for longer than [`IDLE_MAX`]; [`Buffer::freeze`] gives out only the bytes that the owner has
-//! filled; huge pages are requested only where a whole one fits into the buffer, so that no buffer takes more
-//! memory than its length.
+//! Holds: at most [`KEPT_MAX`] unused bytes are kept; buffers that were unused for longer than [`IDLE_MAX`]
+//! are freed by the next drop of a buffer, or by [`free_idle_buffers`]; [`Buffer::freeze`] gives out only the
+//! bytes that the owner has filled; huge pages are requested only where a whole one fits into the buffer, so
+//! that no buffer takes more memory than its length.
 //! Not here: a limit for buffers in use. The callers set that limit, through the number of requests in flight
 //! or the memory budget of a client.
 
@@ -17,14 +17,14 @@ use bytes::Bytes;
 use memmap2::{Advice, MmapMut};
 use parking_lot::Mutex;
 
-use super::{Instant, now};
+use super::{Instant, StopSignal, now, sleep};
 
 /// The minimum length of a buffer that is kept for reuse. For shorter buffers the allocator is just as fast.
 pub const BUFFER_KEPT_MIN: usize = 256 << 10;
 /// Maximum number of unused bytes that one process keeps: sixteen blocks, as many as four clients of a data
 /// server have in flight.
 pub const KEPT_MAX: usize = 64 << 20;
-/// A buffer that was unused for this long is freed when the next one is dropped.
+/// A buffer that was unused for this long is freed.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 /// The size of a page. Direct I/O needs memory aligned to the disk's sectors, which are at most this large.
 const ALIGN: usize = 4096;
@@ -62,6 +62,11 @@ impl Kept {
     fn keep(&mut self, memory: Memory, at: Instant) -> Vec<(Memory, Instant)> {
         self.byte_count += memory.len();
         self.unused.push((memory, at));
+        self.trim(at)
+    }
+
+    /// Removes and returns the buffers that exceed the limit or are too old at the time `at`.
+    fn trim(&mut self, at: Instant) -> Vec<(Memory, Instant)> {
         let mut gone = 0;
         for (memory, since) in &self.unused {
             if self.byte_count <= KEPT_MAX && at.saturating_duration_since(*since) <= IDLE_MAX {
@@ -71,6 +76,19 @@ impl Kept {
             gone += 1;
         }
         self.unused.drain(..gone).collect()
+    }
+}
+
+/// Frees idle buffers until the stop signal. Without this task, a process that goes on with small requests
+/// keeps the memory of its last large ones.
+pub async fn free_idle_buffers(stop: StopSignal) {
+    loop {
+        tokio::select! {
+            () = stop.stopped() => return,
+            () = sleep(IDLE_MAX / 2) => {}
+        }
+        let gone = KEPT.lock().trim(now());
+        drop(gone);
     }
 }
 
@@ -235,6 +253,9 @@ mod tests {
         let later = at + IDLE_MAX + Duration::from_secs(1);
         assert_eq!(kept.keep(filled(5, mib), later).len(), 63);
         assert_eq!((kept.byte_count, kept.unused.len()), (mib, 1));
+        assert!(kept.trim(later + IDLE_MAX).is_empty());
+        assert_eq!(kept.trim(later + 2 * IDLE_MAX).len(), 1, "also without another drop");
+        assert_eq!(kept.byte_count, 0);
     }
 
     #[test]

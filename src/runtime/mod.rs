@@ -25,7 +25,7 @@ pub use tokio::runtime::Handle;
 pub use local::{Local, RuntimeId, current_runtime};
 
 pub use addresses::connect_any;
-pub use buffers::{BUFFER_KEPT_MIN, Buffer, HEAD_ROOM};
+pub use buffers::{BUFFER_KEPT_MIN, Buffer, HEAD_ROOM, free_idle_buffers};
 pub use failures::Failures;
 pub use process::{cannot_listen, processor_count, resident_bytes, umask};
 pub use random::{Dice, random_below, random_secret, random_u64, random_u128, rng, shuffle};
