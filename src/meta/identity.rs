@@ -19,6 +19,9 @@
 //!
 //! The format level is in this file because the file is read first. So a program that does not know the level
 //! stops before it touches anything.
+//!
+//! The empty file `DIR/founding` exists from the first start until the format level is raised. It tells a new
+//! cluster from an old one that waits for its operator (`membership/levels`).
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -30,6 +33,7 @@ use crate::types::{ClusterId, Level, LevelRange, NodeId};
 
 const FILE: &str = "pohmelfs-meta";
 const TEMP: &str = "pohmelfs-meta.tmp";
+const FOUNDING: &str = "founding";
 const MAGIC: [u8; 8] = *b"PMFSMETA";
 const VERSION: u32 = 1;
 /// The version that the identity file has if it includes a format level.
@@ -109,13 +113,39 @@ impl Identity {
         self.told.level
     }
 
+    /// True if the directory was begun by a program that knows more than the first format level, and the
+    /// level has not been raised since. Stores that fact while the cluster is not known.
+    ///
+    /// # Errors
+    /// When the disk fails.
+    pub(super) fn note_founding(&self, levels: LevelRange) -> Result<bool, StoreError> {
+        let path = self.dir.join(FOUNDING);
+        let noted = if self.told.cluster.is_none() && levels.last > Level::FIRST {
+            self.disk.replace(&path, &self.dir.join(TEMP), &[])
+        } else {
+            self.disk.open(&path).map(drop)
+        };
+        match noted {
+            Ok(()) => Ok(self.told.level == Level::FIRST),
+            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(false),
+            Err(e) => Err(StoreError::new(format!("using {}", path.display()), e)),
+        }
+    }
+
     /// Stores the format level durably, after it was raised.
     ///
     /// # Errors
     /// When the disk fails.
     pub(super) fn keep_level(&mut self, level: Level) -> Result<(), StoreError> {
         self.told.level = level;
-        self.write()
+        self.write()?;
+        // A file that stays does no harm: it counts only at the first level.
+        if let Err(error) = self.disk.unlink(&self.dir.join(FOUNDING))
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            tracing::warn!(dir = %self.dir.display(), file = FOUNDING, %error, "cannot delete a file");
+        }
+        Ok(())
     }
 
     /// Stores the cluster durably, once it is known.
@@ -315,6 +345,28 @@ mod tests {
         later[8] = 3;
         fs::write(dir.path().join(FILE), [&later[..], b"and more"].concat()).unwrap();
         assert!(refusal(dir.path(), 1).contains("version 3"));
+    }
+
+    #[test]
+    fn a_founding_lasts_through_restarts_until_the_level_is_raised() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let mut ours = claim(dir.path(), NodeId(1)).unwrap();
+        assert!(ours.note_founding(LevelRange::OURS).unwrap());
+        ours.adopt(ClusterId(7)).unwrap();
+        let mut again = claim(dir.path(), NodeId(1)).unwrap();
+        assert!(again.note_founding(LevelRange::OURS).unwrap());
+        again.keep_level(Level(2)).unwrap();
+        assert!(!claim(dir.path(), NodeId(1)).unwrap().note_founding(LevelRange::OURS).unwrap());
+        assert!(!dir.path().join(FOUNDING).exists());
+    }
+
+    #[test]
+    fn a_directory_of_an_older_program_is_no_founding() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let mut older = claim(dir.path(), NodeId(1)).unwrap();
+        assert!(!older.note_founding(LevelRange::BEFORE).unwrap());
+        older.adopt(ClusterId(7)).unwrap();
+        assert!(!claim(dir.path(), NodeId(1)).unwrap().note_founding(LevelRange::OURS).unwrap());
     }
 
     #[test]

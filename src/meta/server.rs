@@ -96,8 +96,11 @@ impl MetaServer {
         runtime::blocking("room-to-start", move || room_to_start(&*looked_at, &directory)).await?;
         let (claimed, directory) = (disk.clone(), config.directory.clone());
         let levels = config.program.levels;
-        let claim = move || Identity::claim(claimed, &directory, node, levels);
-        let mut identity = runtime::blocking("claim-directory", claim).await?;
+        let claim = move || {
+            let identity = Identity::claim(claimed, &directory, node, levels)?;
+            identity.note_founding(levels).map(|is_founding| (identity, is_founding))
+        };
+        let (mut identity, is_founding) = runtime::blocking("claim-directory", claim).await?;
         let mut hello = Hello::new(Role::Meta, config.name.clone());
         hello.node = Some(node);
         hello.program = config.program.clone();
@@ -139,7 +142,8 @@ impl MetaServer {
         let local = server.local_addr();
         source.set_listener(server.clone());
 
-        worker::start(service.clone(), server, identity, leader_config(&config, configured), tasks);
+        let leading = leader_config(&config, configured, is_founding);
+        worker::start(service.clone(), server, identity, leading, tasks);
         let (stop, founds) = (tasks.stopping(), !config.join);
         tasks.spawn("bootstrap", async move {
             tokio::select! {
@@ -259,7 +263,7 @@ fn limits(config: &MetaConfig, key: Option<Key>) -> Limits {
 }
 
 /// `configured`: the metadata servers that the configuration names.
-fn leader_config(config: &MetaConfig, configured: Vec<MetaNode>) -> LeaderConfig {
+fn leader_config(config: &MetaConfig, configured: Vec<MetaNode>, is_founding: bool) -> LeaderConfig {
     LeaderConfig {
         times: NodeTimes {
             suspect_after: Duration::from_millis(config.timers.suspect_ms),
@@ -269,6 +273,7 @@ fn leader_config(config: &MetaConfig, configured: Vec<MetaNode>) -> LeaderConfig
         rewrite_after: Duration::from_millis(config.timers.rewrite_ms),
         layout: config.layout(),
         founds: !config.join,
+        is_founding,
         // For a server that was added later, the configuration only says which servers to ask.
         configured: if config.join { Vec::new() } else { configured },
     }

@@ -46,6 +46,8 @@ pub struct LeaderConfig {
     pub layout: Layout,
     /// This server makes a cluster if there is none.
     pub founds: bool,
+    /// This program began the server's directory, and the format level had not been raised at this start.
+    pub is_founding: bool,
     /// The metadata servers in the configuration. Their addresses there may be newer than those in the log.
     pub configured: Vec<MetaNode>,
 }
@@ -70,6 +72,7 @@ pub(super) fn start(
     }
     tasks.spawn("forget-dumps", dump::forget_idle(service.dumps.clone(), tasks.stopping()));
     tasks.spawn("forget-silent", recalls::forget_silent(service.recalls.clone(), tasks.stopping()));
+    tasks.spawn("free-buffers", runtime::free_idle_buffers(tasks.stopping()));
     tasks.spawn("follow-members", follow_members(service.clone(), tasks.stopping()));
     tasks.spawn("leader-worker", run(service, config, tasks.stopping()));
 }
@@ -231,10 +234,15 @@ async fn lead(
     };
     let rewriter = Rewriter::new(tools, service.own.clone(), upkeep.clone(), config.rewrite_after);
     let mut rewriter = runtime::spawn("rewriter", Box::pin(rewriter.run()));
+    let raising = async {
+        if config.is_founding {
+            service.membership.raise_when_all_answer().await;
+        }
+    };
     // If a step of the upkeep is dropped here, the next leader decides that step again.
     tokio::select! {
         () = tick_through(term, service, config, &leader, failures, stop) => {}
-        () = upkeep.run() => {}
+        ((), ()) = futures::future::join(upkeep.run(), raising) => {}
     }
     *service.upkeep.write() = None;
     service.leader.send_replace(None);

@@ -46,7 +46,8 @@ use rand::RngExt;
 /// - A leader proposed its own removal, was cut off, and stayed leader without followers.
 /// - A server was removed before it knew any member, and then asked nobody.
 /// - A leader began a change of the members just after its own removal.
-const BROKE_ONCE: [u64; 9] = [
+/// - A new cluster stayed at the first format level, which repairs nothing.
+const BROKE_ONCE: [u64; 10] = [
     708_199_578,
     708_200_553,
     708_200_639,
@@ -56,6 +57,7 @@ const BROKE_ONCE: [u64; 9] = [
     2_575_049_385,
     9_122_027_908,
     7_122_800_343,
+    7_122_801_324,
 ];
 /// Number of new seeds in a normal test run; `scripts/results` runs thousands before a release.
 const FRESH: u64 = 6;

@@ -1,5 +1,6 @@
 //! Programs that do not fit into a cluster are told what to do, and the cluster goes on.
 
+use crate::common::node::Node;
 use crate::common::{Cluster, Load, Shape, until};
 use crate::{NEWER, OLDER, cluster_of, fails_as, says, upgrade};
 
@@ -108,5 +109,23 @@ async fn an_unused_cluster_gets_the_newest_level_from_any_leader() {
         node.pretend = None;
     }
     cluster.start_all();
+    cluster.at_level(3).await;
+}
+
+/// A founder that fails during the founding keeps the cluster at the first level, which repairs no block. A
+/// test cannot hit that moment, so here the third founder first poses as a program that knows no other level.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_cluster_in_use_gets_the_newest_level_when_its_last_founder_is_back() {
+    let mut cluster = Cluster::prepare(Shape::default().meta_only()).await;
+    cluster.nodes[2].pretend = Some(OLDER.into());
+    cluster.start_all();
+    cluster.client().await.mkdir("/used", 0o755).await.unwrap();
+    cluster.at_level(1).await;
+    cluster.kill_all();
+    cluster.nodes[..2].iter_mut().for_each(Node::start);
+    cluster.client().await.mkdir("/used/again", 0o755).await.unwrap();
+    assert_eq!(cluster.meta_status(0).await.unwrap().1.level, 1, "a silent founder may be older");
+    cluster.nodes[2].pretend = None;
+    cluster.nodes[2].start();
     cluster.at_level(3).await;
 }

@@ -1,27 +1,30 @@
 //! The format level of the cluster: which levels the members know, when it is raised, and which commands must
 //! wait for it.
 //!
-//! `execute` raises the level for an operator. `worker` raises it right after the founding, when there is no
-//! older state to go back to. `service` checks the level here before a command goes to the leader, and the
-//! leader checks again.
+//! `execute` raises the level for an operator. `worker` raises it in a new cluster, which has no older
+//! program to go back to: right after the founding, or when a failed founder is back. `service` checks the
+//! level here before a command goes to the leader, and the leader checks again.
 //! Holds: the level is raised only after every member has said that it knows the new level, and no server can
 //! join meanwhile; no command above the level is proposed.
 //! Not here: what a level brings (`types/level`), and its record (`namespace`).
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use futures::future::join_all;
 
 use super::execute::{ANSWER_MAX, Membership};
 use crate::namespace::Op;
-use crate::runtime::Instant;
+use crate::runtime::{self, Failures, Instant};
 use crate::types::{Level, MetaNode, NodeAddress, NodeId};
 use crate::wire::members::{MembersOutcome, MembersRequest, Refusal};
 use crate::wire::{Program, RpcError};
 
-/// The maximum number of ticks in which the founder of a cluster tries to raise the level. They last long
-/// enough for the other servers to be started.
+/// The maximum number of ticks in which the founder of a cluster tries to raise the level. A restore waits
+/// for them.
 const RAISES_MAX: u32 = 40;
+/// Pause between two looks for founders that are silent.
+const FOUNDERS_PAUSE: Duration = Duration::from_secs(1);
 
 /// A member with the program that it runs, or with the reason why its program is not known.
 struct Told {
@@ -162,7 +165,7 @@ impl Membership {
     }
 
     /// Tries once to raise a new cluster to the newest level that its servers know, while ticks for that
-    /// remain. Afterwards only an operator raises the level.
+    /// remain.
     pub(in crate::meta) async fn raise_after_founding(&self) -> Result<(), RpcError> {
         let left = self.raises.load(Ordering::Relaxed);
         if left == 0 {
@@ -179,6 +182,31 @@ impl Membership {
         };
         self.raises.store(left, Ordering::Relaxed);
         Ok(())
+    }
+
+    /// Raises a new cluster from the first level, however long a founder is silent. Clients may use the
+    /// cluster meanwhile. Returns when the level has risen, or when a member knows no other level.
+    pub(in crate::meta) async fn raise_when_all_answer(&self) {
+        let failures = Failures::new();
+        loop {
+            runtime::sleep(FOUNDERS_PAUSE).await;
+            if self.reader.level().is_ok_and(|level| level > Level::FIRST) {
+                return;
+            }
+            // Ask before the change begins: while it runs, an operator could not remove a silent founder.
+            if self.is_raising() || self.told().await.iter().any(|told| told.program.is_err()) {
+                continue;
+            }
+            match self.change_members(&MembersRequest::RaiseLevel).await {
+                Ok(Ok(_) | Err(Refusal::OlderPrograms { .. })) => return,
+                Ok(Err(refusal)) => tracing::debug!(%refusal, "the format level is not raised yet"),
+                Err(error) => {
+                    if let Some(failures) = failures.failed(&error) {
+                        tracing::warn!(%error, failures, "the format level is not raised yet");
+                    }
+                }
+            }
+        }
     }
 }
 
