@@ -20,8 +20,8 @@
 //! The format level is in this file because the file is read first. So a program that does not know the level
 //! stops before it touches anything.
 //!
-//! The empty file `DIR/founding` exists from the first start until the format level is raised. It tells a new
-//! cluster from an old one that waits for its operator (`membership/levels`).
+//! The empty file `DIR/founding` exists from the first start until the format level is raised. A leader that
+//! has this file raises the cluster from the first level without an operator (`membership/levels`).
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -113,8 +113,8 @@ impl Identity {
         self.told.level
     }
 
-    /// True if the directory was begun by a program that knows more than the first format level, and the
-    /// level has not been raised since. Stores that fact while the cluster is not known.
+    /// Makes the file `founding` in a directory that has no cluster yet, unless `levels` has only the first
+    /// level. Returns true if that file exists and the directory is still at the first level.
     ///
     /// # Errors
     /// When the disk fails.
