@@ -289,6 +289,12 @@ impl Channel {
         matches!(*self.inner.shared.standing.borrow(), Standing::Up(_))
     }
 
+    /// True while the channel is connected through a Unix socket, so that its peer is on this machine.
+    #[must_use]
+    pub fn is_local(&self) -> bool {
+        matches!(&*self.inner.shared.standing.borrow(), Standing::Up(connection) if connection.is_local)
+    }
+
     /// False once the runtime in which the channel was made has ended: the connection has ended with it.
     #[must_use]
     pub fn is_kept(&self) -> bool {

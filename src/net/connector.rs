@@ -84,6 +84,8 @@ pub(super) struct Connection {
     waits: Semaphore,
     pub(super) rearm: Notify,
     pub(super) version: u16,
+    /// True for a Unix socket.
+    pub(super) is_local: bool,
     /// When the last bytes arrived.
     heard: Mutex<Instant>,
     /// True if the last bytes received belong to an incomplete reply.
@@ -221,6 +223,7 @@ async fn greet(shared: &Shared, pipe: Pipe) -> Result<(Link, Arc<Connection>), R
     let unreachable = |e: std::io::Error| RpcError::Unreachable { peer: peer(), reason: e.to_string() };
     let bad = |reason: String| RpcError::BadFrame { peer: peer(), reason };
     let decoder = Decoder::new(|_| (Greeting::LEN_MAX, 0));
+    let is_local = pipe.is_local;
     let mut link = Link::new(pipe, decoder, usize::MAX, STALL_TIMEOUT, 0);
     let outbox = Outbox::default();
     let hello = shared.hello.lock().clone();
@@ -252,6 +255,7 @@ async fn greet(shared: &Shared, pipe: Pipe) -> Result<(Link, Arc<Connection>), R
         waits: Semaphore::new(WAITS_MAX as usize),
         rearm: Notify::new(),
         version,
+        is_local,
         heard: Mutex::new(now()),
         is_amid: AtomicBool::new(false),
     };

@@ -3,8 +3,9 @@
 //!
 //! `upload` and `download` choose servers here before each exchange, and report its result afterwards. Holds:
 //! one bulk connection to each server; a server that failed is avoided for some seconds, then tried again;
-//! connections live in the client's runtime, whichever runtime a call comes from.
-//! Not here: the state of a server as the cluster sees it (the cluster map).
+//! these connections live in the client's runtime, whichever runtime a call comes from.
+//! Not here: the state of a server as the cluster sees it (the cluster map), and the further connections for
+//! short reads (`short_reads`).
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use crate::wire::message::{DataReply, DataRequest, kind};
 use crate::wire::{Class, Hello, Role, RpcError};
 
 use super::super::tokens::Tokens;
+use super::short_reads::ShortReads;
 
 /// How long a server that failed or stayed silent is avoided: longer than a restart takes, and short enough
 /// to notice soon that it is back.
@@ -68,6 +70,7 @@ pub(in crate::client) struct DataServer {
     pub(super) node: NodeId,
     pub(super) address: NodeAddress,
     channel: Channel,
+    short_reads: ShortReads,
     tokens: Arc<Tokens>,
     record: Mutex<Record>,
     failures: Failures,
@@ -89,13 +92,33 @@ impl DataServer {
         timeout: Duration,
     ) -> Result<Answer, RpcError> {
         let meta = self.tokens.encode(request)?;
-        // The checksum of a block is also the payload checksum of its frame, so it is not computed again.
-        let known = if let DataRequest::Put { checksum, .. } = request { Some(checksum.0) } else { None };
-        let answer = self.channel.call_knowing(kind::DATA, meta, payload, known, timeout).await;
+        let answer = self.exchange(request, meta, payload, timeout).await;
         let Reply { meta, payload, payload_crc } = answer.inspect_err(|e| self.tokens.refused(request, e))?;
         let reply = codec::decode(&meta)
             .map_err(|e| RpcError::BadFrame { peer: self.address.clone(), reason: e.to_string() })?;
         Ok(Answer { reply, payload, payload_crc: payload_crc.map(Checksum) })
+    }
+
+    /// Sends an encoded request over the connection that suits it.
+    async fn exchange(
+        &self,
+        request: &DataRequest,
+        meta: Vec<u8>,
+        payload: Bytes,
+        timeout: Duration,
+    ) -> Result<Reply, RpcError> {
+        if self.channel.is_local()
+            && let Some(channel) = self.short_reads.channel_for(request, &self.address)
+        {
+            let answer = Box::pin(channel.call(kind::DATA, meta.clone(), Bytes::new(), timeout)).await;
+            // If the server accepts no further connection, the main one still works.
+            if answer.is_ok() || channel.is_connected() {
+                return answer;
+            }
+        }
+        // The checksum of a block is also the payload checksum of its frame, so it is not computed again.
+        let known = if let DataRequest::Put { checksum, .. } = request { Some(checksum.0) } else { None };
+        self.channel.call_knowing(kind::DATA, meta, payload, known, timeout).await
     }
 
     /// Records that an exchange succeeded and took this long.
@@ -294,6 +317,7 @@ impl DataServers {
         let server = Arc::new(DataServer {
             node: node.node,
             address: node.address.clone(),
+            short_reads: ShortReads::new(hello.clone(), options.clone()),
             channel: Channel::new(node.address.clone(), hello, Class::Bulk, options),
             tokens: self.tokens.clone(),
             record: Mutex::new(Record::default()),

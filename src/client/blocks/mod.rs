@@ -1,7 +1,7 @@
 //! Blocks on data servers: storing and reading them, and the memory that they need on the way.
 //!
-//! Reading order: `budget`, `data_servers`, `upload`, `download`, `extents`, `sector_cache`, `stream`,
-//! `known_policies`, `policies`, `copy`.
+//! Reading order: `budget`, `short_reads`, `data_servers`, `upload`, `download`, `extents`, `sector_cache`,
+//! `stream`, `known_policies`, `policies`, `copy`.
 //! Not here: when a stored block becomes part of a file (`file`).
 
 pub(super) mod budget;
@@ -13,5 +13,6 @@ pub(super) mod extents;
 pub(super) mod known_policies;
 mod policies;
 pub(super) mod sector_cache;
+mod short_reads;
 pub(super) mod stream;
 pub(super) mod upload;
