@@ -54,6 +54,12 @@ impl SectorCache {
         found
     }
 
+    /// True if the cache has all sectors for `len` bytes of a block from `from` on.
+    pub(in crate::client) fn has(&self, block: BlockId, from: u32, len: u32) -> bool {
+        let mut sectors = from / SECTOR_LEN..(from + len).div_ceil(SECTOR_LEN);
+        sectors.all(|index| self.kept.contains_key(&(block, SECTOR_LEN, index)))
+    }
+
     /// Adds a sector or page. `bytes` should not be a slice of a longer buffer: the whole buffer would stay
     /// in memory.
     pub(in crate::client) fn put(&self, key: Key, bytes: Bytes) {

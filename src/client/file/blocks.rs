@@ -59,12 +59,20 @@ impl File {
     ) -> Task<Result<BlockRef, ClientError>> {
         let core = self.core().clone();
         let (session, inode) = (self.session(), self.inode());
+        // Programs often read the files that they have just written. Full blocks are not kept, because a
+        // large file would displace everything else.
+        let keeps = core.owner.is_on() && bytes.len() < self.full_len();
         // Run the upload in the client's runtime: it may outlive the caller's thread, and it would slow down
         // a thread that answers other calls.
         let _home = self.core().home.enter();
         runtime::spawn("client-upload", async move {
             let _permit = permit;
-            core.upload_under(core.policy_of(inode).await?, &session, bytes, &ids).await
+            let block =
+                core.upload_under(core.policy_of(inode).await?, &session, bytes.clone(), &ids).await?;
+            if keeps {
+                core.sectors.put_block(block.id, &bytes);
+            }
+            Ok(block)
         })
     }
 

@@ -318,7 +318,7 @@ impl Reader {
         let Source::Block(block, from) = piece.source else { return };
         let len = part(piece.len);
         let mut ahead = self.ahead.lock();
-        if ahead.find(&block, from, len).is_some() {
+        if ahead.find(&block, from, len).is_some() || self.file.core().sectors.has(block.id, from, len) {
             return;
         }
         let core = self.file.core().clone();
@@ -348,8 +348,10 @@ impl Reader {
         {
             return Ok(Ok(vec![bytes.slice(skip..skip + len as usize)]));
         }
-        if piece.len <= SMALL_MAX
-            && let Some(bytes) = self.cached(&block, from, len, unit).await
+        let is_cached = self.file.core().sectors.has(block.id, from, len);
+        if (is_cached || piece.len <= SMALL_MAX)
+            && let Some(bytes) =
+                self.cached(&block, from, len, if is_cached { SECTOR_LEN } else { unit }).await
         {
             return Ok(Ok(bytes));
         }
@@ -485,6 +487,23 @@ mod tests {
                 assert_eq!(reader.read(at as u64, 4096).await.unwrap().concat(), data[at..at + 4096]);
             }
             assert_eq!(file.core().sectors.usage().0 - before, fetched, "{path}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_client_that_writes_back_reads_its_short_blocks_without_data_servers() {
+        let fake = Fake::start(1, 3).await;
+        let data: Vec<u8> = (0..=250).cycle().take(1_000_000).collect();
+        let client = fake.connect(ClientOptions { cache_max: 16 << 20, ..ClientOptions::default() }).await;
+        assert!(client.start_write_back());
+        let file = client.open("/f", OpenOptions::writing()).await.unwrap();
+        file.write_at(0, data.clone().into()).await.unwrap();
+        file.flush().await.unwrap();
+        assert!(fake.data.values().any(|server| !server.blocks.lock().is_empty()));
+        fake.data.values().for_each(|server| server.blocks.lock().clear());
+        let reader = Reader::new(file);
+        for (part, at) in data.chunks(300_000).zip((0..).step_by(300_000)) {
+            assert!(reader.read(at, 300_000).await.unwrap().concat() == part, "from {at}");
         }
     }
 
