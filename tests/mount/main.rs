@@ -36,6 +36,7 @@ mod programs;
 mod races;
 mod record_lock;
 mod seen;
+mod steady_reader;
 mod tour;
 mod two_mounts;
 mod unnamed;

@@ -17,7 +17,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
-use crate::runtime::Instant;
+use crate::runtime::{self, Instant};
 use crate::types::{BlockId, InodeId, RequestId, SessionId};
 
 use super::lockers::Lockers;
@@ -161,7 +161,12 @@ impl Session {
     /// True if the cluster cannot have ended the session yet. A quarter of the ttl is kept as a margin for
     /// clock drift, and for a confirmation by a leader that was already replaced.
     pub(in crate::client) fn surely_lives(&self) -> bool {
-        self.confirmed.lock().is_some_and(|sent| sent.elapsed() < self.ttl * 3 / 4)
+        self.surely_lives_until().is_some_and(|until| runtime::now() < until)
+    }
+
+    /// The end of [`Session::surely_lives`], unless another keep-alive is confirmed.
+    pub(in crate::client) fn surely_lives_until(&self) -> Option<Instant> {
+        self.confirmed.lock().map(|sent| sent + self.ttl * 3 / 4)
     }
 
     /// The session's id.

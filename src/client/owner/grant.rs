@@ -9,7 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::super::metadata::session::Session;
-use super::super::records::shown::{KEPT, TTL};
+use super::super::records::shown::{Calm, SLACK};
 use super::log::{BATCH_LEN_MAX, Entry, Log};
 use super::packs::{Packs, inline_len};
 use crate::namespace::Owned;
@@ -45,6 +45,7 @@ pub(in crate::client) struct Grant {
     changed: (Timestamp, Instant),
     /// For each inode: until when a kernel may cache an answer about it.
     shown: Mutex<BTreeMap<InodeId, Instant>>,
+    calm: Mutex<Calm>,
 }
 
 fn later(time: Timestamp, since: Instant) -> Timestamp {
@@ -67,6 +68,7 @@ impl Grant {
             clock: start,
             changed: start,
             shown: Mutex::default(),
+            calm: Mutex::default(),
         }
     }
 
@@ -142,6 +144,7 @@ impl Grant {
             Ok(_) => {}
         }
         self.changed = (at, runtime::now());
+        self.calm.get_mut().changed();
         let step = Logged::Change { at, cred: cred.clone(), update: encoded.into() };
         log.push(Entry { inodes, packed: first_packed..self.packs.count(), packed_len, ..step.into() });
         Some(result)
@@ -161,10 +164,16 @@ impl Grant {
 
     /// Notes that a kernel is about to get an answer. Returns how long the kernel may keep it.
     pub(in crate::client) fn show(&self, query: &Query, reply: &QueryReply) -> Duration {
-        let until = runtime::now() + KEPT;
+        let now = runtime::now();
+        let ttl = self.session.surely_lives_until().and_then(|valid| self.calm.lock().ttl(valid, now));
+        let Some(ttl) = ttl else { return Duration::ZERO };
+        let (until, mut shown) = (now + ttl + SLACK, self.shown.lock());
         let inodes = reply.attrs().into_iter().map(|attr| attr.inode).chain(query.subject());
-        self.shown.lock().extend(inodes.filter(|inode| self.records.has(*inode)).map(|inode| (inode, until)));
-        TTL
+        for inode in inodes.filter(|inode| self.records.has(*inode)) {
+            // An earlier answer may have had a longer time to live.
+            shown.entry(inode).and_modify(|earlier| *earlier = until.max(*earlier)).or_insert(until);
+        }
+        ttl
     }
 
     pub(super) fn is_shown(&self, inode: InodeId) -> bool {
@@ -174,6 +183,7 @@ impl Grant {
     pub(super) fn release(&mut self, inode: InodeId, log: &mut Log) {
         if !self.is_ending && self.leaving.insert(inode) {
             self.records.release(inode);
+            self.calm.get_mut().recalled(runtime::now());
             let at = self.shown.get_mut().remove(&inode).into_iter().fold(runtime::now(), Instant::max);
             log.push(Entry { inodes: vec![inode], at, ..Logged::Release(inode).into() });
         }

@@ -15,6 +15,7 @@ use super::super::blocks::upload::BlockIds;
 use super::super::connection::{Core, unexpected};
 use super::super::metadata::retry::Patience;
 use super::super::metadata::session::Session;
+use super::super::records::shown::KEPT_MAX;
 use super::State;
 use super::grant::Grant;
 use super::log::{Entry, GATHER};
@@ -290,7 +291,8 @@ impl Core {
             return;
         }
         // This client has lost the grant, but the cluster still keeps it, because the cluster refused a batch
-        // without ending the grant.
+        // without ending the grant. The kernel may still have answers from that grant.
+        runtime::sleep(KEPT_MAX).await;
         let end = OwnerUpdate::Batch {
             grant: recalled.number & !Claim::GRANT,
             block: None,

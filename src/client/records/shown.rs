@@ -5,6 +5,7 @@
 //! calls hold. So a recall of such records is confirmed only when their time to live is over. For a while
 //! after that, the kernel must not cache any name or attribute from the directory of the recalled inode.
 //! Otherwise clients that change the directory in turns would wait for each other's kernels at every update.
+//! The time to live is longer while nothing disturbs a reader ([`Calm`]).
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -12,17 +13,54 @@ use std::time::Duration;
 use crate::runtime::Instant;
 use crate::types::{InodeId, Query, QueryReply};
 
-/// How long a kernel keeps an answer: longer than one call of a program takes.
-pub(in crate::client) const TTL: Duration = Duration::from_millis(10);
-/// How long the kernel may really keep an answer. This exceeds [`TTL`] because the kernel counts from the
-/// moment when the calling thread receives the answer, and in ticks of up to 10 ms.
-pub(in crate::client) const KEPT: Duration = Duration::from_millis(25);
+/// How long a kernel keeps an answer at least: longer than one call of a program takes.
+const TTL_MIN: Duration = Duration::from_millis(10);
+/// How long a kernel keeps an answer at most: a third of a lease.
+const TTL_MAX: Duration = Duration::from_millis(100);
+/// A kernel may keep an answer this much longer than it was told to. It counts from the moment when the
+/// calling thread receives the answer, and in ticks of up to 10 ms.
+pub(in crate::client) const SLACK: Duration = Duration::from_millis(15);
+/// The longest time for which a kernel may really keep an answer.
+pub(in crate::client) const KEPT_MAX: Duration = TTL_MAX.saturating_add(SLACK);
+/// Answers get a long time to live after this many answers without a disturbance.
+const CALM_AFTER: u32 = 256;
 /// After other clients have changed a directory, the kernel must not cache names or attributes from it for
 /// this long.
 const QUIET: Duration = Duration::from_secs(5);
 /// Maximum number of inodes remembered. Beyond that, the kernel must not cache new answers until some inodes
 /// have expired.
 const INODES_MAX: usize = 1 << 16;
+
+/// Chooses the time to live of answers. A long one spares a reader most requests, but a recall has to wait
+/// for it. So after a recall all answers get the short one, for the time [`QUIET`].
+#[derive(Debug, Default)]
+pub(in crate::client) struct Calm {
+    /// Answers since the last call of `changed` or `recalled`.
+    answer_count: u32,
+    recalled: Option<Instant>,
+}
+
+impl Calm {
+    /// Counts an answer that stays true until `valid`, unless it is recalled. Returns its time to live, or
+    /// `None` if a kernel must not keep it.
+    pub(in crate::client) fn ttl(&mut self, valid: Instant, now: Instant) -> Option<Duration> {
+        self.answer_count = self.answer_count.saturating_add(1);
+        let is_calm = self.answer_count > CALM_AFTER && self.recalled.is_none_or(|at| now >= at + QUIET);
+        let left = valid.saturating_duration_since(now).saturating_sub(SLACK);
+        (left >= TTL_MIN).then(|| if is_calm { left.min(TTL_MAX) } else { TTL_MIN })
+    }
+
+    /// Notes a change by an owner. An owner that keeps changing things may soon have to release an inode for
+    /// an update of its own, and would then wait for its own kernel.
+    pub(in crate::client) const fn changed(&mut self) {
+        self.answer_count = 0;
+    }
+
+    /// Notes that this client has to give up a lease or an inode.
+    pub(in crate::client) const fn recalled(&mut self, now: Instant) {
+        (self.answer_count, self.recalled) = (0, Some(now));
+    }
+}
 
 /// The answers that a kernel may still have in its cache.
 #[derive(Debug, Default)]
@@ -33,6 +71,7 @@ pub(super) struct Shown {
     /// Directories and inodes that other clients have changed, each with the time until which the kernel must
     /// not cache it.
     quiet: HashMap<InodeId, Instant>,
+    calm: Calm,
 }
 
 impl Shown {
@@ -46,10 +85,10 @@ impl Shown {
         now: Instant,
     ) -> Duration {
         let Some(dir) = query.subject() else { return Duration::ZERO };
-        let until = now + KEPT;
+        let Some(ttl) = self.calm.ttl(leased, now) else { return Duration::ZERO };
         let is_quiet = |inode| self.quiet.get(&inode).is_some_and(|until| *until > now);
         let attrs = reply.attrs();
-        if until > leased || is_quiet(dir) || attrs.iter().any(|attr| is_quiet(attr.inode)) {
+        if is_quiet(dir) || attrs.iter().any(|attr| is_quiet(attr.inode)) {
             return Duration::ZERO;
         }
         if self.until.len() + attrs.len() > INODES_MAX {
@@ -58,9 +97,13 @@ impl Shown {
                 return Duration::ZERO;
             }
         }
-        let told = attrs.iter().map(|attr| attr.inode).chain([dir]);
-        self.until.extend(told.map(|inode| (inode, (until, dir))));
-        TTL
+        let until = now + ttl + SLACK;
+        for inode in attrs.iter().map(|attr| attr.inode).chain([dir]) {
+            // An earlier answer may have had a longer time to live.
+            let shown = self.until.entry(inode).or_insert((until, dir));
+            *shown = (until.max(shown.0), dir);
+        }
+        ttl
     }
 
     /// True if a kernel may still cache an answer about an inode.
@@ -71,6 +114,7 @@ impl Shown {
     /// Notes that the records of an inode were recalled. Returns the moment from which no kernel caches them;
     /// `None` if no kernel caches them now.
     pub(super) fn recall(&mut self, inode: InodeId, now: Instant) -> Option<Instant> {
+        self.calm.recalled(now);
         if self.quiet.len() >= INODES_MAX {
             self.quiet.retain(|_, until| *until > now);
         }
@@ -85,6 +129,8 @@ impl Shown {
 mod tests {
     use super::*;
     use crate::types::{Attr, FileKind, Found, Timestamp, Version};
+
+    const KEPT: Duration = TTL_MIN.saturating_add(SLACK);
 
     fn found(inode: u64) -> QueryReply {
         let at = Timestamp(0);
@@ -113,7 +159,7 @@ mod tests {
         let lookup = Query::Lookup { parent: InodeId(1), name: crate::types::Name::new("a").unwrap() };
         let leased = now + Duration::from_millis(300);
         let show = |shown: &mut Shown, inode, now| shown.show(&lookup, &found(inode), leased, now);
-        assert_eq!(show(&mut shown, 7, now), TTL);
+        assert_eq!(show(&mut shown, 7, now), TTL_MIN);
         assert!(shown.is_kept(InodeId(7), now) && shown.is_kept(InodeId(1), now));
         assert_eq!(shown.recall(InodeId(7), now), Some(now + KEPT));
         assert_eq!(shown.recall(InodeId(7), now), None);
@@ -126,7 +172,34 @@ mod tests {
     fn nothing_is_shown_for_longer_than_the_lease() {
         let (mut shown, now) = (Shown::default(), crate::runtime::now());
         let query = Query::GetAttr { inode: InodeId(7) };
-        assert_eq!(shown.show(&query, &found(7), now + TTL, now), Duration::ZERO);
-        assert_eq!(shown.show(&query, &found(7), now + KEPT, now), TTL);
+        assert_eq!(shown.show(&query, &found(7), now + TTL_MIN, now), Duration::ZERO);
+        assert_eq!(shown.show(&query, &found(7), now + KEPT, now), TTL_MIN);
+    }
+
+    #[test]
+    fn a_steady_reader_gets_a_long_time_to_live_but_not_soon_after_a_recall() {
+        let (mut calm, now) = (Calm::default(), crate::runtime::now());
+        let steady = |calm: &mut Calm, now| {
+            assert!((0..CALM_AFTER).all(|_| calm.ttl(now + QUIET, now) == Some(TTL_MIN)));
+            calm.ttl(now + QUIET, now)
+        };
+        assert_eq!(steady(&mut calm, now), Some(TTL_MAX));
+        assert_eq!(calm.ttl(now + TTL_MAX, now), TTL_MAX.checked_sub(SLACK), "it ends with the lease");
+        calm.changed();
+        assert_eq!(steady(&mut calm, now), Some(TTL_MAX));
+        calm.recalled(now);
+        assert_eq!(steady(&mut calm, now + QUIET / 2), Some(TTL_MIN));
+        assert_eq!(calm.ttl(now + 2 * QUIET, now + QUIET), Some(TTL_MAX));
+    }
+
+    #[test]
+    fn a_recall_waits_for_a_long_answer_that_a_short_one_has_followed() {
+        let (mut shown, now) = (Shown::default(), crate::runtime::now());
+        let query = Query::GetAttr { inode: InodeId(7) };
+        let show = |shown: &mut Shown| shown.show(&query, &found(7), now + QUIET, now);
+        assert_eq!((0..=CALM_AFTER).map(|_| show(&mut shown)).max(), Some(TTL_MAX));
+        assert_eq!(shown.recall(InodeId(8), now), None);
+        assert_eq!(show(&mut shown), TTL_MIN);
+        assert_eq!(shown.recall(InodeId(7), now), Some(now + KEPT_MAX));
     }
 }

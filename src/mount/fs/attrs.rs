@@ -94,9 +94,8 @@ impl MountFs {
             return Ok(self.attr_answer(&file.attr().await.map_err(|e| errno(&e))?));
         }
         let (attr, ttl) = self.shared.client.shown_at(inode).await.map_err(|e| errno(&e))?;
-        let attr = self.attr_out(&attr);
         // A program may have opened the file meanwhile, so `ttl_of` checks again.
-        Ok(Answer::Attr { ttl: self.ttl_of(attr.inode, ttl), attr })
+        Ok(Answer::Attr { ttl: self.ttl_of(&attr, ttl), attr: self.attr_out(&attr) })
     }
 
     /// Notes the owner of an inode, as the mount is about to report it to the kernel.

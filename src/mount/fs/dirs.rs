@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use tokio::sync::Mutex;
 
-use super::super::fuse::{Answer, Caller, DirPage, Entry, Errno, Opened};
+use super::super::fuse::{Answer, Caller, DirPage, Errno, Opened};
 use super::convert::errno;
 use super::opening::flag;
 use super::places::{Next, Places};
@@ -254,7 +254,7 @@ impl MountFs {
         match is_told.then(told).flatten() {
             // The name may lead to another inode by now.
             Some((attr, ttl)) if !ttl.is_zero() && attr.inode == line.inode => {
-                page.push_plus(&Entry { entry_ttl: ttl, attr_ttl: ttl, ..self.entry(&attr) }, place, name)
+                page.push_plus(&self.cached_entry(&attr, ttl), place, name)
             }
             _ => page.push(self.number(line.inode), place, line.kind, name),
         }

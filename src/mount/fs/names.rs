@@ -38,9 +38,7 @@ impl MountFs {
             _ => {
                 let found = self.client().shown_child_at(parent, name(&of)?).await;
                 let (attr, ttl) = found.map_err(|e| errno(&e))?;
-                let entry = self.entry(&self.with_own_writes(attr).await?);
-                let attr_ttl = self.ttl_of(entry.inode, ttl);
-                return Ok(Answer::Entry(Entry { entry_ttl: ttl, attr_ttl, ..entry }));
+                return Ok(Answer::Entry(self.cached_entry(&self.with_own_writes(attr).await?, ttl)));
             }
         };
         let attr = attr.map_err(|e| errno(&e))?;
@@ -48,9 +46,17 @@ impl MountFs {
     }
 
     /// How long the kernel may cache the attributes of an inode, given that no other client changes the inode
-    /// for `ttl`. Zero if the file is open on this mount, because each write changes its attributes.
-    pub(super) fn ttl_of(&self, number: u64, ttl: Duration) -> Duration {
-        if self.shared.inodes.get(self.inode(number)).is_some() { TTL } else { ttl }
+    /// for `ttl`. Zero if the file is open on this mount, because each write changes its attributes. Also
+    /// zero for a setuid or setgid file: a write may clear these bits, and the kernel would not notice.
+    pub(super) fn ttl_of(&self, attr: &Attr, ttl: Duration) -> Duration {
+        const SET_IDS: u32 = 0o6000;
+        let sets_ids = attr.kind == FileKind::File && attr.mode & SET_IDS != 0;
+        if sets_ids || self.shared.inodes.get(attr.inode).is_some() { TTL } else { ttl }
+    }
+
+    /// An entry that the kernel may cache, given that no other client changes it for `ttl`.
+    pub(super) fn cached_entry(&self, attr: &Attr, ttl: Duration) -> Entry {
+        Entry { entry_ttl: ttl, attr_ttl: self.ttl_of(attr, ttl), ..self.entry(attr) }
     }
 
     /// `attr` with this mount's unpublished writes to the inode.

@@ -1,0 +1,77 @@
+//! A reader whose kernel caches names and attributes for the longest time sees every change at once.
+
+use std::fs::{self, OpenOptions, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::Command;
+
+use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
+
+use crate::common::Cluster;
+use crate::mounts::{Mount, blocking, possible};
+use crate::write_back::WRITE_BACK;
+
+/// More files than a mount must be asked about before it gives the longest time to live.
+const FILE_COUNT: usize = 300;
+const NOBODY: u32 = 65_534;
+
+/// Makes a directory with many files, and in it a file `last` with the given mode.
+fn fill(dir: &Path, mode: u32) {
+    fs::create_dir(dir).unwrap();
+    (0..FILE_COUNT).for_each(|n| fs::write(dir.join(n.to_string()), "").unwrap());
+    fs::write(dir.join("last"), "").unwrap();
+    fs::set_permissions(dir.join("last"), Permissions::from_mode(mode)).unwrap();
+}
+
+/// Looks at all files, and returns the mode of `last`.
+fn read_steadily(dir: &Path) -> u32 {
+    (0..FILE_COUNT).for_each(|n| assert!(dir.join(n.to_string()).is_file()));
+    mode_of(&dir.join("last"))
+}
+
+/// Asks for the mode alone, as `execve` does: the kernel answers from its cache also after a write.
+fn mode_of(path: &Path) -> u32 {
+    u32::from(statx(CWD, path, AtFlags::empty(), StatxFlags::MODE).unwrap().stx_mode) & 0o7777
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_steady_reader_sees_the_change_of_another_mount_at_once() {
+    if !possible() {
+        return;
+    }
+    let cluster = Cluster::start(3, 3).await;
+    cluster.at_level(3).await;
+    let writer = Mount::start(&cluster, "writer", &[]).await;
+    // The first reader has leases, the second one owns the files.
+    for (name, options) in [("leases", &[][..]), ("owner", WRITE_BACK)] {
+        let reader = Mount::start(&cluster, name, options).await;
+        let (here, there) = (reader.path(name), writer.path(name));
+        blocking(move || {
+            fill(&here, 0o644);
+            assert_eq!(read_steadily(&here), 0o644);
+            fs::set_permissions(there.join("last"), Permissions::from_mode(0o600)).unwrap();
+            assert_eq!(mode_of(&here.join("last")), 0o600, "{name}");
+        })
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_steady_reader_sees_at_once_that_a_write_has_cleared_setuid() {
+    if !possible() {
+        return;
+    }
+    let cluster = Cluster::start(3, 3).await;
+    cluster.at_level(3).await;
+    let mount = Mount::start(&cluster, "a", &[]).await;
+    let dir = mount.path("dir");
+    blocking(move || {
+        fill(&dir, 0o4777);
+        assert_eq!(read_steadily(&dir), 0o4777);
+        let file = OpenOptions::new().write(true).open(dir.join("last")).unwrap();
+        assert!(Command::new("echo").uid(NOBODY).stdout(file).status().unwrap().success());
+        assert_eq!(mode_of(&dir.join("last")), 0o777);
+    })
+    .await;
+}
