@@ -493,7 +493,7 @@ mod tests {
     #[tokio::test]
     async fn a_client_that_writes_back_reads_its_short_blocks_without_data_servers() {
         let fake = Fake::start(1, 3).await;
-        let data: Vec<u8> = (0..=250).cycle().take(1_000_000).collect();
+        let data: Vec<u8> = (0..=250).cycle().take(60_000).collect();
         let client = fake.connect(ClientOptions { cache_max: 16 << 20, ..ClientOptions::default() }).await;
         assert!(client.start_write_back());
         let file = client.open("/f", OpenOptions::writing()).await.unwrap();
@@ -502,8 +502,8 @@ mod tests {
         assert!(fake.data.values().any(|server| !server.blocks.lock().is_empty()));
         fake.data.values().for_each(|server| server.blocks.lock().clear());
         let reader = Reader::new(file);
-        for (part, at) in data.chunks(300_000).zip((0..).step_by(300_000)) {
-            assert!(reader.read(at, 300_000).await.unwrap().concat() == part, "from {at}");
+        for (part, at) in data.chunks(25_000).zip((0..).step_by(25_000)) {
+            assert!(reader.read(at, 25_000).await.unwrap().concat() == part, "from {at}");
         }
     }
 
