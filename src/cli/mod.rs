@@ -346,6 +346,7 @@ fn runtime(global: &Global) -> Result<tokio::runtime::Runtime, Failure> {
     let threads = global.threads.map_or_else(|| crate::runtime::processor_count().max(2), usize::from);
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads)
+        .on_thread_park(crate::runtime::trim_heap)
         .enable_all()
         .build()
         .map_err(|e| Failure::new(format!("cannot start threads: {e}")))

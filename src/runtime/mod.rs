@@ -3,14 +3,17 @@
 //!
 //! Everything that waits, draws a random number or spawns a task comes through here. Holds: every task has a
 //! name, an owner and an end; a task that panics is logged with its name, and no other task ends with it.
-//! Also here: memory for blocks that is reused (`buffers`), the disks (`disk`), which repeated failures are
-//! logged (`failures`), and which of several addresses to connect to (`addresses`).
+//! Also here: memory for blocks that is reused (`buffers`), free memory that threads give back (`heap`), the
+//! disks (`disk`), which repeated failures are logged (`failures`), and which of several addresses to connect
+//! to (`addresses`).
 //! Not here: sockets (`net`), and the threads for disk work, which each store starts and owns itself.
 
 mod addresses;
 mod buffers;
 pub mod disk;
 mod failures;
+#[cfg(feature = "server")]
+mod heap;
 mod local;
 mod process;
 mod random;
@@ -27,6 +30,8 @@ pub use local::{Local, RuntimeId, current_runtime};
 pub use addresses::connect_any;
 pub use buffers::{BUFFER_KEPT_MIN, Buffer, HEAD_ROOM, free_idle_buffers};
 pub use failures::Failures;
+#[cfg(feature = "server")]
+pub use heap::trim_heap;
 pub use process::{cannot_listen, processor_count, resident_bytes, umask};
 pub use random::{Dice, random_below, random_secret, random_u64, random_u128, rng, shuffle};
 pub use rounds::Rounds;

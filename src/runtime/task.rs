@@ -213,7 +213,13 @@ pub async fn blocking<T: Send + 'static>(name: &'static str, f: impl FnOnce() ->
         super::sleep(BLOCKING_TIME * u32::try_from(super::random_below(8)).unwrap_or(0)).await;
         return f();
     }
-    match tokio::task::spawn_blocking(f).await {
+    let job = move || {
+        let value = f();
+        #[cfg(feature = "server")]
+        super::trim_heap();
+        value
+    };
+    match tokio::task::spawn_blocking(job).await {
         Ok(value) => value,
         Err(e) => match e.try_into_panic() {
             Ok(panic) => {

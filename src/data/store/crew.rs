@@ -20,8 +20,8 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex};
 
 use super::identity::LOCK;
-use crate::runtime::SeenTime;
 use crate::runtime::disk::Watchdog;
+use crate::runtime::{SeenTime, trim_heap};
 
 /// A thread without work ends after this time.
 const IDLE_MAX: Duration = Duration::from_secs(10);
@@ -379,6 +379,7 @@ impl Shared {
             drop(state);
             job.run();
             drop(job);
+            trim_heap();
             state = self.state.lock();
             state.running.retain(|running| running.number != number);
         }
