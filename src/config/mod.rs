@@ -5,6 +5,7 @@
 //! [`MetaConfig::validate`] or [`DataConfig::validate`] no two values contradict each other, and an error
 //! names the key, the value and what is allowed. Not here: what only a running server finds out (whether a
 //! name resolves, whether a directory is writable).
+//! The keys and their defaults are in `meta` and `data`; `plan` writes the files of a new cluster.
 
 mod data;
 mod keys;

@@ -11,23 +11,24 @@ use std::time::{Duration, Instant};
 // Links the library that defines `mi_collect`.
 use mimalloc as _;
 
-/// A thread trims its heap at most once in this time. mimalloc keeps released pages just as long, so a busy
-/// thread gets them back without a page fault.
+/// A thread trims its heap at most once in this time. mimalloc returns released pages to the system about as
+/// often.
 const TRIM_PERIOD: Duration = Duration::from_secs(1);
 
 #[allow(unsafe_code, reason = "the crate `mimalloc` does not offer this function")]
-// SAFETY: `mimalloc.h` declares it so. It changes no allocation, and does nothing in a thread that has
-// allocated nothing from mimalloc.
+// SAFETY: `mimalloc.h` declares it so. It changes no allocation, and any thread may call it, even one that
+// has never used mimalloc.
 unsafe extern "C" {
     safe fn mi_collect(force: bool);
 }
 
 thread_local! {
-    /// When this thread last trimmed its heap, by the real clock: a simulation has no heap of its own.
+    /// When this thread last trimmed its heap, by the real clock.
     static TRIMMED: Cell<Instant> = Cell::new(Instant::now());
 }
 
-/// Releases the empty pages of the calling thread, if that is due. A thread calls this between two jobs.
+/// Lets mimalloc release the empty pages of the calling thread, if that is due. A page may need up to 16 such
+/// trims. A thread calls this between two jobs.
 pub fn trim_heap() {
     let now = Instant::now();
     if now.duration_since(TRIMMED.get()) >= TRIM_PERIOD {

@@ -196,6 +196,8 @@ impl Table {
         }
     }
 
+    /// The data servers that have been down for so long that others take their places. The wait is
+    /// [`OUTAGE_FACTOR`] times as long while several `members`, and more than a third of them, are away.
     fn lost(
         &self,
         map: &ClusterMap,
