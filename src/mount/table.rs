@@ -12,7 +12,8 @@ pub fn find(path: &Path) -> Option<MountEntry> {
     it_or_its_target(path, innermost)
 }
 
-/// The mount whose root directory is `path`, or the target of the symlink `path`.
+/// The mount whose root directory is `path`. If `path` is a symlink outside of any mount, the mount whose
+/// root directory is its target.
 #[must_use]
 pub fn at(path: &Path) -> Option<MountEntry> {
     it_or_its_target(path, on)

@@ -14,8 +14,8 @@ use futures::stream::FuturesUnordered;
 /// Head start over the next address, as recommended by RFC 8305. Within a cluster, every answer comes sooner.
 const HEAD_START: Duration = Duration::from_millis(250);
 
-/// Connects to the first of `addresses` that answers. They are in order of preference. The caller sets the
-/// time limit.
+/// Connects to the first of `addresses` that answers. The addresses are in order of preference. The caller
+/// sets the time limit.
 ///
 /// # Errors
 /// The last error, if all addresses fail.

@@ -1,5 +1,5 @@
 //! Access times, kept as Linux keeps them with `relatime`: a read sets the time if the inode has changed
-//! since its last access, or if that was a day ago.
+//! since its last access, or if that access was at least a day ago.
 //!
 //! ```text
 //!   read ──> table ──> the attributes that this mount shows, at once
@@ -185,8 +185,8 @@ impl MountFs {
         accesses.is_refused.store(false, Ordering::Relaxed);
     }
 
-    /// Sends the reads that are not reported yet. Reads of owned inodes wait until the mount ends or has
-    /// released these inodes, because reporting them would release the inodes.
+    /// Sends the reads that are not reported yet. Reporting a read of an owned inode would release the inode,
+    /// so such a read waits until the mount has released the inode anyway, or until the mount ends.
     async fn report(&self, is_last: bool) -> Result<(), ClientError> {
         let (accesses, client) = (&self.shared.accesses, &self.shared.client);
         let mut inodes = accesses.unsent();

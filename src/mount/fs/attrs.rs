@@ -36,8 +36,8 @@ fn statfs_of(totals: &FsTotals, files_free: Option<u64>) -> Statfs {
     let unit_bytes = u32::try_from(unit).unwrap_or(u32::MAX);
     let used = totals.inode_count;
     let mut files_free = files_free.unwrap_or(FILES_FREE).min(FILES_FREE);
-    // Limit the total to 32 bits only while at most half of that is used. Beyond that, the limit would make
-    // the filesystem look nearly full.
+    // Limit the total number of inodes to 32 bits only while the used inodes fill at most half of that range.
+    // With more inodes, the limit would make the filesystem look nearly full.
     if used <= COUNT_32_MAX / 2 {
         files_free = files_free.min(COUNT_32_MAX - used);
     }

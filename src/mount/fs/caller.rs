@@ -129,8 +129,8 @@ pub(super) fn may_be_kernel(pid: u32) -> bool {
     pid == 0 || std::fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| line.is_empty())
 }
 
-/// Returns when the process is being killed, or when `is_over` is true. The kernel reports only the first
-/// signal.
+/// Returns when the process is being killed, or when `is_over` is true. It polls, because the kernel reports
+/// only the first signal, and a later one may be fatal.
 pub(super) async fn dying(pid: u32, is_over: impl Fn() -> bool) {
     while !is_dying(pid) && !is_over() {
         runtime::sleep(LOOK_PERIOD).await;

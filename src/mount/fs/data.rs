@@ -53,8 +53,8 @@ fn writer(open: &OpenFile, caller: &Caller) -> Cred {
 }
 
 impl OpenFile {
-    /// The file, for a change by this opener. If the change has to wait, the client checks again at its start
-    /// that no lock of this opener is lost.
+    /// The file, for a change by this opener. If the change has to wait, the client checks again after the
+    /// wait that this opener has lost no lock.
     pub(super) fn to_change(&self) -> Result<File, Errno> {
         if !self.keeps_locks() {
             return Err(Errno::IO);

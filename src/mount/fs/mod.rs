@@ -281,9 +281,9 @@ impl MountFs {
         runtime::sleep_until(deadline).await;
     }
 
-    /// Makes the kernel forget the attributes of directories in which a request has changed a name, if it may
-    /// have cached any. The kernel also forgets them by itself, but would then accept an older answer that
-    /// was still in flight to another thread.
+    /// Makes the kernel forget the attributes of directories in which a request has changed a name, if the
+    /// kernel may have cached them. The kernel also forgets them by itself, but without this notification it
+    /// would accept an older answer that was still in flight to another thread.
     fn forget_dirs(&self, dirs: Vec<u64>) {
         let kept = dirs.into_iter().filter(|number| self.shared.client.is_shown(self.inode(*number)));
         self.shared.notifier.send_all(kept.map(|inode| Notification::Inode { inode, pages: None }));

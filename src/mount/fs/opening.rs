@@ -299,8 +299,8 @@ impl MountFs {
             return self.close_one(open, None).await;
         }
         let (told, answer) = oneshot::channel();
-        // Keep the shared file, so that a program that opens it after its last close finds this close and
-        // waits for its locks.
+        // Keep the shared file. A program that opens the file after its last close then finds this close, and
+        // waits until the close has given its locks back.
         let (is_kept, fs) = (self.shared.inodes.keep(inode), self.clone());
         {
             let _home = self.shared.home.enter();

@@ -154,8 +154,8 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever is made and removed while a directory is read in pages, each number leads a reader to all
-        /// names that stay after its place, and to none before it.
+        /// Whatever is made and removed while a directory is read in pages, a reader that continues from a
+        /// number sees all remaining names after that place, and no name before it.
         #[test]
         fn every_place_is_found_again(
             stays in prop::collection::btree_set((0..40_u64, 0..6_u64), 1..60),

@@ -214,7 +214,7 @@ async fn a_shared_lock_publishes_what_was_written_under_the_exclusive_one() {
 }
 
 /// A wait for a lock survives the close of another descriptor of the same file. A close of the waiting
-/// descriptor ends it with EBADF.
+/// descriptor ends the wait with EBADF.
 #[tokio::test]
 async fn a_wait_for_a_lock_outlives_the_close_of_another_descriptor() {
     let fake = Fake::start(1, 0).await;
@@ -239,19 +239,19 @@ async fn a_wait_for_a_lock_outlives_the_close_of_another_descriptor() {
         let (locked, ()) = tokio::join!(fs.setlk_wait(call, 0, interrupts.of(1)), others);
         assert_eq!(locked, told);
         if told.is_ok() {
-            // By then the mount has given back what it gives back after the answer.
+            // The mount gives locks back in a task, after its answer. Give such a task time to run.
             runtime::sleep(Duration::from_millis(50)).await;
             assert_eq!(other.lock(theirs).await.unwrap_err().errno(), 11);
             fs.flush(waits, 7).await.unwrap();
         }
-        // The lock is not left without an owner either.
+        // The process has closed the file, so no lock may be left behind: the other client gets it.
         other.lock(Lock { wait: true, ..theirs }).await.unwrap();
         other.release_owner(inode, theirs.owner).await.unwrap();
     }
 }
 
 /// The next program gets the lock of a killed program, even if that lock was still being given back when the
-/// last descriptor went.
+/// last descriptor was closed.
 #[tokio::test]
 async fn the_lock_of_a_killed_program_is_waited_for() {
     let fake = Fake::start(1, 0).await;
@@ -357,8 +357,8 @@ async fn unstorable() -> (Fake, MountFs, InodeId, u64) {
     (fake, fs, inode, handle)
 }
 
-/// Such a file, closed after an `fsync` or a `close` has reported the error, and opened again after its bytes
-/// were given up.
+/// Makes a file with `unstorable`, closes it after an `fsync` or a `close` has reported the error, and opens
+/// it again after its bytes were given up.
 async fn written_in_vain(is_synced: bool) -> (Fake, MountFs, u64) {
     let (fake, fs, inode, handle) = unstorable().await;
     let told = if is_synced { fs.fsync(handle).await } else { fs.flush(handle, 1).await };

@@ -18,7 +18,7 @@ use super::options::{Negotiated, Options, Transport};
 /// - the mount clears setuid and setgid when the kernel says so; otherwise the kernel would ask for an
 ///   attribute before each write;
 /// - the kernel drops cached pages when size or mtime has changed, and asks for directory pages with
-///   attributes if programs used these;
+///   attributes if programs have used the attributes of listed entries;
 /// - files that bypass the cache can also be mapped shared;
 /// - the mount can make the kernel ask for a cached name again without dropping what is below it;
 /// - `.` and `..` can be looked up (for NFS export).

@@ -117,6 +117,7 @@ impl Interrupts {
             || self.early_count.load(Ordering::Acquire) != 0 && self.state.lock().early.contains(&unique)
     }
 
+    /// Lists a handler as waiting, and returns a future that ends when request `unique` is interrupted.
     /// `None` if the request is already interrupted.
     fn wait(&self, unique: u64) -> Option<tokio::sync::futures::OwnedNotified> {
         let mut state = self.state.lock();

@@ -268,8 +268,8 @@ fn op(header: &abi::InHeader, body: &mut Body, limits: Limits) -> Result<(Op, Ex
 /// The longest target of a symlink: the kernel's buffer is one memory page.
 const LINK_LEN_MAX: u32 = 4096;
 
-/// Maximum number of bytes that the answer to the short form can report, rounded to a multiple of every block
-/// size.
+/// Maximum length of a copy with the short form of `copy_file_range`. The length fits into the 32 bits of the
+/// answer, and is a multiple of every block size.
 const COPY_SHORT_MAX: u64 = 1 << 31;
 
 fn within(len: u32, max: u32) -> Result<u32, Errno> {
@@ -382,7 +382,7 @@ impl Body {
         Ok(self.0.split_to(len))
     }
 
-    /// The text up to the next NUL, which is removed.
+    /// Takes the text up to the next NUL, and skips the NUL.
     fn text(&mut self) -> Result<Bytes, Errno> {
         let len = self.0.iter().position(|b| *b == 0).ok_or(Errno::INVAL)?;
         let text = self.0.split_to(len);

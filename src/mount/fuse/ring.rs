@@ -35,8 +35,8 @@ pub struct Ring {
     given: Vec<bool>,
     /// The number of the kernel's queue that this ring serves.
     queue: u16,
-    /// An eventfd that becomes readable when there are completions. It is never read, because each signal is
-    /// a new event.
+    /// An eventfd that becomes readable when there are completions. It need not be read, because the runtime
+    /// gets a new event for each signal even while the eventfd stays readable.
     signal: Option<AsyncFd<OwnedFd>>,
 }
 
@@ -104,8 +104,8 @@ impl Ring {
         Ok(())
     }
 
-    /// Sends the answer in `slot` to request `unique`, and gives the entry back to the kernel. On an error
-    /// the kernel accepts nothing at the moment, and the slot is returned.
+    /// Sends the answer in `slot` to request `unique`, and gives the entry back to the kernel. An error means
+    /// that the kernel accepts no submission at the moment; the caller then gets the slot back.
     pub fn commit(&mut self, device: &OwnedFd, slot: Slot, unique: u64) -> Result<(), (Slot, io::Error)> {
         let command = abi::RingCommand { queue: self.queue, commit_id: unique, ..Default::default() };
         let index = slot.index();

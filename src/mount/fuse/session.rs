@@ -56,7 +56,7 @@ pub struct Mount {
 
 impl Mount {
     /// Mounts `filesystem` on `dir`. Must be called inside the tokio runtime in which the handlers should
-    /// run. `notifier` must be a new one, which the filesystem uses.
+    /// run. `notifier` must be the one that the filesystem uses, and must not have served another mount.
     ///
     /// # Errors
     /// [`MountError`] says what is wrong and what to do. Nothing is mounted then.
@@ -95,7 +95,7 @@ impl Mount {
     }
 
     /// The descriptor of `/dev/fuse` for this mount. A program that has it can mount the filesystem once more
-    /// ([`super::join`]), and read everything that is written to it.
+    /// ([`super::join`]), and read everything that is written to the filesystem.
     #[must_use]
     pub fn device(&self) -> Arc<OwnedFd> {
         self.device.shared()

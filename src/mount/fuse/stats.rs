@@ -11,7 +11,7 @@ use super::abi::opcode;
 use super::options::Negotiated;
 
 /// The number of buckets in a histogram. Bucket `i` counts answers that took less than 2^i µs; the last
-/// bucket counts all slower answers (9 minutes and more).
+/// bucket counts all slower answers (2^28 µs, about 4.5 minutes, and more).
 pub const BUCKETS: usize = 30;
 
 /// The number of counters for operations, which are indexed by opcode. The last counter is for all other

@@ -252,7 +252,8 @@ impl<F: Filesystem> QueueThread<F> {
             }
         };
         if let Err(e) = served.await {
-            // Otherwise callers on this processor would wait forever and could not even be killed.
+            // Abort the mount. Otherwise callers on this processor would wait forever and could not even be
+            // killed.
             tracing::error!(queue = queue.number, error = %e, "a queue has failed and the mount was aborted: mount it again");
             abort(self.minor);
         }

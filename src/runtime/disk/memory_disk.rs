@@ -62,7 +62,7 @@ pub(super) struct State {
     pub(super) hold_dir_syncs: bool,
     /// Calls on paths below these directories hang.
     pub(super) hang_below: Vec<PathBuf>,
-    /// Number of starts so far: of the machine, and of the process.
+    /// `boots` counts the starts of the machine so far, and `lives` counts the starts of the process.
     pub(super) boots: u64,
     pub(super) lives: u64,
     pub(super) no_threads: bool,

@@ -54,8 +54,8 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
 
     /// Writes `bytes` from `offset` on, like [`DiskFile::write_at`], and makes them durable. Earlier writes
-    /// that were not synced may stay so. The file must already be long enough. Up to 4 KiB after `bytes` may
-    /// become zeros.
+    /// that were not synced may stay unsynced. The file must already be long enough. Up to 4 KiB after
+    /// `bytes` may become zeros.
     ///
     /// # Errors
     /// Those of [`DiskFile::write_at`] and [`DiskFile::sync`]; the contents are then unknown.

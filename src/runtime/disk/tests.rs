@@ -1,5 +1,5 @@
-//! What the disk in memory promises: a crash of the process loses nothing, a crash of the machine nothing
-//! that was synced.
+//! What the disk in memory promises: a crash of the process loses nothing, and a crash of the machine loses
+//! nothing that was synced.
 
 use std::collections::BTreeSet;
 

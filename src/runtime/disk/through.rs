@@ -79,7 +79,8 @@ impl Through {
     }
 }
 
-/// Opens the same file again, with flags that readers of `file` do not want.
+/// Opens the same file again, with `O_DIRECT | O_DSYNC`. `file` keeps its flags, because it is also used for
+/// ordinary reads.
 fn open(file: &File) -> io::Result<File> {
     let flags = (OFlags::DIRECT | OFlags::DSYNC).bits();
     let flags = i32::try_from(flags).map_err(|_| io::Error::from(io::ErrorKind::Unsupported))?;

@@ -33,14 +33,15 @@ use crate::runtime::{Instant, SeenTime, now};
 
 /// Interval between two checks of the directory.
 const PERIOD: Duration = Duration::from_millis(500);
-/// After this long without a line the directory counts as silent. That is six checks, because a busy machine
-/// may delay some of them.
+/// If the process writes no line for this long, the directory counts as silent. That is the time of six
+/// checks, because a busy machine may delay some of them.
 const SILENT_AFTER: Duration = Duration::from_secs(3);
 /// The pause between two attempts to take the lock, and the number of attempts. The process retries because
 /// the previous holder may be about to end.
 const LOCK_PERIOD: Duration = Duration::from_millis(50);
 const LOCK_TRIES: u32 = 60;
-/// Polling interval of a caller that waits for a line.
+/// Pause between two reads of the process's output, while the server waits for the first check or for the
+/// answer to `lock`.
 const HEAR_PERIOD: Duration = Duration::from_millis(2);
 /// How long to wait for the end of a killed process. A process in a call that hangs ends later, and nothing
 /// waits for it.

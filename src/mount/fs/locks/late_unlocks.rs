@@ -83,8 +83,8 @@ impl MountFs {
             if !owed.unlocks.contains(&unlock) {
                 owed.unlocks.push(unlock);
             }
-            // Do this under the same guard as the push above. That ensures that an owner has cancelled its
-            // late unlocks before it is granted a new lock.
+            // Keep the owner known, under the same guard as the push above. A request that locks again as
+            // this owner then finds the late unlock, and cancels it before the new lock is confirmed.
             if let Some(number) = closed_by {
                 self.shared.owners.stay(number, unlock.owner, inode);
             }

@@ -97,8 +97,8 @@ impl Endings {
 
     /// Waits for all closes that have begun. True if any has ended since `count` was read.
     async fn any_since(&self, count: u64) -> bool {
-        // A close that takes longer than `ENDING_MAX` waits for the data servers. Its locks stay until then,
-        // so there is no point in waiting for it.
+        // A close that takes longer than `ENDING_MAX` is waiting for the data servers. Its locks stay until
+        // they have stored its bytes, so there is no point in waiting longer.
         let _ = runtime::timeout(ENDING_MAX, self.until(self.last())).await;
         self.count() != count
     }
