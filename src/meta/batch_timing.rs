@@ -58,8 +58,8 @@ impl Pace {
             return Next::Stays;
         }
         if self.entries_in_flight > 0 {
-            // A further entry is worth its cost only if it holds at least as many operations as are in
-            // flight.
+            // A further entry is worth its cost only if it is full, or holds at least as many operations as
+            // are in flight.
             return if queued >= self.ops_in_flight.min(ENTRY_OPS_MAX) { Next::Leaves } else { Next::Stays };
         }
         let (part, whole) = COMPANY;

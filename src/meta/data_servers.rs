@@ -253,7 +253,7 @@ fn elsewhere(map: &ClusterMap, node: NodeId, stored: BlockId, block: BlockRef) -
     }
     let shard = block.shards().find(|shard| shard.id == stored)?;
     let keeper = map.keeper(&shard)?.node;
-    // A stayer may have a second shard, from an earlier place in the group.
+    // A stayer may have a second shard, left from the time when it had another place in the group.
     let may_go = keeper != node && (!is_member || group.members.len() == width);
     may_go.then(|| Home::Elsewhere { block: shard, stayers: vec![keeper] })
 }

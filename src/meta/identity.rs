@@ -139,7 +139,7 @@ impl Identity {
     pub(super) fn keep_level(&mut self, level: Level) -> Result<(), StoreError> {
         self.told.level = level;
         self.write()?;
-        // A file that stays does no harm: it counts only at the first level.
+        // If the file `founding` cannot be deleted, it does no harm: it counts only at the first level.
         if let Err(error) = self.disk.unlink(&self.dir.join(FOUNDING))
             && error.kind() != io::ErrorKind::NotFound
         {
@@ -182,8 +182,8 @@ fn read(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
     disk.open(path)?.read_at(0, LEN_MAX + 1)
 }
 
-/// Looks in a directory without an identity file for an entry that an interrupted first start cannot have
-/// left. Returns the name of that entry.
+/// The name of a foreign entry in a directory without an identity file, if there is one. Every entry is
+/// foreign except `lost+found` and the temporary file that an interrupted first start may have left.
 fn foreign(disk: &dyn Disk, dir: &Path) -> Result<Option<String>, StoreError> {
     let failed = |e: io::Error| StoreError::new(format!("listing {}", dir.display()), e);
     let names = disk.list(dir).map_err(failed)?.into_iter();

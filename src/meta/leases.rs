@@ -128,7 +128,7 @@ impl Touched {
             }
             Update::Range(range) => vec![Fact::Attrs(range.inode)],
             Update::Clone(clone) => vec![Fact::Attrs(clone.to)],
-            // An access time is late anyway, and these leases end soon.
+            // `Accessed` need not wait for leases: access times lag anyway, and leases end soon.
             Update::Accessed(_)
             | Update::MakeUnnamed(_)
             | Update::Claim { .. }

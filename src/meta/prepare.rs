@@ -19,7 +19,7 @@ const SLOWER: u32 = 2;
 /// Gives commands their times.
 #[derive(Debug, Default)]
 pub struct Prepare {
-    /// Time of the newest command, and the moment when it was given.
+    /// The time of the newest command. `given` is the moment at which that time was given out.
     newest: Timestamp,
     given: Option<Instant>,
 }

@@ -277,8 +277,9 @@ impl Disks {
     }
 
     /// True if full disks leave less than a majority of the voters able to write. An entry that most voters
-    /// cannot write is never committed, even if it removes a file. If the disks were full `before`, a little
-    /// more than the reserve must be free; otherwise the answer would flip with every file.
+    /// cannot write is never committed, even if it removes a file. If the disks were full `before`, a disk
+    /// counts as full until a little more than its reserve is free; otherwise the answer would flip with
+    /// every file.
     pub(super) fn are_full(&self, before: bool) -> bool {
         let more = |reserve: u64| if before { reserve.saturating_add(reserve / 16) } else { reserve };
         let full = self.rooms().filter(|(_, free, reserve)| *free < more(*reserve)).count();

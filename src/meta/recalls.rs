@@ -103,8 +103,8 @@ impl Recalls {
         }
     }
 
-    /// Notes the state that a client reports, and returns the `life`, the random id of its set of leases (see
-    /// `table`).
+    /// Notes the state that a client reports. Returns the `life` of the client: the random id of its set of
+    /// leases (see `table`).
     fn heard(&self, holder: &Holder, term: u64, now: Instant) -> u64 {
         let fresh = runtime::random_u64() | 1;
         let (life, has_seen) = self.table.lock().heard(holder, fresh, term, now);

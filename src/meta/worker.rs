@@ -46,7 +46,8 @@ pub struct LeaderConfig {
     pub layout: Layout,
     /// This server makes a cluster if there is none.
     pub founds: bool,
-    /// This program began the server's directory, and the format level had not been raised at this start.
+    /// True if the directory had the file `founding` and was still at the first format level when this server
+    /// started (see `identity`).
     pub is_founding: bool,
     /// The metadata servers in the configuration. Their addresses there may be newer than those in the log.
     pub configured: Vec<MetaNode>,

@@ -80,7 +80,7 @@ impl Membership {
         }
     }
 
-    /// Does what an operator asks for, if `rules` allows it. `Err`: the leader must be asked.
+    /// Does what an operator asks for, if `rules` allows it. After an `RpcError`, ask the leader again.
     pub(in crate::meta) async fn change_members(
         &self,
         request: &MembersRequest,

@@ -20,8 +20,8 @@ use crate::types::{Level, MetaNode, NodeAddress, NodeId};
 use crate::wire::members::{MembersOutcome, MembersRequest, Refusal};
 use crate::wire::{Program, RpcError};
 
-/// The maximum number of ticks in which the founder of a cluster tries to raise the level. A restore waits
-/// for them.
+/// The maximum number of ticks in which the founder of a cluster tries to raise the level. A restore cannot
+/// begin while the founder is still trying.
 const RAISES_MAX: u32 = 40;
 /// Pause between two looks for founders that are silent.
 const FOUNDERS_PAUSE: Duration = Duration::from_secs(1);
@@ -193,10 +193,12 @@ impl Membership {
             match self.reader.level() {
                 Ok(Level::FIRST) => {}
                 Ok(_) => return,
-                // The level may be higher, and then only an operator may raise it.
+                // The level cannot be read. It may be above the first, and then only an operator may raise
+                // it.
                 Err(_) => continue,
             }
-            // Ask before the change begins: while it runs, an operator could not remove a silent founder.
+            // Ask the members before the change begins: while a change runs, an operator cannot remove a
+            // silent founder.
             if self.is_raising() || self.told().await.iter().any(|told| told.program.is_err()) {
                 continue;
             }

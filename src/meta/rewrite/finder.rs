@@ -19,7 +19,8 @@ use crate::wire::RpcError;
 /// After reading for this long, the finder pauses [`PAUSE_FACTOR`] times as long.
 const SLICE: Duration = Duration::from_millis(2);
 const PAUSE_FACTOR: u32 = 4;
-/// Maximum number of files, and of ranges of shared blocks, that wait for a rewrite: about 10 MiB each.
+/// Maximum length of each of the two queues for rewrites: that of files, and that of ranges of shared blocks.
+/// A full queue takes about 10 MiB.
 const QUEUED_MAX: usize = 100_000;
 /// Maximum number of references to shared blocks that a crawl keeps: about 100 MiB.
 const SHARED_MAX: usize = 250_000;
@@ -75,7 +76,7 @@ pub(super) struct Finder {
     /// Files take turns: the next batch begins with this one.
     turn: InodeId,
     shared: VecDeque<Rewrite>,
-    /// Time spent reading since the last pause, and in all.
+    /// Time spent reading since the last pause. `busy` is the total time spent reading.
     slice: Duration,
     busy: Duration,
 }

@@ -535,7 +535,8 @@ impl Service {
             PeerRequest::Forward(request) => {
                 let request: MetaRequest =
                     codec::decode(&request).map_err(|e| RpcError::Refused { reason: e.to_string() })?;
-                // Not forwarded a second time: the server that the caller asked looks for the leader.
+                // Never forward a request a second time: the server that the caller asked looks for the
+                // leader.
                 match self.consensus.leader() {
                     Some(leader) if leader.node == self.node => encode(&self.lead(request).await?),
                     _ => Err(RpcError::NoLeader),

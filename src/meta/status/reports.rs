@@ -39,7 +39,8 @@ pub(super) struct Reports {
 }
 
 impl Reports {
-    /// The notes on keys of each server: of `meta`, and of the data servers in the last survey.
+    /// The name of each server, with its notes on keys. Covers the metadata servers in `meta`, and the data
+    /// servers that answered the last survey for the history.
     pub(super) fn key_notes(&self, meta: &[&ServerStatus]) -> Vec<(String, Vec<String>)> {
         let sampled = self.sampled.lock();
         let data =

@@ -29,8 +29,8 @@ struct Pending {
     inode: InodeId,
     after: Cookie,
     path: String,
-    /// This directory lies in one entry of the top directory; this is the index of that entry. `None` for the
-    /// top directory itself.
+    /// The index of the top directory's entry whose tree contains this directory. `None` for the top
+    /// directory itself.
     entry: Option<usize>,
 }
 
@@ -147,7 +147,8 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// None if no block of the file is in a group with silent members.
+    /// The fewest remaining replicas among the blocks of the file that are in groups with silent members.
+    /// None if the file has no such block.
     fn fewest_replicas(&mut self, attr: &Attr) -> Result<Option<u64>, ViewError> {
         let may_lack = attr.kind == FileKind::File && attr.used > 0 && !self.short_groups.is_empty();
         let (mut next, mut fewest) = (may_lack.then_some(0), None);

@@ -61,7 +61,7 @@ pub(super) struct Upkeep {
     deciding: tokio::sync::Mutex<()>,
     /// The status of the moves, as of the last round.
     moves: Mutex<Vec<WorkStatus>>,
-    /// The classes in which the last round knew of no block.
+    /// The storage classes that the last round found to be without blocks.
     unused: Mutex<Vec<StorageClass>>,
     /// The status of the rewriter.
     rewrite: Mutex<Option<WorkStatus>>,
