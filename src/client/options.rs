@@ -9,7 +9,8 @@ use crate::types::Cred;
 /// How calls are distributed over the metadata servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Spread {
-    /// All calls go to one server, which is chosen at random and changed when it fails: its caches stay warm.
+    /// Queries go to one server, so that its caches stay warm. That server is chosen at random, and changed
+    /// when it fails. Updates, and queries right after an update, go to the leader if it is known.
     Pin,
     /// Calls go to all servers that answer, so that a process with many callers loads them evenly. All
     /// queries about one inode go to the same server: it has the inode in its cache and answers simultaneous

@@ -44,7 +44,7 @@ impl Core {
     /// may work.
     pub(super) async fn has_new_token(&self, block: BlockId, deadline: Instant) -> bool {
         match self.live_session().filter(|own| own.id() == block.session && self.tokens.lacks(own.id())) {
-            // Without a token, the caller reports the error of the read.
+            // If the request for the token fails, drop its error: the caller reports the error of the read.
             Some(own) => Box::pin(self.ask_tokens(&own, deadline)).await.is_ok(),
             None => false,
         }

@@ -131,7 +131,7 @@ async fn calls_may_come_from_any_runtime() {
         };
         tokio::task::spawn_blocking(elsewhere).await.unwrap();
     }
-    // Each server has at most one connection here and one left by the last round.
+    // Each server has connections from at most two runtimes: this one, and that of the last round.
     assert!(client.core.servers.list().iter().all(|server| server.line_count() <= 2));
     client.stat("/2").await.unwrap();
 }
@@ -541,7 +541,8 @@ async fn a_read_shows_one_moment_even_if_a_block_is_replaced_meanwhile() {
                 reading.read_at(0, 100_000).await.unwrap().to_vec()
             }
         });
-        // Most likely the read waits for the block by now. If not, the result must be of one moment too.
+        // Most likely the read waits for the block by now. Even if it does not, it must show the file as of
+        // one moment.
         runtime::sleep(Duration::from_millis(100)).await;
         fake.data.values().for_each(|d| d.set(Fault::None));
         file.write_at(0, Bytes::from(after[..70_000].to_vec())).await.unwrap();

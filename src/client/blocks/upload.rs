@@ -233,9 +233,9 @@ async fn shards(target: &Target, block: BlockRef, bytes: &Bytes) -> Result<Shard
     Ok(target.servers.iter().map(|server| server.node).zip(block.shards().zip(shards)).collect())
 }
 
-/// Sends the block to the servers of the target, and to the spare ones if those fail or take long. Returns
-/// when all servers have answered, or when the wait for the silent ones has timed out. Waits beyond
-/// `deadline` only while bytes move.
+/// Sends the block to the servers of the target, and also to its spare servers if the first ones fail or take
+/// long. Returns when all servers have answered, or when the wait for the silent ones has timed out. Waits
+/// beyond `deadline` only while bytes move.
 async fn store(
     target: &Target,
     block: BlockRef,

@@ -351,7 +351,8 @@ mod tests {
         let held = one.open_at(ROOT_INODE, &name("a"), OpenOptions::writing()).await.unwrap();
         two.unlink_at(ROOT_INODE, name("a")).await.unwrap();
         assert!(one.open_inode(held.attr.inode, OpenOptions::reading()).await.is_ok());
-        // The file was unlinked between lookup and open; that is early enough.
+        // The file was unlinked between lookup and open. The open succeeds, because the session of `two` has
+        // not yet told the cluster that it does not hold the file.
         assert!(two.open_inode(held.attr.inode, OpenOptions::reading()).await.is_ok());
         assert!(!two.core.live_session().unwrap().may_hold(held.attr.inode));
         let stale = two.open_inode(held.attr.inode, OpenOptions::reading()).await.unwrap_err();

@@ -101,8 +101,8 @@ impl File {
     }
 
     /// Publishes a small write as an update of its own. The bytes are never dirty, so this client does not
-    /// see them earlier than others do. No task sends the update: if the caller is dropped, the session must
-    /// give the update up, or it could overwrite later writes.
+    /// see them earlier than others do. The caller sends the update itself, not through a task: if the caller
+    /// is dropped, the session must give the update up, or the update could overwrite later writes.
     async fn write_unclaimed(
         &self,
         state: &mut State,
@@ -123,7 +123,8 @@ impl File {
         };
         state.version = Some(attr.version);
         self.saw(&attr);
-        // A slow write has probably waited for a busy writer. Only a claim gets a turn of the same length.
+        // A slow write has probably waited while a busy writer kept its claim for a `TURN`. This file gets an
+        // equally long turn only with a claim, so after a slow write `unclaimed_writes` stays 0.
         if began.elapsed() < TURN / 2 {
             state.unclaimed_writes = left - 1;
         }

@@ -85,12 +85,12 @@ mod tests {
         assert_eq!(b.read_at(0, 100).await.unwrap(), "abcdefgh23456789");
         let (_, len) = b.clone_range(0, &b, 8, 4).await.unwrap();
         assert_eq!((len, b.read_at(0, 100).await.unwrap()), (4, "2345efgh23456789".into()));
-        // Every third byte, so that the clone needs more than one update.
+        // Write every third byte. That makes so many extents that the clone needs more than one update.
         let count = CloneRange::EXTENTS_MAX + 10;
         for i in 0..count {
             a.write_at(100 + 3 * i as u64, "x".into()).await.unwrap();
             if i % 500 == 0 {
-                // Few enough bytes to travel inside the publish: there are no data servers here.
+                // Flush while the bytes still fit inside the publish: there are no data servers here.
                 a.flush().await.unwrap();
             }
         }

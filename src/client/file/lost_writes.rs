@@ -155,8 +155,8 @@ impl File {
             }
             let blocks = state.unpublished_blocks();
             if let Some(mut outstanding) = state.outstanding.take() {
-                // The update must end before anything else is sent, or it could overwrite what the next
-                // opener writes.
+                // The update in flight must end before anything else is sent, or it could overwrite what the
+                // next opener writes.
                 if let Some(Ok(_)) = outstanding.task.cancel().await {
                     state.pending.drain(..outstanding.pending_count);
                 }

@@ -119,8 +119,8 @@ impl Drop for Inner {
 #[derive(Clone)]
 pub struct File(
     Arc<Inner>,
-    /// For a caller that locked the file ([`File::on_lock`]): how many locks on the file had been lost at
-    /// that time.
+    /// For a caller that locked the file ([`File::on_lock`]): the value of [`File::locks_lost`] when the
+    /// caller took its lock.
     Option<u64>,
 );
 
@@ -230,8 +230,8 @@ impl File {
     /// # Errors
     /// Those of [`Client::getattr`].
     pub async fn attr(&self) -> Result<Attr, ClientError> {
-        // Read the overlay first: if a flush publishes the writes meanwhile, they count twice. In the other
-        // order they would be missed.
+        // Read the overlay before the attributes. If a flush publishes the writes in between, they count
+        // twice; in the other order they would be missed.
         let overlay = self.overlay();
         let mut attr = self.0.client.getattr(self.inode()).await?;
         overlay.apply(&mut attr);
@@ -282,8 +282,8 @@ impl File {
         let len = (len as u64).min(SIZE_MAX.saturating_sub(offset));
         let mut rounds = 0;
         let (own_end, layers, attr, published) = loop {
-            // Read the unpublished writes first: if a flush publishes them meanwhile, they are applied twice.
-            // In the other order they would be missed.
+            // Read the unpublished writes before the published bytes. If a flush publishes the writes in
+            // between, they are applied twice, which does no harm; in the other order they would be missed.
             let (sent, own_end, layers) = self.layers(offset, offset + len).await;
             let cred = self.0.client.cred();
             let (attr, published) = self.core().read_range(cred, self.inode(), offset, len).await?;

@@ -191,8 +191,8 @@ impl Reader {
         let _reading = Reading::begin(&self.ahead);
         let mut rounds = 0;
         let (own_end, layers, size, published) = loop {
-            // Read the unpublished writes first: if a flush publishes them meanwhile, they are applied twice.
-            // In the other order they would be missed.
+            // Read the unpublished writes before the published bytes. If a flush publishes the writes in
+            // between, they are applied twice, which does no harm; in the other order they would be missed.
             let (sent, own_end, layers) = self.file.layers(offset, end).await;
             let (size, published) = self.published(offset, end).await?;
             if layers.is_empty() && own_end <= size {

@@ -31,8 +31,8 @@ impl Client {
         Ok(())
     }
 
-    /// True if truncating to `size` makes the file shorter. If another client has truncated and rewritten it
-    /// meanwhile, a step could make it longer.
+    /// True if the file is longer than `size`. Each step checks this first: if another client has truncated
+    /// and rewritten the file meanwhile, the step could make the file longer.
     pub(super) async fn is_longer(&self, inode: InodeId, size: u64) -> Result<bool, ClientError> {
         Ok(self.getattr(inode).await?.size > size)
     }

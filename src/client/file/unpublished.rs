@@ -148,7 +148,8 @@ impl State {
         lost
     }
 
-    /// The end of the last unpublished write, and the parts of these writes within `from..to`, oldest first.
+    /// The end of the last unpublished write, and the parts of all unpublished writes that lie within
+    /// `from..to`, oldest first.
     pub(super) fn layers(&self, from: u64, to: u64) -> (u64, Vec<Piece>) {
         let mut pieces = Vec::new();
         for pending in &self.pending {

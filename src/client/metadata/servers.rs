@@ -337,8 +337,8 @@ impl MetaServers {
         if updated_lately { self.start_of_update() } else { self.next_turn() }
     }
 
-    /// The list position of the first server to ask in an update. This is the leader, because any other
-    /// server would only forward the update to it.
+    /// The list position of the first server to ask in an update. With `Spread::Pin` this is the leader, if
+    /// it is known and not suspect, because any other server would only forward the update to the leader.
     pub(in crate::client) fn start_of_update(&self) -> usize {
         if !self.needs_leader.load(Ordering::Relaxed) {
             self.needs_leader.store(true, Ordering::Relaxed);
@@ -571,7 +571,8 @@ mod tests {
         assert_eq!(learnt(), 1);
     }
 
-    /// Addresses from the options may be other names of servers in the map, until they fail to answer.
+    /// The client assumes that addresses from the options are other names of servers in the map, until these
+    /// addresses fail to answer.
     #[tokio::test]
     async fn silent_addresses_make_room_for_addresses_of_the_map() {
         let servers = MetaServers::new(&addresses(&["x:1", "y:1"]), &ClientOptions::default(), None);

@@ -69,9 +69,9 @@ impl Window {
     }
 }
 
-/// How many denied inodes ([`Denied`]) a session remembers: the latest ones, in 1 MiB. That is enough,
-/// because an open follows its lookup within moments. An inode that was denied earlier is either gone by
-/// then, or is opened through an old descriptor (`O_PATH`).
+/// How many denied inodes ([`Denied`]) a session remembers; it keeps the latest ones, which take 1 MiB. That
+/// is enough, because an open follows its lookup within moments. By the time the session forgets a denied
+/// inode, that inode is either gone or is opened through an old descriptor (`O_PATH`).
 const DENIED_MAX: usize = 1 << 15;
 
 /// Inodes for which the session has told the cluster "I do not hold it". That answer is final.

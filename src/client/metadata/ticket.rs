@@ -113,9 +113,9 @@ impl Ticket {
     /// Translates the server's answer into the result for the caller of the update.
     pub(in crate::client) fn meaning(&self, result: UpdateResult) -> UpdateResult {
         match (result, self.refusal) {
-            // The attributes of the root are the reply to the update without effect. An update that a server
-            // may refuse after an earlier attempt was accepted never has this reply. So the original update
-            // has not taken effect.
+            // A reply with the attributes of the root belongs to the update without effect. It cannot belong
+            // to the original: no update that a server may refuse after accepting an earlier attempt has this
+            // reply. So the original update has not taken effect.
             (Ok(UpdateReply::Attr(attr)), Some(why)) if attr.inode == ROOT_INODE => Err(why),
             (other, _) => other,
         }

@@ -180,8 +180,8 @@ impl Client {
         Ok(self.make(make).await?.0)
     }
 
-    /// Creates an empty regular file. If the file exists, the call fails with `exclusive`; without
-    /// `exclusive`, it returns the existing file and false.
+    /// Creates an empty regular file. If the file exists and `exclusive` is true, the call fails; if
+    /// `exclusive` is false, the call returns the existing file and false.
     ///
     /// # Errors
     /// Those of [`Client::make`].

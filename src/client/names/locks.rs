@@ -404,7 +404,7 @@ mod tests {
         assert_eq!(file.locks_lost(), 1);
         while file.flush_and_report(&told).await.is_err() {}
         assert_eq!(file.read_at(0, 9).await.unwrap(), "two");
-        // After an unlock in time, nothing is lost.
+        // If the lock is released before the session ends, nothing is lost.
         let free = Unlock { inode, owner: BOB, range: LockRange::WHOLE };
         two.unlock(free).await.unwrap();
         other.write_at(0, "TWO".into()).await.unwrap();

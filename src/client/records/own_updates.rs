@@ -44,7 +44,7 @@ impl Touching {
         Some(touching)
     }
 
-    /// Inodes whose records this client invalidates itself, so the leader need not recall them from it.
+    /// Inodes whose cached records this client invalidates itself, so the leader need not send it a recall.
     pub(super) fn own(&self) -> Vec<InodeId> {
         self.inodes.iter().copied().chain(self.slots.iter().map(|(dir, _)| *dir)).collect()
     }
