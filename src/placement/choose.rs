@@ -101,7 +101,7 @@ fn sample(map: &ClusterMap, class: StorageClass, seed: u64) -> impl Iterator<Ite
     })
 }
 
-/// The groups whose members lie in different failure domains, or all groups if there are none of these.
+/// The groups whose stayers lie in different failure domains. If there is no such group, returns all groups.
 fn apart<'m>(map: &ClusterMap, groups: Vec<&'m Group>) -> Vec<&'m Group> {
     let apart: Vec<&Group> = groups.iter().copied().filter(|g| stands_apart(map, map.stayers(g))).collect();
     if apart.is_empty() { groups } else { apart }

@@ -284,8 +284,8 @@ impl<'a> Planner<'a> {
             return;
         }
         // A leaver needs no room, because it still has the replicas. There are two exceptions. In a coded
-        // group, the leaver may have a different shard. And if `old` is full, two full servers would replace
-        // each other for ever.
+        // group, the leaver may have a different shard. And if `old` is full, the leaver needs room too:
+        // otherwise two full servers would replace each other for ever.
         let needs_room =
             |node: NodeId| !is_leaver(node) || is_coded(group) || old.is_some_and(|old| self.is_full(old));
         let successor = old.and_then(|old| self.facts.orders.drains.get(&old)?.successor);
@@ -396,7 +396,8 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// True if the failure domain of `to` has no more other stayers of the group than the domain of `from`.
+    /// True if replacing `from` by `to` leaves the group's stayers spread over the failure domains at least
+    /// as well as before.
     fn keeps_apart(&self, group: &Group, from: NodeId, to: NodeId) -> bool {
         self.neighbours(group, to, Some(from)) <= self.neighbours(group, from, Some(from))
     }

@@ -142,8 +142,8 @@ impl RaftConfig {
 /// The servers known at the start, and how this node introduces itself to them.
 #[derive(Clone, Debug)]
 pub struct Peers {
-    /// Addresses of the configured servers. This node may be among them; it is not called. They take
-    /// precedence over the addresses in the log, so that a server may move.
+    /// Addresses of the configured servers. They take precedence over the addresses in the log, so that a
+    /// server may move. The list may include this node, which never calls itself.
     pub addresses: BTreeMap<NodeId, NodeAddress>,
     /// Sent first on each connection.
     pub hello: Hello,

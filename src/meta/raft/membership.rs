@@ -362,8 +362,9 @@ impl Consensus {
         acknowledged && leader_of(&metrics).is_some_and(|leader| leader.node == self.shared.config.node)
     }
 
-    /// Asks the members that this node knows, then those that they know, and so on, until a confirmed leader
-    /// says that this node was removed. That leader may have joined after the removal.
+    /// Asks the members that this node knows, then the members that they know, and so on, until a confirmed
+    /// leader says that this node was removed. This node may not know that leader, which may have joined
+    /// after the removal.
     async fn told_of_removal(&self, mut ask: BTreeMap<NodeId, NodeAddress>) -> Option<Roster> {
         let me = self.shared.config.node;
         let mut asked = BTreeSet::new();

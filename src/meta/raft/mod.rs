@@ -419,8 +419,8 @@ impl Consensus {
         }
     }
 
-    /// On the leader: an index such that every state that has applied it shows all updates acknowledged
-    /// before this call. Calls that arrive during a round share the next one.
+    /// On the leader: returns a read index. A state that has applied this index shows all updates that were
+    /// acknowledged before this call. Calls that arrive during a round share the next one.
     ///
     /// # Errors
     /// This node does not lead, or cannot prove that it does.
@@ -510,8 +510,8 @@ impl Consensus {
     ///
     /// openraft's leader does not step down when it loses its majority, although another node may lead by
     /// then. So this node stops saying that it leads when a majority has been silent for longer than a lease
-    /// plus an election. Thus a deposed leader does not tell a session or a data server that it counts as
-    /// alive while the new leader could declare it dead.
+    /// plus an election. Otherwise a deposed leader could tell a session or a data server "you count as
+    /// alive" while the new leader declares that session or server dead.
     #[must_use]
     pub fn leader(&self) -> Option<Leader> {
         let metrics = self.shared.raft.get()?.metrics();

@@ -41,9 +41,9 @@ use crate::wire::{Class, Hello, RpcError};
 /// cluster's network has in flight.
 const PIPELINE_MAX: usize = 16;
 
-/// Longest pause between two attempts to connect to a peer, except for snapshots. It is short because the
-/// next leader may need the answer of a restarted voter at once, and then commits nothing until the two are
-/// connected.
+/// Longest pause between two attempts to connect to a peer, except for snapshots. The pause is short because
+/// the next leader may need a restarted voter for its majority. That leader commits nothing until it is
+/// connected to the voter.
 const RECONNECT_MAX: Duration = Duration::from_millis(50);
 
 /// What a connection is for.
@@ -64,7 +64,7 @@ pub(super) struct Network {
     timers: Timers,
     /// The log whose entries are sent.
     log: Log,
-    /// The disk with the snapshots; `machine` says whether they are whole.
+    /// The disk with the snapshots. `machine` says whether a snapshot is whole.
     disk: Arc<dyn Disk>,
     machine: Arc<dyn Machine>,
     /// Snapshots on their way to peers.
@@ -122,8 +122,8 @@ impl Network {
         channel.clone()
     }
 
-    /// Closes the connections to nodes that are not in `members`. A channel for consensus
-    /// would try to connect for ever.
+    /// Closes the connections to nodes that are not in `members`. Otherwise their channels would try to
+    /// connect for ever.
     pub(super) fn keep(&self, members: &BTreeMap<NodeId, NodeAddress>) {
         self.channels.lock().retain(|(node, _), _| members.contains_key(&NodeId(*node)));
     }

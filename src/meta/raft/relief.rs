@@ -29,8 +29,8 @@ const ADVANCES_MIN: u32 = 3;
 /// How far the disk of this node lags behind the others.
 #[derive(Debug)]
 struct Lag {
-    /// The last entry on this disk. `since` is the moment from which it has lagged behind the commit index
-    /// without advancing.
+    /// The last entry on this disk. From the moment `since` on, the disk has been behind the commit index and
+    /// has written no further entry.
     own: Option<u64>,
     since: Instant,
     /// The last committed entry. `advances` counts how often it has advanced after the moment `since`.

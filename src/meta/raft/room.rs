@@ -60,10 +60,10 @@ const fn cut(len: u64, len_max: u64, snapshot: u64, purged: u64) -> Cut {
     }
 }
 
-/// How many bytes the log may have. On a small disk: an eighth of the disk. On a nearly full disk: a quarter
-/// of the room that a snapshot needs, so that the entries about removed files are soon purged. In both cases
-/// at least two segments, because the log is cut by whole segments. On a disk without room for a snapshot: as
-/// little as possible.
+/// How many bytes the log may have. On a small disk, the limit is an eighth of the disk. On a nearly full
+/// disk, it is a quarter of the room that a snapshot needs, so that the entries about removed files are soon
+/// purged. Both limits are at least two segments, because the log is cut by whole segments. On a disk without
+/// room for a snapshot, the log is kept as short as possible.
 fn len_max(config: &RaftConfig, room: Option<Room>, is_low: bool) -> u64 {
     let least = 2 * u64::from(config.segment_len);
     match room {
@@ -185,8 +185,8 @@ mod tests {
         assert_eq!(cut(101, 100, 0, 0), Cut::Snapshot, "there is none yet");
     }
 
-    /// Segments are small compared with the disk: the one being written is never cut off, and with 64 MiB it
-    /// would fill a disk of 32 MiB.
+    /// Segments are small compared with the disk. The segment that is being written is never cut off, so a
+    /// segment of 64 MiB would fill a disk of 32 MiB.
     #[test]
     fn segments_fit_the_disk() {
         let mib = |n: u32| n << 20;

@@ -42,7 +42,7 @@ pub(super) async fn send(
     let begin = pack(&SnapshotBegin { vote, id: id.clone(), len })?;
     let mut turn = ask(channel, kind::SNAPSHOT_BEGIN, begin, Bytes::new(), timers.append).await?;
     if matches!(turn, SnapshotTurn::From(_)) {
-        // Verify it only when a peer is there to take it: this reads the whole file.
+        // Verifying reads the whole file, so do it only when a peer is there to take the snapshot.
         let (machine, path) = (machine.clone(), path.clone());
         let replaced = runtime::blocking("verify snapshot", move || {
             if machine.is_whole(&path)? { Ok(false) } else { machine.build_snapshot().map(|_| true) }

@@ -100,8 +100,8 @@ impl Members {
     }
 }
 
-/// The members as of the applied state, and the voters among them: None while the voters are being
-/// changed. Clones share it.
+/// The members as of the applied state, and the voters among them. `voters` is None while the voters are
+/// being changed. Clones share the cell.
 #[derive(Clone, Debug, Default)]
 pub(super) struct MembersCell(Arc<Cell>);
 

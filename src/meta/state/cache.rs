@@ -120,8 +120,8 @@ impl Part {
         }
     }
 
-    /// Replaces what is known of `key`. Gives `known` back if nothing is known of the key, or if
-    /// there is no room.
+    /// Replaces the cached result for `key` by `known`. Gives `known` back as the error if the key is not
+    /// cached, or if there is no room.
     fn replace(&mut self, hash: u64, key: &[u8], known: Known, bytes_max: u64) -> Result<(), Known> {
         let (table, heap) = (self.table.allocation_size() as u64, self.heap);
         let Some(record) = self.table.find_mut(hash, |record| record.key[..] == *key) else {

@@ -5,7 +5,8 @@
 //!
 //! ```text
 //! snapshot_work   one build, install or close at a time
-//! applier         one run of entries, or the swap to an installed snapshot, at a time; what runs have learnt
+//! applier         one run of entries, or the swap to an installed snapshot, at a time;
+//!                 it also guards the `Memo`, in which a run leaves what it has learnt for the next
 //! disk            one batch of the writer or one chunk of a cut at a time; sled does not change meanwhile
 //! memory          overlay, stamp, engine; locked for writing only during a merge, a retire or a swap
 //! queue, locks, manifest, failure   leaves: no other lock is taken under them

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use crate::namespace::{Change, lock_place};
 use crate::types::{InodeId, RequestId, SessionId};
 
-/// Entries without a waiting caller are not dropped until the table holds at least this many places or
+/// Entries without a waiting caller are dropped only when the table holds at least this many places or
 /// requests.
 const KEPT_MIN: usize = 1024;
 

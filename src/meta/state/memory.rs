@@ -28,7 +28,7 @@ const SCAN_CHUNK: usize = 256;
 pub(super) struct Memory {
     /// None after shutdown.
     pub engine: Option<Arc<Engine>>,
-    /// The newest value of each key that sled does not have yet.
+    /// For each key, the newest value, if sled does not have that value yet.
     pub overlay: BTreeMap<Key, Slot>,
     /// The state that readers see.
     pub stamp: Stamp,

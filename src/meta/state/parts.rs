@@ -51,7 +51,7 @@ fn number(key: &[u8]) -> u64 {
     u64::from_be_bytes(bytes)
 }
 
-/// Keys at equal distances: above the first number, and not above the last.
+/// Keys of `kind` whose numbers lie at equal distances, above `first` and at most `last`.
 fn between(kind: u8, first: u64, last: u64) -> impl Iterator<Item = IVec> {
     let step = last.saturating_sub(first) / PARTS;
     let cuts = if step == 0 { 1..1 } else { 1..PARTS };
@@ -68,8 +68,8 @@ mod tests {
     use super::super::record::Stamp;
     use super::*;
 
-    /// Each record is in one part: of kinds with and without pages, with one record and with many, up to
-    /// the last kind.
+    /// Each record is in exactly one part. The test covers kinds with and without pages, kinds with one
+    /// record and with many, and the highest kind.
     #[test]
     fn each_record_is_in_one_part() {
         let dir = tempfile::tempdir().unwrap();
@@ -106,8 +106,8 @@ mod tests {
         }
     }
 
-    /// A lost record is noticed in a view that several threads read. Their sums together must be that
-    /// of one thread.
+    /// A lost record is noticed in a view that several threads read. The sums of the threads must add up to
+    /// the sum that a single thread would get.
     #[test]
     fn a_record_that_a_large_view_lost_is_noticed() {
         let dir = tempfile::tempdir().unwrap();

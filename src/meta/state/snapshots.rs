@@ -18,8 +18,8 @@ use crate::runtime::disk::Disk;
 
 /// How many snapshots are kept.
 const KEPT: usize = 2;
-/// Bytes kept free for the log while a copy is written. In addition, the log gets as many bytes as the copy
-/// itself, because a larger copy takes longer.
+/// Bytes kept free for the log while a copy of the state is written. The length of the copy is added to this
+/// number, because the log grows for longer while a larger copy is written.
 const LOG_ROOM: u64 = 16 << 20;
 /// Bytes kept free for the growth of the view while all files are removed, in addition to an eighth of the
 /// view's length.
@@ -35,8 +35,8 @@ pub(super) struct Snapshots {
     dir: PathBuf,
     /// The newest snapshot that this process has made or read whole.
     known: Mutex<Option<SnapshotFile>>,
-    /// Counts the snapshots that arrive. Each gets a file of its own, because the previous snapshot may still
-    /// be being installed.
+    /// Counts the snapshots that arrive. Each gets a file of its own, because the installation of the
+    /// previous snapshot may still be under way.
     incoming: AtomicU64,
 }
 

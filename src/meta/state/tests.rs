@@ -614,8 +614,8 @@ fn a_crash_at_any_step_of_an_install_leaves_the_old_or_the_new_state() {
     old.assert_equals(&state);
     assert!(!dir.path().join("snapshots/incoming-x.tmp").exists());
 
-    // After the rename, the new state comes back. So it does with a half-made view next to it, and if the
-    // manifest already names that view.
+    // After the rename, the new state comes back. It also comes back if a half-made view lies next to the
+    // snapshot, even if the manifest already names that view.
     let new = |(dir, state): (TempDir, State)| {
         model.assert_equals(&state);
         let views = fs::read_dir(dir.path()).unwrap();
@@ -638,7 +638,7 @@ fn a_crash_at_any_step_of_an_install_leaves_the_old_or_the_new_state() {
         fs::write(dir.join("view.json"), b"{}").unwrap();
     }));
 
-    // A newer snapshot that does not verify costs neither the view nor, after a reboot, the older snapshot.
+    // If a newer snapshot does not verify, the view stays. The older snapshot stays too: a reboot needs it.
     let (dir, state) = follower(&|dir| {
         place(dir);
         let path = dir.join("snapshots").join(snapshot.path.file_name().unwrap());

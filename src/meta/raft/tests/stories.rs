@@ -288,7 +288,7 @@ async fn reads_through_leader_changes(ask: Ask) {
                     let Some(index) = ask.index(&cluster, id).await else { continue };
                     let deadline = runtime::now() + Duration::from_secs(5);
                     if consensus.wait_applied(index, deadline).await.is_err() {
-                        // The node was killed meanwhile, or the end of that log never reached a majority.
+                        // The node was killed meanwhile, or the entry at `index` never reached a majority.
                         continue;
                     }
                     let seen: Option<u64> = machine

@@ -65,8 +65,8 @@ fn golden_view() {
     );
 }
 
-/// A snapshot of an unknown format level is refused. An older program must not take a state that it cannot
-/// read, nor lose its own state over it.
+/// A snapshot of an unknown format level is refused. An older program must not install a state that it cannot
+/// read, and must keep its own state when it refuses one.
 #[test]
 fn a_snapshot_of_a_level_that_is_not_known_is_refused() {
     use super::super::{Machine, State};
