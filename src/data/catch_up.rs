@@ -129,8 +129,8 @@ pub(super) async fn pass(core: &Core) -> Result<Pass, RpcError> {
         let map = core.map();
         let mut wanted = lacking_of(core, map.clone(), blocks).await;
         wanted.retain(|block| part(&map, core.node, block) != Part::Leaves);
-        // Do not count a block that is moving here or away: its replicas are elsewhere, so the cluster lacks
-        // none.
+        // Do not count a block that is moving to this server or away from it: other servers hold its
+        // replicas, so the cluster lacks no replica.
         let counts = |block: &BlockRef| u64::from(part(&map, core.node, block) == Part::Keeps);
         lacking += wanted.iter().map(counts).sum::<u64>();
         core.catch_up.found(wanted.len() as u64);

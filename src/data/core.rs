@@ -228,8 +228,8 @@ impl Core {
     }
 
     /// Adopts `map`, unless a newer one is known. Starts a catch-up if this server joined a group, if one of
-    /// its groups changed, or if another member of one is up again. Starts a hand-over if this server may
-    /// have left a group.
+    /// its groups changed, or if another member of its groups is up again. Starts a hand-over if this server
+    /// may have left a group.
     pub(super) fn learn(&self, map: ClusterMap) {
         let old = self.map();
         if map.cluster == old.cluster && map.epoch < old.epoch {

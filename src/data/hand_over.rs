@@ -241,7 +241,7 @@ mod tests {
         }
         futures::try_join!(pass(one.core()), pass(other.core())).unwrap();
         assert_eq!([one.stored(), other.stored()].concat(), [block.id]);
-        // The server without the block gets it from the other one for a client.
+        // Both servers still serve the block to a client: the one that deleted it reads it from the other.
         for server in [&one, &other] {
             assert_eq!(Caller::new(server).get(block, 10, 90).await.unwrap(), bytes[10..100]);
         }

@@ -58,7 +58,8 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
         let began = runtime::now();
         let work = async {
             let mut deleted = queue(&core).await?;
-            // The count is sent again and again, because a new leader does not know it.
+            // While there is a count of kept blocks, `grace` sends it in every pass, because a new leader
+            // does not know the count.
             let keeps = core.kept.lock().is_some();
             let is_over = keeps && grace(&core).await?.is_none();
             let cluster = core.store.cluster();
@@ -146,8 +147,8 @@ async fn delete_queued(
     (gone, shard_count + count)
 }
 
-/// Tells the leader how many blocks are kept for the grace period after a restore, and asks whether one runs.
-/// None: no grace runs, or the metadata servers' program is too old to know of it.
+/// Tells the leader how many blocks are kept for the grace period after a restore, and asks whether a grace
+/// period runs. None: no grace runs, or the metadata servers' program is too old to know of grace periods.
 async fn grace(core: &Core) -> Result<Option<Grace>, RpcError> {
     let kept = *core.kept.lock();
     match core.meta.ask(&MetaRequest::Grace { node: core.node, kept }).await {

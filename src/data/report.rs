@@ -68,7 +68,8 @@ async fn send(core: &Core) -> Result<(), RpcError> {
     let kept_garbage = core.reclaim.is_paused();
     core.workers().iter().for_each(|worker| worker.obey(&duties.paused));
     if kept_garbage && !core.reclaim.is_paused() {
-        // Wake `hand_over` too: the reclaim queue lacks the garbage of groups that this server has left.
+        // `reclaim` was resumed. Wake `hand_over` too, because it deletes the garbage of groups that this
+        // server has left: the reclaim queue does not list that garbage.
         core.hand_over.call();
     }
     let begun = core.whole.lock().begun;

@@ -108,8 +108,8 @@ async fn gather(
     {
         return Ok([(wanted.start, bytes)].into());
     }
-    // Refuse a reader that would have to wait while half of the requests allowed in flight are taken. Other
-    // servers need the other half to ask this server for its shards.
+    // If the reader would have to wait for a permit, and more than half of the requests allowed in flight are
+    // taken, refuse the reader. Other servers need the other half to ask this server for its shards.
     if core.gathers.available_permits() == 0
         && 2 * core.server.in_flight() > core.config.limits.in_flight as usize
     {

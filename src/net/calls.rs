@@ -111,8 +111,8 @@ impl Calls {
         Some(Begun { id, arm })
     }
 
-    /// Answers many calls under one lock, then wakes their callers. Returns when the last of these calls
-    /// began. An answer is dropped if its caller has gone away.
+    /// Answers many calls under one lock, then wakes their callers. Returns the time at which the last of
+    /// these calls began. An answer is dropped if its caller has gone away.
     pub(super) fn answer(
         &self,
         answers: &mut Vec<(u64, Answer)>,

@@ -161,8 +161,8 @@ impl Drop for Account {
     }
 }
 
-/// Times one request. The time is recorded on drop, so that it includes the slowest requests, which their
-/// callers have cancelled.
+/// Times one request. The time is recorded on drop, so that requests are timed even if their callers cancel
+/// them. Those are the slowest requests.
 pub(super) struct Stopwatch {
     account: Arc<Account>,
     kind: RequestKind,

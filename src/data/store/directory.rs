@@ -317,9 +317,9 @@ impl Directory {
         self.files.sync_count.load(Relaxed)
     }
 
-    /// The space of the filesystem (if there is a watchdog, as it last saw it), and the bytes that new blocks
-    /// may take: free space less the reserve and the writes that are under way. A directory that does not
-    /// report its space is taken out of use.
+    /// Returns the space of the filesystem, and the bytes that new blocks may take: free space less the
+    /// reserve and the writes that are under way. If the directory has a watchdog, the space is what the
+    /// watchdog saw last. A directory that does not report its space is taken out of use.
     pub(super) fn space(&self) -> io::Result<(DiskSpace, u64)> {
         let Some(watchdog) = self.crew.watchdog() else { return self.space_now() };
         self.crew.look();
@@ -487,9 +487,9 @@ impl Directory {
         self.crew.begin(BLOCK_PATIENCE, move || pending.files.write(&head, &data))
     }
 
-    /// Waits for a write. Then the block is durable, and has replaced any other copy. A failed write leaves
-    /// nothing behind, except after a silence: then the store finds the outcome of the write when it takes
-    /// the directory back.
+    /// Waits for a write. On success the block is durable, and has replaced any earlier copy in this
+    /// directory. A failed write leaves nothing behind, unless the directory fell silent: in that case the
+    /// store finds the outcome of the write when it takes the directory back.
     pub(super) fn end_write(&self, writing: Writing) -> io::Result<()> {
         let written = self.crew.wait(writing).map_err(|Silent| self.fall_silent())?;
         written.map_err(|(what, error)| {

@@ -11,9 +11,9 @@ use std::ops::Bound;
 use super::StoredBlock;
 use crate::types::{BlockId, Checksum};
 
-/// Memory that the index takes for each block, in bytes: 28 bytes of key and entry in the leaf of a B-tree
-/// (leaves are half full when ids arrive in order), and an eleventh of an edge. One million blocks take 64
-/// MB, and hold up to 4 TiB.
+/// Memory that the index takes for each block, in bytes. Key and entry take 28 bytes in a leaf of the B-tree,
+/// and leaves are only half full when ids arrive in order. The rest is the block's share of the tree's inner
+/// nodes. One million blocks take 64 MB of index, and hold up to 4 TiB.
 pub const INDEX_BYTES_PER_BLOCK: usize = 64;
 
 /// A set of directories, by position: bit `i` is directory `i`.

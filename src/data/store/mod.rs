@@ -453,7 +453,8 @@ impl BlockStore {
     }
 
     /// Marks the blocks of each directory that has failed since the last call as needing a copy elsewhere.
-    /// They are still served from that directory while it can be read. True if there is such a directory.
+    /// They are still served from that directory while it can be read. Returns true if any directory has
+    /// failed since the last call.
     pub fn distrust_failed(&self) -> bool {
         let mut any = false;
         for (number, directory) in self.directories.iter().enumerate().filter(|(_, d)| d.is_newly_failed()) {

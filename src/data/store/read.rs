@@ -177,7 +177,7 @@ impl BlockStore {
     pub(super) fn mend_locked(&self, id: BlockId, entry: Entry) -> Result<Verified, StoreError> {
         let block = entry.block(id);
         let (mut good, mut bad, mut silent): (DirectorySet, DirectorySet, DirectorySet) = (0, 0, 0);
-        // `slow`: good copies with a damaged page table.
+        // `slow` is the set of directories whose copy is good but has a damaged page table.
         let (mut whole, mut last, mut slow) = (None, CopyFault::Missing, 0);
         for (index, copy) in self.holders(entry.copies) {
             match copy.read(&block, 0, block.len, Way::Direct) {
@@ -238,8 +238,8 @@ impl BlockStore {
             surplus = self.holders(good).skip(wanted).fold(0, |set, (index, _)| set | 1 << index);
             (copies, good) = (copies & !surplus, good & !surplus);
         }
-        // Good copies in a failed directory stay marked as bad: if the other directories fail too, the block
-        // counts as damaged.
+        // A copy in a failed directory stays marked as bad even if its bytes are intact. So the block counts
+        // as damaged as soon as the directories of its other copies fail too.
         self.index.lock().set(id, Entry { copies, bad: copies & !sound, ..entry });
         for (_, directory) in self.holders(surplus) {
             if let Err(error) = directory.unlink(&block) {

@@ -300,8 +300,8 @@ impl BlockStore {
         }
         let entry = || self.index.lock().get(id).ok_or(StoreError::NotFound(id));
         let from: DirectorySet = 1 << shift.from;
-        // Other copies count only if they were read just now. If the first check rewrites a copy, a second
-        // check reads that copy.
+        // The other copies of the block count only if they were read just now. `mend_locked` reads them. If
+        // it had to write a copy, it is called a second time to read that copy back.
         let had_to_write = || Ok::<_, StoreError>(self.mend_locked(id, entry()?)?.mended_count > 0);
         if entry()?.copies != from && had_to_write()? && had_to_write()? {
             return Err(StoreError::BlockCorrupt { block: id, fault: CopyFault::Io });

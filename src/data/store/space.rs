@@ -31,9 +31,9 @@ pub(super) struct Taken {
 }
 
 impl Taken {
-    /// Notes that writes of `ended` bytes have ended, and that `number` is the watchdog's newest check of the
-    /// space. If the check is new, it was made after the previous call of this method, so it includes the
-    /// bytes that this previous call noted.
+    /// Notes that writes of `ended` bytes have ended, and that `number` is the watchdog's newest look at the
+    /// space. A look with a new number was made after the previous call of this method, so it has seen the
+    /// bytes that were noted in that call.
     pub(super) fn note(&mut self, number: u64, ended: u64) {
         if self.number != Some(number) {
             (self.number, self.before) = (Some(number), self.last);
@@ -61,7 +61,8 @@ impl BlockStore {
     #[must_use]
     pub fn capacity(&self) -> Capacity {
         let mut filesystems: BTreeMap<u64, Filesystem> = BTreeMap::new();
-        // Subtract the copies in leaving directories from the free space, because they have to move there.
+        // Subtract the copies in leaving directories from the free space, because these copies have to move
+        // into the other directories.
         let mut promised = 0;
         for (index, directory) in self.directories.iter().enumerate() {
             if self.is_leaving(index) {

@@ -96,8 +96,8 @@ impl Contents {
         Ok(Self { info: Arc::new(info), calling: Arc::new(calling), serving, own, authorities, verifier })
     }
 
-    /// The description in the first certificate of `chain`, if the chain is valid `at` that time and leads to
-    /// an authority of this file.
+    /// The description in the first certificate of `chain`, if the chain is valid at the time `at` and leads
+    /// to an authority of this file.
     pub(super) fn verify(&self, chain: &[CertificateDer<'_>], at: Timestamp) -> Result<KeyInfo, Error> {
         let (holder, between) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
         // The keys of servers are also valid for calling.

@@ -34,7 +34,7 @@ impl KeyError {
 /// # Errors
 /// The file cannot be read, is not a small regular file, or is open to other users.
 pub fn read_secret(path: &Path) -> Result<Vec<u8>, KeyError> {
-    // Somebody has passed the contents of a key as its name, and the message must not repeat them.
+    // A user may pass the contents of a key file instead of its name. The error must not repeat this secret.
     if path.to_string_lossy().contains("-----BEGIN") {
         return Err(KeyError::new("give the name of the key file, not its contents"));
     }

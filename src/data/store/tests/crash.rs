@@ -128,8 +128,8 @@ fn a_block_found_at_open_is_durable_before_a_resend_is_answered() {
     let data = bytes_of(block, 5000);
     let disk = plain_disk();
     let store = open(&disk, config(Spread::Spread, 1)).unwrap();
-    // create, write, fsync, rename; the machine stops before the fsync of the folder. One call (statvfs)
-    // comes first.
+    // The put makes five calls: statvfs, create, write, fsync and rename. Then the machine stops, before the
+    // fsync of the folder.
     let (calls, renames) = (disk.calls(), disk.renames());
     disk.stop_after(5);
     put(&store, block, &data).unwrap_err();

@@ -114,8 +114,8 @@ fn a_failed_directory_takes_no_blocks_and_the_others_go_on() {
     assert_eq!(still_read, 3, "a failed directory is still read from");
 }
 
-/// Blocks of a failed directory count as lacking at once, and get a copy elsewhere. If they counted until
-/// somebody read them, two more failed disks could lose them.
+/// Blocks of a failed directory count as lacking at once, and get a copy elsewhere. If they counted as good
+/// until somebody read them, two more failed disks could lose them.
 #[test]
 fn blocks_of_a_failed_directory_are_stored_elsewhere_and_once_when_it_is_back() {
     let disk = Arc::new(MemoryDisk::new());
@@ -154,8 +154,8 @@ fn blocks_of_a_failed_directory_are_stored_elsewhere_and_once_when_it_is_back() 
     assert_eq!(count(), 14);
 }
 
-/// Blocks that can still be read on a disk without writes move to another directory, without the network. If
-/// there is no other directory, the server lacks them.
+/// If a disk can still be read but takes no writes, its blocks move to another directory, without the
+/// network. If there is no other directory, the blocks count as lacking on this server.
 #[test]
 fn blocks_that_can_still_be_read_are_moved_if_there_is_room() {
     for directories in [1, 2] {
@@ -180,8 +180,8 @@ fn blocks_that_can_still_be_read_are_moved_if_there_is_room() {
     }
 }
 
-/// A copy in a failed directory never counts, even if it was replaced by one that has failed since: the block
-/// goes to a third directory.
+/// A copy in a failed directory never counts, even if the directory of its replacement has failed too: the
+/// block goes to a third directory.
 #[test]
 fn blocks_of_two_failed_directories_go_to_the_third() {
     let disk = Arc::new(MemoryDisk::new());

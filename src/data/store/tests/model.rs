@@ -90,7 +90,8 @@ fn run(mode: Spread, steps: Vec<Step>) {
             }
             Step::Verify(n) => match store.verify(block(n)) {
                 Ok(verified) => {
-                    // There is one copy more if a crash brought back a stale one and it was repaired then.
+                    // The block has a surplus copy if a crash brought back a stale copy and this call
+                    // repaired it.
                     assert!(verified.copy_count >= u32::from(mode.copy_count()));
                     damaged = damaged.filter(|&d| d != block(n));
                 }

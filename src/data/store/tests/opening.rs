@@ -151,8 +151,8 @@ fn a_disk_that_fails_at_open_is_left_out() {
     assert!(error.contains("/a") && error.contains("Input/output"), "{error}");
 }
 
-/// A server starts without a disk that is read-only. The system remounts a disk with errors like that: it can
-/// be listed and read, but its lock cannot be taken.
+/// If a disk is read-only, the server starts and leaves that disk out. The system remounts a disk read-only
+/// after errors: the disk can then be listed and read, but its lock cannot be taken.
 #[test]
 fn a_disk_that_is_read_only_at_open_is_left_out() {
     let disk = Arc::new(MemoryDisk::new());

@@ -44,8 +44,8 @@ fn a_silent_directory_fails_alone_and_comes_back_with_its_blocks() {
     for index in 10..14 {
         put(&store, id(1, index), &data(index)).unwrap();
     }
-    // A block sent again is stored in the other directory, and has two copies later. A block deleted
-    // meanwhile comes back.
+    // A block that is sent again is stored in the other directory, so it has two copies once the silent
+    // directory is back. A block that is deleted during the silence comes back with that directory.
     let (again, gone) = (id(1, there[0]), id(1, there[1]));
     put(&store, again, &data(again.index)).unwrap();
     assert!(store.delete(gone).unwrap());
