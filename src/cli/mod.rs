@@ -238,8 +238,8 @@ impl Failure {
 }
 
 impl Global {
-    /// The metadata servers that `--cluster` or `POHMELFS_CLUSTER` names; without both, those in the
-    /// configuration of this machine.
+    /// The metadata servers that `--cluster` or `POHMELFS_CLUSTER` names. If neither is given, returns the
+    /// servers in the configuration of this machine.
     ///
     /// # Errors
     /// When the list is missing or empty, or an address is invalid.

@@ -282,8 +282,8 @@ fn meta_table(status: &ClusterStatus, width: Option<u16>) -> String {
     table(&header, rows, &expendable, width)
 }
 
-/// The number of blocks that a data server still has to fetch. The cell is `?` before the server has compared
-/// its blocks, and the number has a `+` while the server compares.
+/// The number of blocks that a data server still has to fetch. The cell is `?` while the leader has no
+/// heartbeat from the server. The number has a `+` until the server has compared its blocks.
 fn lacks(server: &DataNodeStatus) -> Cell {
     number(match server.compared {
         None => "?".to_owned(),

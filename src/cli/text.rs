@@ -151,8 +151,8 @@ pub(super) fn complain(message: &str) {
     note(&format!("pohmelfs: {}\n", lines.join("\n")));
 }
 
-/// Adds a path to a JSON object. A path in UTF-8 is `path` as it is. For other paths, `path` is escaped and
-/// readable, and `path_encoded` is exact, in the form that `/lookup?path=` takes.
+/// Adds a path to a JSON object. A path in UTF-8 goes unchanged into the field `path`. For any other path,
+/// `path` is escaped and readable, and `path_encoded` is exact, in the form that `/lookup?path=` takes.
 pub(super) fn put_path(object: &mut serde_json::Value, path: &[u8]) {
     if let Ok(text) = std::str::from_utf8(path) {
         object["path"] = text.into();

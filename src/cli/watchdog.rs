@@ -27,8 +27,9 @@ pub(super) fn run(args: &WatchdogArgs) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Ignores the signals that ask a server to stop: a service manager or a terminal sends them to all its
-/// processes. The server uses the directory until the server ends, so the watchdog must end after the server.
+/// Ignores the signals that ask a server to stop, because a service manager or a terminal sends them to the
+/// watchdog too. The server uses the directory until the server ends, so the watchdog must end after the
+/// server.
 fn hear_no_signals() -> std::io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
     let _inside = runtime.enter();

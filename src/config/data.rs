@@ -364,8 +364,7 @@ mod tests {
         assert_eq!(fine.http_address().0, "web:80");
     }
 
-    /// An address that stands for all of a machine is refused as the address for others, even if it is
-    /// written out.
+    /// A wildcard address such as 0.0.0.0 cannot be advertised, even if the configuration sets it explicitly.
     #[test]
     fn the_unspecified_address_cannot_be_advertised() {
         for any in ["0.0.0.0:7101", "[::]:7101", "[::ffff:0.0.0.0]:7101"] {

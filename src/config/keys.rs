@@ -65,11 +65,11 @@ pub(super) fn keys<T: ToSchema + Serialize + DeserializeOwned>(example: &T) -> V
     schemas.keys(&schema, &example, &defaults)
 }
 
-/// The schemas of the types within a configuration, by the names under which it refers to them.
+/// The schemas of the types within a configuration, by name. A reference (`$ref`) uses this name.
 struct Schemas(BTreeMap<String, Value>);
 
 impl Schemas {
-    /// The schema itself, if `schema` only refers to it.
+    /// If `schema` is only a reference, returns the schema that it refers to; otherwise `schema` itself.
     fn resolve<'a>(&'a self, schema: &'a Value) -> &'a Value {
         let reference = [schema, &schema["allOf"][0], &schema["oneOf"][0]].map(|s| s["$ref"].as_str());
         let name = reference.into_iter().flatten().next().and_then(|path| path.rsplit('/').next());

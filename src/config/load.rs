@@ -2,7 +2,8 @@
 //!
 //! Called once by `cli` at the start. Holds: an unknown key is refused, and the error names the most similar
 //! known key. An unknown environment variable is only logged, because other programs may own variables with
-//! the same prefix; but it is refused if it names a part or one of our tables. An error names all mistakes.
+//! the same prefix. But the variable is refused if a part or a table of the configuration follows that prefix
+//! in its name. An error names all mistakes.
 //! Not here: which keys there are (`keys`), what they mean (`meta`, `data`), and in which encoding a file was
 //! saved (`read`).
 
@@ -44,8 +45,8 @@ impl Source {
     /// A file, with the environment of this process and no flags.
     #[must_use]
     pub fn file_and_env(file: impl Into<PathBuf>) -> Self {
-        // A value that is not valid text is kept with replacement characters, and refused if a key is set to
-        // it.
+        // In a value that is not valid UTF-8, the invalid bytes become replacement characters. Such a value
+        // is refused later, but only if its variable sets a key.
         let text = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
             Some((name.into_string().ok()?, value.to_string_lossy().into_owned()))
         };
@@ -104,8 +105,8 @@ pub(super) fn load<T: Serialize + DeserializeOwned>(
     found.result().map(|()| config)
 }
 
-/// Sets the keys that variables and flags name. Returns a map from the path of a key to the variable that set
-/// it, except for keys that a flag overrides.
+/// Sets the keys that variables and flags name. Returns, by the path of each key, the variable that set the
+/// key. A key that a flag overrides is left out of that map.
 fn set_variables_and_flags(
     source: &Source,
     file: &File,
@@ -210,8 +211,10 @@ fn set(tree: &mut Map<String, Value>, path: &str, value: Value) {
     }
 }
 
-/// Refuses a variable that matches no key, if it names a part (`prefix`) or one of our tables. Others are
-/// only logged: an orchestrator may set names such as `POHMELFS_SERVICE_HOST` for its own purposes.
+/// Handles an environment variable that matches no key. The variable is refused if it is clearly meant for
+/// this program: it names a part (then `prefix` is `meta.` or `data.`), or a table such as `timers`. Any
+/// other variable is only logged, because an orchestrator may set names such as `POHMELFS_SERVICE_HOST` for
+/// its own purposes.
 fn unknown_variable(name: &str, prefix: &str, path: &str, keys: &[Key]) -> Result<(), ConfigError> {
     let nearest = nearest(path, keys).map(|path| variable(&format!("{prefix}{path}")));
     let table = path.split_once('.').and_then(|(table, _)| keys::at(table, keys));

@@ -99,8 +99,8 @@ fn utf8(bytes: &[u8]) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-/// Describes the first character of [`REPLACED`] on the line of an error, from the position of the error on,
-/// if there is one.
+/// Looks for a character of [`REPLACED`] between `begin`, the position of an error, and the end of that line.
+/// Describes the first such character, if there is one.
 fn replaced(text: &str, begin: usize) -> Option<String> {
     let begin = text.floor_char_boundary(begin);
     let line = 1 + text[..begin].matches('\n').count();

@@ -23,8 +23,8 @@ pub enum Applied {
     Maybe,
 }
 
-/// An exchange failed. Programs for the released library may match all variants, so a new error is an
-/// [`RpcError::Other`] with a code of its own.
+/// An exchange failed. Programs that use the released library may match on all variants, and a new variant
+/// would break them. So a new error is an [`RpcError::Other`] with a code of its own.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(remote = "Self")]
 pub enum RpcError {

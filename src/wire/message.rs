@@ -292,11 +292,12 @@ pub struct ChangeRequest {
     /// The client that sends the update.
     pub holder: Holder,
     /// The client promises not to use its records of these inodes until the reply arrives; at most
-    /// [`ChangeRequest::OWN_MAX`] inodes. If the update touches any other inode, its records are recalled
-    /// from this client too.
+    /// [`ChangeRequest::OWN_MAX`] inodes. If the update touches any other inode, the records of that inode
+    /// are recalled from this client too.
     pub own: Vec<InodeId>,
     /// Queries that run with the rights of root after the update, at most [`ChangeRequest::THEN_MAX`]. The
-    /// reply brings the records that answer them. For `Accessed`, it brings those of the inodes instead.
+    /// reply brings the records that answer them. If the update is `Accessed`, these queries are ignored, and
+    /// the reply brings the records of the accessed inodes.
     pub then: Vec<Query>,
 }
 
@@ -315,11 +316,11 @@ pub enum Reading {
     /// The answer comes from the server's own state, without proof that this is the newest (a stale read). It
     /// carries the log index of that state, so a caller that knows which index it needs can check.
     Stale,
-    /// A majority read: as `Exact`, but with the caller's help. Meanwhile the caller asks these other servers
-    /// how far their logs go ([`MetaRequest::Accepted`]). If they and the asked server are a majority of the
-    /// voters, and the asked server has applied its own log to the end, it answers from its own state at
-    /// once, with the log index of that state. The answer is exact if none of the other logs goes beyond that
-    /// index. Otherwise the server proceeds as for `Exact`.
+    /// A majority read: as `Exact`, but with the caller's help. While it waits for the answer, the caller
+    /// asks the listed servers how far their logs go ([`MetaRequest::Accepted`]). The asked server answers at
+    /// once from its own state if it has applied its whole log, and if it forms a majority of the voters
+    /// together with the listed servers. Otherwise it proceeds as for `Exact`. An immediate answer carries
+    /// the log index of that state, and is exact if no log of a listed server goes beyond that index.
     Beside(Vec<NodeId>),
 }
 

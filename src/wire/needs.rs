@@ -240,11 +240,12 @@ pub fn uses_of(request: &MetaRequest) -> Option<Vec<(InodeId, Use<'_>)>> {
     match request {
         MetaRequest::Update(request) => Some(request.update.uses()),
         MetaRequest::Query { query, .. } => Some(Vec::from_iter(query.uses())),
-        // A key may read the policies of the directories above its own directory, like their attributes.
+        // A key may read the policies of the directories above its own, as it may read their attributes.
         MetaRequest::Policy(inode) => Some(vec![(*inode, Use::Walk(&[]))]),
         MetaRequest::Claims(ClaimsRequest::Recall(claims)) => {
-            // An answer may name grants on inodes that the key cannot use, such as the directories above its
-            // own. The recall of a grant only makes its owner send its changes.
+            // An answer may name grants on inodes that the key cannot use, such as the directories above the
+            // key's own directory. So grants are not checked: the recall of a grant only makes its owner send
+            // the changes that it has made.
             let of_files = claims.iter().filter(|claim| !claim.is_grant());
             Some(of_files.map(|claim| (claim.inode, Use::Checked)).collect())
         }

@@ -9,7 +9,7 @@ use crate::types::{Claim, Epoch, FsResult, InodeId, LogIndex, QueryReply, Record
 pub enum OwnerRequest {
     /// Do mounts write back unless their options say otherwise?
     WritesBack,
-    /// Asks for all records of those of `inodes` that the session owns. Very large inodes are left out.
+    /// Asks for all records of each inode in `inodes` that the session owns. Very large inodes are left out.
     Records {
         /// The owner.
         session: SessionId,

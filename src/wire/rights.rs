@@ -13,8 +13,8 @@ use crate::types::{KeyInfo, KeySerial, RetryClass, SessionId, Signing, Token, co
 /// A request about tokens or keys; each may be repeated. New variants go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RightsRequest {
-    /// Asks for the token of the caller's own session, and renews the tokens of files that come with the
-    /// request.
+    /// Asks for the token of the caller's own session. The request may carry tokens of files; the server
+    /// renews those tokens too.
     Tokens(SessionId),
     /// Which keys are revoked.
     Revoked,

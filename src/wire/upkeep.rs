@@ -21,7 +21,7 @@ pub struct Report {
     pub stored: u64,
     /// The last comparison that has ended since the server was last away, if any.
     pub compared: Option<Comparison>,
-    /// Set if the server holds no block and accepts none: the epoch of its cluster map at that time.
+    /// The epoch of the server's cluster map, but only if the server holds no block and accepts none.
     pub empty_at: Option<Epoch>,
     /// Its workers.
     pub workers: Vec<Progress>,

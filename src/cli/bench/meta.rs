@@ -106,7 +106,8 @@ async fn measure(clients: &[Client], dir: &str, args: &MetaArgs) -> Result<Vec<L
     Ok(lines)
 }
 
-/// Makes the names to look up. Returns, for each measurement, its places and the number of names in each.
+/// Makes the names to look up. Returns, for each measurement, the workplaces of its callers and the number of
+/// names in each workplace.
 async fn make_names(
     clients: &[Client],
     dir: &str,

@@ -281,7 +281,8 @@ impl Operator {
     }
 }
 
-/// Shows a new server's progress: as a bar on a terminal, otherwise as a line after a change.
+/// Shows a new server's progress. A terminal gets a bar; otherwise a line is printed when the number of
+/// missing log entries has changed.
 #[derive(Default)]
 struct Progress {
     said: Option<(Instant, Option<u64>)>,

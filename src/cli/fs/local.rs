@@ -21,8 +21,8 @@ use rustix::fs::Advice;
 use crate::client::{BlockReader, BlockWriter};
 use crate::runtime::{self, Buffer};
 
-/// A write of at least this length is sent to the disk at once. The kernel decides when shorter writes go
-/// there.
+/// A write of at least this length is sent to the disk at once. For a shorter write, the kernel chooses the
+/// moment.
 const BEGIN_MIN: usize = 256 << 10;
 
 /// A local file that is read or written from its start.

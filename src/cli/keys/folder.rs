@@ -30,7 +30,7 @@ pub(in crate::cli) const FOLDER: &str = "pohmelfs-keys";
 pub(in crate::cli) const ADMIN: &str = "admin";
 /// How long a key is valid by default. The time is long, because a server whose key expires is cut off.
 pub(super) const DAYS: u16 = 1826;
-/// A key is valid from this many days before it was made, so that a clock may be wrong by a day.
+/// A key becomes valid this many days before it was made, so that a clock may be wrong by a day.
 const EARLY_DAYS: i64 = 2;
 const DAY_SECS: i64 = 86_400;
 const AUTHORITY: &str = "authority.secret";

@@ -134,8 +134,8 @@ impl TrialDir {
         let is_here = |dir: &Path| {
             dir.parent().is_some_and(|above| above.canonicalize().is_ok_and(|above| above == here))
         };
-        // Refuse directories elsewhere: a cluster started from a copy would otherwise change the original's
-        // files.
+        // Refuse storage directories outside this directory. Otherwise a cluster that is started from a copy
+        // of this directory would change the files of the original.
         if let Some(outside) = server.directories.iter().find(|dir| !is_here(dir)) {
             return Err(Failure::usage(format!(
                 "{} names {}, which is outside this directory: if the directory was moved or copied, correct the paths in its .toml files",

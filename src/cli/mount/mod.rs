@@ -118,7 +118,8 @@ pub(super) fn run(global: &Global, args: &MountArgs) -> Result<ExitCode, Failure
         (timeout.is_some(), "timeout"),
         (memory.is_some(), "memory"),
         (fuse.transport != Transport::Auto, "transport"),
-        // Warn if the shared filesystem lacks `sync`, but not if it lacks `async`: more syncing does no harm.
+        // A mount with `sync` must not join a filesystem without `sync`. A mount without `sync` may join a
+        // filesystem that has it, because more syncing does no harm.
         (fuse.sync, "sync"),
         (given.long_cookies, "long_cookies"),
         (given.write_back.is_some(), "writeback"),
@@ -154,8 +155,8 @@ pub(super) fn run(global: &Global, args: &MountArgs) -> Result<ExitCode, Failure
     ended
 }
 
-/// Whether the directory already has this mount. `mount -a` recognizes only mounts of a whole filesystem in
-/// the table of mounts, so it tries to mount a subdirectory again each time.
+/// Whether this subdirectory of the cluster is already mounted on the directory. `mount -a` recognizes only
+/// mounts of a whole filesystem in the table of mounts, so it tries to mount a subdirectory again each time.
 fn is_mounted_so(args: &MountArgs) -> bool {
     let there = args.source.as_ref().and_then(|source| {
         let entry = table::at(&args.dir)?;

@@ -99,7 +99,7 @@ pub(crate) async fn run(args: &UmountArgs) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Tells the program of a mount to end. If its process id is unknown, it has already ended.
+/// Tells the program of a mount to end. If the process id is unknown, the program has already ended.
 fn end(program: Option<u32>) {
     let pid = program.and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
     if let Some(pid) = pid
