@@ -6,10 +6,10 @@
 //! after       [--- A --][------ N ------][B]  [- C -]      A trimmed, B trimmed; N inside A would split A
 //! ```
 //!
-//! Called by `ops/publish`, `ops/clone`, `ops/range`, `ops/set_attrs`, `ops/orphans`. Holds: extents of a
-//! file never overlap; a block's record counts the extents that refer to the block; a block that loses its
-//! last reference moves from its record to the reclaim queue. Not here: the size of the file, permissions,
-//! timestamps.
+//! Called by `ops/publish`, `ops/clone`, `ops/range`, `ops/set_attrs`, `ops/orphans`, `ops/rewrite`. Holds:
+//! extents of a file never overlap; a block's record counts the extents that refer to the block; a block that
+//! loses its last reference moves from its record to the reclaim queue. Not here: the size of the file,
+//! permissions, timestamps.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;

@@ -17,7 +17,8 @@
 //! 0e session:8 index/1024:8         bitmap of reclaimed blocks, kept while their session lives
 //! 0f                                groups that may take blocks
 //! 10 inode:8 number:8               lock, or request that waits for one, in order of arrival
-//! 11 session:8 inode:8              number of a session's locks on a file; under inode 0, of files with any
+//! 11 session:8 inode:8              number of a session's locks and waiting requests on a file
+//! 11 session:8 0:8                  number of files on which a session holds a lock or waits for one
 //! 12                                format level, once it is above the first
 //! 13                                label of the cluster, once it has one
 //! 14                                clusters whose state was restored into this one
@@ -28,9 +29,9 @@
 //! 19 session:8                      grant of a session that owns inodes
 //! 1b inode:8                        policy of a directory
 //! 1c 00                             when the last dumps began
-//! 1c 01 inode%4096:2                number of clones
+//! 1c 01 inode%4096:2                number of clones from or into the files that share this key
 //! 1c 02 time:8 session:8 index:8    block that was rewritten, and is retained for a dump
-//! 1c 03 session:8 index:8           the time under which that block is listed
+//! 1c 03 session:8 index:8           the time in that block's key under 1c 02
 //! ```
 //!
 //! Numbers are big-endian, so that keys sort in the order of their numbers. Tags from 0x80 on are free for

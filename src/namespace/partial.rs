@@ -512,7 +512,7 @@ mod tests {
             let mut dice = Dice(StdRng::seed_from_u64(seed));
             let mut bench = Bench::new();
             if seed % 2 == 0 {
-                // So many names collide that chains matter.
+                // Make many names collide, so that lookups have to follow chains.
                 bench.view.weaken_hash(2).unwrap();
             }
             let mut part = Partial::default();

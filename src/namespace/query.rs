@@ -166,8 +166,8 @@ fn walk(view: &dyn View, cred: &Cred, start: InodeId, names: &[Name]) -> Step<Qu
     Ok(QueryReply::Walked { found: found(view, id, &inode)?, rest, parent })
 }
 
-/// Attributes of an inode; for a file, also the data servers of its home group or, without one, of a proposed
-/// group.
+/// The attributes of an inode. For a file, the result also names the data servers of its home group, or those
+/// of a proposed group if the file has no home group.
 fn found(view: &dyn View, id: InodeId, inode: &Inode) -> Step<Found> {
     let mut servers = Vec::new();
     if inode.kind == FileKind::File {
@@ -183,7 +183,7 @@ fn found(view: &dyn View, id: InodeId, inode: &Inode) -> Step<Found> {
 }
 
 /// The group proposed for a file without blocks: one whose members are all Up. A file gets the same proposal
-/// as long as these groups stay the same.
+/// as long as the list of such groups stays the same.
 fn proposed_group(view: &dyn View, id: InodeId) -> Result<Option<GroupId>, ViewError> {
     let Some(record) = view.get(keys::HEALTHY)? else { return Ok(None) };
     Healthy::pick(&record, xxhash_rust::xxh3::xxh3_64(&id.0.to_le_bytes()))

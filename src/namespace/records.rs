@@ -450,7 +450,7 @@ pub(super) struct StoredExtent {
 /// A block to which extents refer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Block {
-    /// Number of extents that refer to it, at least 1.
+    /// Number of extents that refer to it, plus 1 while it is retained for a dump. At least 1.
     pub(super) refs: u64,
     pub(super) len: u32,
     pub(super) checksum: Checksum,

@@ -161,7 +161,7 @@ impl Default for Layout {
 pub struct ClusterMap {
     /// The cluster that the map describes.
     pub cluster: ClusterId,
-    /// Grows by one with every change.
+    /// Grows by one with every change of the map, except a change of a server's space.
     pub epoch: Epoch,
     /// The layout of new files.
     pub layout: Layout,

@@ -39,8 +39,8 @@ pub enum RestoreStep {
     Begin {
         /// Which dump.
         dump: DumpStamp,
-        /// New session ids begin here, and new inode ids at [`first_inode`] of this number: above all ids
-        /// that this cluster, or those before it, ever gave out.
+        /// New session ids begin at this number, and new inode ids at [`first_inode`] of it. Both are above
+        /// all ids that this cluster, or the clusters before it, ever gave out.
         floor: u64,
     },
     /// The next block of the dump.

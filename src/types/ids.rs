@@ -53,7 +53,8 @@ id! {
     GroupId(u32)
 }
 id! {
-    /// Number of the cluster map: grows by one with every change of it.
+    /// Number of the cluster map: grows by one with every change of the map, except a change of a server's
+    /// space.
     Epoch(u64)
 }
 id! {

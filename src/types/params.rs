@@ -1,5 +1,5 @@
-//! The fields of each update. A client sends the same struct (inside `wire::Update`) that the leader logs
-//! (inside `namespace::Op`), so no field can get lost between the two.
+//! The fields of each update. A client sends the same struct (inside `Update`) that the leader logs (inside
+//! `namespace::Op`), so no field can get lost between the two.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -4,7 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{BLOCK_LEN_MAX, BlockId, BlockRef, Cookie, InodeId, Layout, StorageClass, Timestamp};
 
-/// How the files below a directory are stored. A missing value is inherited, in the end from the cluster.
+/// How the files below a directory are stored. A missing value is inherited from the directories above, or
+/// from the cluster if none of them sets it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policy {
     /// Replicas of each block.

@@ -20,8 +20,9 @@ pub struct Storage {
 pub fn fitting(places: &[Storage], copies: u64) -> u64 {
     let copies = copies.max(1);
     // With `count` things, each place takes at most `count * each_max` copies, and at most what it has room
-    // for. Their sum grows ever more slowly with `count`, but the copies needed grow in proportion. So
-    // everything fits up to some count and nothing above it: a binary search finds that count.
+    // for. The sum over all places grows ever more slowly with `count`, but the number of copies needed grows
+    // in proportion to `count`. So everything fits up to some count and nothing above it: a binary search
+    // finds that count.
     let fits = |count: u64| {
         let taken =
             |place: &Storage| u128::from(place.room).min(u128::from(place.each_max) * u128::from(count));

@@ -11,8 +11,9 @@ use xxhash_rust::xxh3::xxh3_128;
 /// Records up to this length, in bytes, are hashed on the stack.
 const STACK_LEN: usize = 1024;
 
-/// Sum of the hashes of all records, each of key and value. The order of the records does not matter: each
-/// change updates the sum in constant time, and equal states have equal hashes, however they came about.
+/// Sum of the hashes of all records; each hash covers a record's key and value. The order of the records does
+/// not matter: each change updates the sum in constant time, and equal states have equal hashes, however they
+/// came about.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct StateHash(pub u128);
 

@@ -240,7 +240,8 @@ pub type UpdateResult = Result<UpdateReply, FsError>;
 /// A question to the namespace, which changes nothing. New variants go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Query {
-    /// The inode with a name; needs search permission on the parent. Clients resolve `.` and `..` themselves.
+    /// The inode that a name leads to; needs search permission on the parent. Clients resolve `.` and `..`
+    /// themselves.
     Lookup {
         /// Directory.
         parent: InodeId,
@@ -385,14 +386,15 @@ impl Query {
     pub const CUTS_MAX: usize = 16;
 }
 
-/// The answer to a lookup: the attributes of an inode, and the data servers from which to read it, or to
-/// which to write it, in parallel.
+/// The answer to a lookup: the attributes of an inode, and the data servers that a client can use in parallel
+/// to read or write the file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Found {
     /// Attributes.
     pub attr: Attr,
-    /// For a regular file, the members of the group of its first block; if the file has no blocks, those of
-    /// the group proposed for them. Their addresses are in the map whose `epoch` comes with the answer.
+    /// For a regular file, the members of the group of its first block; if the file has no blocks, the
+    /// members of the group that is proposed for its blocks. Their addresses are in the map whose `epoch`
+    /// comes with the answer.
     pub servers: Vec<NodeId>,
 }
 

@@ -116,7 +116,7 @@ mod tests {
         let clone = |from, from_offset, to, to_offset, len| {
             Update::Clone(CloneRange { from, from_offset, to, to_offset, len })
         };
-        // Into another file twice, then within that file.
+        // Clone into another file twice, then clone within that file.
         for update in [clone(a, 5, b, 0, 50), clone(a, 0, b, 200, 0), clone(b, 0, b, 50, 50)] {
             let done = bench.update(update);
             assert!(matches!(done, Ok(UpdateReply::Cloned { rest: 0, .. })), "{done:?}");
@@ -190,7 +190,7 @@ mod tests {
             };
             publish(inode, (0..count).map(one).collect())
         };
-        // Many extents to clone, many to replace, and both.
+        // The source has many extents, or the target has, or both have.
         for (of_source, of_target) in [(true, false), (false, true), (true, true)] {
             let mut bench = Bench::new();
             let (a, b) = (bench.make_file("a"), bench.make_file("b"));

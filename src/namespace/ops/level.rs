@@ -21,8 +21,8 @@ pub(crate) fn raise(txn: &mut Txn<'_>, at: Timestamp, to: Level) -> Step<UpdateR
     if from < to {
         txn.records.put_bytes(keys::LEVEL, encode(to, at))?;
     }
-    // Below this level the cluster does not record dumps, so a recent dump may be unknown. Record the upgrade
-    // as if it were a dump.
+    // Below `Level::POLICIES` the cluster does not record dumps, so a recent dump may be unknown. Record the
+    // upgrade as if it were a dump.
     if from < Level::POLICIES && to >= Level::POLICIES {
         retained::note_dump(txn, at)?;
     }

@@ -173,7 +173,8 @@ pub(crate) fn put_groups(txn: &mut Txn<'_>, groups: &[Group]) -> Step<UpdateRepl
         if !(1..=Group::MEMBERS_MAX).contains(&group.members.len()) {
             return Err(FsError::Invalid.into());
         }
-        // Refuse the id if a split has taken it as a tag since the leader chose it for a new group.
+        // The leader may have chosen this id for a new group, and a split may have taken the id as a tag
+        // since then. Refuse such an id.
         if txn.records.get(&keys::route(group.group))?.is_some()
             && txn.records.get(&keys::group(group.group))?.is_none()
         {

@@ -1,4 +1,5 @@
-//! Decides the `parent` field of an inode that gets a name. A file follows the policy of that directory.
+//! Decides the `parent` field of an inode that gets a name. A file follows the policy of the directory in
+//! this field.
 
 use super::super::policies::NO_DIR;
 use super::super::records::Inode;
@@ -6,8 +7,8 @@ use super::super::{Txn, ViewError};
 use super::level;
 use crate::types::{FileKind, InodeId, Level};
 
-/// The value for the `parent` field of an inode whose only name is in `dir`. This is `dir` for a directory,
-/// and for a regular file from [`Level::POLICIES`] on; otherwise it is `NO_DIR`.
+/// The value for the `parent` field of an inode whose only name is in `dir`. A directory always gets `dir`. A
+/// regular file gets `dir` from [`Level::POLICIES`] on. In all other cases the value is `NO_DIR`.
 pub(super) fn parent_in(txn: &Txn<'_>, kind: FileKind, dir: InodeId) -> Result<InodeId, ViewError> {
     let knows = kind == FileKind::Dir || (kind == FileKind::File && level::is_reached(txn, Level::POLICIES)?);
     Ok(if knows { dir } else { NO_DIR })

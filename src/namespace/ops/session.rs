@@ -27,7 +27,8 @@ const REPLIES_MAX: u64 = 4096;
 /// Replies are pruned in batches of this size, so that the session's record is written only once in 16
 /// commands. The sooner replies are pruned, the fewer of them reach the database.
 const PRUNE_BATCH: u64 = 16;
-/// Up to this many ids are deleted one by one, which is cheaper than a scan for the ids that have a reply.
+/// If at most this many request ids are pruned, their replies are deleted one by one. That is cheaper than a
+/// scan for the ids that have a reply.
 const PRUNE_SINGLY_MAX: u64 = 4 * PRUNE_BATCH;
 /// Maximum number of replies that a session can have: the unanswered ones, and those that are not pruned yet.
 pub(crate) const KEPT_MAX: u64 = REPLIES_MAX + PRUNE_BATCH;
@@ -211,8 +212,8 @@ mod tests {
         assert!(bench.lookup("a").is_ok());
     }
 
-    /// A request that was given up must not take effect once a later one announced it as answered, even if
-    /// its range is not pruned yet.
+    /// Once a later request has announced an abandoned request as answered, the abandoned request must not
+    /// take effect. This holds even before its range of ids is pruned.
     #[test]
     fn an_overtaken_request_is_refused() {
         for batched in [false, true] {

@@ -1,7 +1,7 @@
 //! Make a regular file without a dentry (`O_TMPFILE`).
 //!
-//! The inode is an orphan from the start, and only the session that made it may hold it. `link` can give it a
-//! first dentry for this session; from then on it is a file like all others.
+//! The inode is an orphan from the start, and only the session that made it may hold it. That session can
+//! give the inode a first dentry with `link`; from then on it is a file like all others.
 
 use super::super::access;
 use super::super::command::Caller;

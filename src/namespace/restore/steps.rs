@@ -152,7 +152,7 @@ fn end(txn: &mut Txn<'_>, at: Timestamp, dump: StateHash, floor: u64) -> Step<Up
     let ours = txn.founded()?;
     *ours = Superblock {
         cluster: ours.cluster,
-        // Above both epochs, so that every client with an older map fetches this one.
+        // The new epoch is above the epochs of both clusters, so that every client fetches the new map.
         epoch: ours.epoch.max(theirs.epoch).next(),
         newest: ours.newest.max(theirs.newest),
         next_inode: InodeId(first_inode(floor)),

@@ -111,9 +111,9 @@ pub fn files_after(view: &dyn View, after: InodeId) -> Result<(Vec<InodeId>, Opt
     Ok((files, (count == PAGE).then_some(last)))
 }
 
-/// Looks in one page of dentries for files that follow no directory, or a directory with a less safe policy
-/// than the dentry's. Returns the step that adopts these files, and the dentry after which the next page
-/// begins.
+/// Looks in one page of dentries for files that should follow the directory of their dentry: they follow no
+/// directory now, or one whose policy is less safe. Returns the step that adopts these files, and the dentry
+/// after which the next page begins.
 ///
 /// # Errors
 /// When the view cannot be read.
