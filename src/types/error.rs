@@ -97,11 +97,11 @@ fs_errors! {
     TooManyInFlight = 1022, 11, "too many unanswered requests of this session, or another client is writing the file (EAGAIN)";
     /// An extent names a block or a group that cannot exist.
     BadExtent = 1023, 5, "the extents of this publish are not valid (EIO)";
-    /// The write carries an older fence than the current one.
+    /// No server sends this error. The variant keeps its place, because errors are encoded by position.
     Fenced = 1024, 5, "the lease this write belongs to has ended (EIO)";
     /// EBUSY.
     Busy = 1025, 16, "device or resource busy (EBUSY)";
-    /// EXDEV: a link across mounts. (This filesystem does not enforce ETXTBSY.)
+    /// EXDEV: a link across mounts.
     CrossDevice = 1026, 18, "not on the same filesystem (EXDEV)";
     /// Too few data servers can take blocks.
     NoGroup = 1027, 28, "not enough data servers are up to keep this data (ENOSPC): see `pohmelfs status`";

@@ -66,10 +66,6 @@ id! {
     LogIndex(u64)
 }
 id! {
-    /// Fencing token: a number carried by writes under an exclusive lease; an older one is refused.
-    Fence(u64)
-}
-id! {
     /// Position of a dentry in the order of its directory: 63 bits, made from the name. 0 is "from the
     /// start"; 1 and 2 are reserved for `.` and `..`. A listing that resumes at a cookie continues with the
     /// next entry, even if entries were inserted or removed meanwhile.

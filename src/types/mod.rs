@@ -50,8 +50,7 @@ pub use error::{FsError, FsResult, RetryClass};
 pub use extent::{Extent, ExtentSource, INLINE_LEN_MAX};
 pub use grant::{Logged, OwnerOutcome, OwnerUpdate};
 pub use ids::{
-    ClusterId, Cookie, Epoch, Fence, GroupId, InodeId, LogIndex, NodeId, ROOT_INODE, RequestId, SessionId,
-    Version,
+    ClusterId, Cookie, Epoch, GroupId, InodeId, LogIndex, NodeId, ROOT_INODE, RequestId, SessionId, Version,
 };
 pub use key::{KeyInfo, KeyRole, KeySerial, KeyUsers};
 pub use level::{Level, LevelRange};

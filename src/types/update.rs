@@ -421,7 +421,7 @@ pub struct Seen {
     /// True if the inode has neither extended attributes nor an access list.
     pub bare: bool,
     /// True if everyone may search the directory that contains the name: its mode allows all, and it has no
-    /// access list that says otherwise.
+    /// access list.
     pub open: bool,
 }
 

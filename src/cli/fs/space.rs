@@ -74,7 +74,7 @@ pub(super) struct DfArgs {
     /// Show the bytes of all replicas and shards too. Lists all blocks of the cluster
     #[arg(long)]
     stored: bool,
-    /// Size and Free are for files with the replicas of this path [default: /, or the key's directory]
+    /// Count Size and Free with this path's number of replicas [default: /, or the key's directory]
     path: Option<PathBuf>,
 }
 

@@ -38,7 +38,7 @@ Examples:
 It prints how to use the cluster, and runs until Ctrl-C or SIGTERM.
 SIGUSR1 starts the servers again that were killed.")]
 pub(in crate::cli) struct TryArgs {
-    /// Where the cluster stores, and is found again at the next start [default: a temporary directory]
+    /// Directory for the cluster's files. The next start finds them there [default: a temporary directory]
     dir: Option<PathBuf>,
     /// Number of data servers. From 3 on, there are three metadata servers and three replicas [default: 1]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..=9))]

@@ -156,7 +156,7 @@ impl Table {
             let is_cooling = self.is_cooling(inode, client, now);
             let is_changing = self.marked.get(&inode).is_some_and(|marked| marked.by != Some(client));
             match self.holders.get_mut(&client) {
-                // An update by another client would have recalled the lease that this client has.
+                // The client keeps the lease that it has: an update by another client would have recalled it.
                 Some(holder) if holder.inodes.contains(&inode) => {}
                 Some(holder) if !is_cooling && !is_changing && self.lease_count < LEASES_MAX => {
                     holder.inodes.insert(inode);

@@ -131,8 +131,8 @@ pub struct Share {
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct LackingFile {
-    /// The lowest number of replicas left among the file's blocks. Replicas that a running move has made do
-    /// not count.
+    /// The lowest number of replicas left among the file's blocks. New replicas count only after their
+    /// move has ended.
     pub replica_count: u64,
     /// Its path, percent-encoded where it is not plain text.
     pub path: String,
