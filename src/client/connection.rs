@@ -47,15 +47,16 @@ const NO_ROOM_PAUSE: Duration = Duration::from_millis(20);
 /// cluster.
 const FOUNDING_PAUSE: Duration = Duration::from_millis(100);
 
-/// Pause between two rounds of attempts of an update without a deadline.
+/// An update without a deadline is sent in rounds, each as long as an ordinary call. This is the pause
+/// between two rounds.
 const UNSETTLED_PAUSE: Duration = Duration::from_millis(500);
 
 /// How long the client avoids [`Query::Here`] after an older server refused it. Servers are upgraded one
 /// after the other, within minutes.
 const UNKNOWN_PAUSE: Duration = Duration::from_secs(10);
 
-/// Maximum number of rounds of recalls for one query. Each round may find other files under the same names;
-/// without a bound, the listing of a directory that another client fills would never end.
+/// Maximum number of rounds of recalls for one query. Each round may find other files under the same names.
+/// Without a bound, listing a directory would never end while another client keeps filling it.
 const RECALL_ROUNDS_MAX: usize = 3;
 
 /// Shared state of a client.
@@ -79,7 +80,7 @@ pub(super) struct Core {
     pub(super) owner: Ownership,
     /// The dirty bytes of all files: programs wrote them, and their upload has not begun.
     dirty: AtomicUsize,
-    /// Bytes of blocks that could not be stored, of all files.
+    /// The total size of the blocks that could not be stored, over all files.
     pub(super) failed: FailedLen,
     pub(super) tasks: Tasks,
     /// Wakes the worker that fetches the map: an answer showed a newer epoch.
@@ -92,7 +93,7 @@ pub(super) struct Core {
     session: RwLock<Option<Arc<Session>>>,
     renewing: tokio::sync::Mutex<()>,
     closed: AtomicBool,
-    /// The client avoids [`Query::Here`] until then, because an older server refused it.
+    /// The client avoids [`Query::Here`] until this moment, because an older server refused that query.
     here_unknown: Mutex<Option<Instant>>,
 }
 
@@ -342,14 +343,15 @@ impl Core {
             let session = self.session(deadline).await?;
             match self.update_in(&session, cred, update.clone(), deadline).await {
                 // This call is the first to learn that the session is gone. The update had no effect, so the
-                // next session sends it.
+                // loop sends it again in a new session.
                 Err(ClientError::SessionExpired { applied: Applied::No, .. }) => {}
                 other => return other,
             }
         }
     }
 
-    /// As [`Core::update`], in the session that the update depends on (its blocks, its handles).
+    /// As [`Core::update`], but only in `session`, because the update depends on that session's blocks or
+    /// handles.
     ///
     /// # Errors
     /// As [`Core::update`].
@@ -554,8 +556,8 @@ impl Core {
         self.session.read().as_ref().filter(|s| !s.is_gone()).cloned()
     }
 
-    /// True if files are open but the client has no session. The cluster needs a session to ask the client
-    /// about its open files.
+    /// True if files are open but the client has no session. Without a session, the cluster cannot ask the
+    /// client which files it has open.
     pub(in crate::client) fn lacks_session(&self) -> bool {
         self.session.read().as_ref().is_some_and(|last| last.is_gone() && last.is_holding())
     }
@@ -593,7 +595,7 @@ impl Core {
         self.fetch_map(self.epoch(), deadline).await
     }
 
-    /// Fetches the map in any case: the free space in it changes without a new epoch.
+    /// Fetches the map even if its epoch is the same: the free space in the map changes without a new epoch.
     ///
     /// # Errors
     /// As [`Core::refresh_map`].

@@ -31,7 +31,7 @@ pub enum ClientError {
         attempts: u32,
         /// Time since the call began.
         after: Duration,
-        /// Whether it may have taken effect.
+        /// Whether the request may have taken effect.
         applied: Applied,
     },
     /// The session of this call or handle is over. The next call opens a new one.
@@ -68,7 +68,8 @@ pub enum ClientError {
         /// How long the call waited.
         after: Duration,
     },
-    /// A change of an open file had no answer in time. It may have taken effect; if not, it never will.
+    /// A change of an open file had no answer in time. The change may have taken effect already; if it has
+    /// not, it never will.
     #[error(
         "no metadata server answered within {after:.1?}: the change has taken effect or never will; check, and repeat it if needed, once `pohmelfs status` shows a leader"
     )]

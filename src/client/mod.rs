@@ -4,7 +4,7 @@
 //!
 //! Holds: an update takes effect once, however often it was sent; blocks are durable before they are
 //! published; memory for blocks in flight is bounded; every call ends by its deadline, with two exceptions:
-//! `Client::lock` waits until it has the lock, and a block may take longer while its bytes move.
+//! `Client::lock` waits until it has the lock, and the transfer of a block may go on while its bytes move.
 //! Not here: what the namespace permits (`namespace`), what servers do (`meta`, `data`), the kernel
 //! (`mount`).
 //!
@@ -72,7 +72,8 @@ pub use crate::types::SYMLINKS_MAX;
 /// How long `close` waits for the workers to end: longer than `workers` may take to close the session.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A connection to the cluster: a session, the cluster map, and the calls. Clones are cheap and share it.
+/// A connection to the cluster: a session, the cluster map, and the calls. Clones are cheap and share the
+/// connection.
 #[derive(Clone)]
 pub struct Client {
     core: Arc<Core>,
@@ -156,7 +157,7 @@ impl Client {
         &self.cred
     }
 
-    /// The current session; none after it expired, until the next call opens a new one.
+    /// The current session. `None` from the expiry of a session until the next call opens a new one.
     #[must_use]
     pub fn session_id(&self) -> Option<SessionId> {
         self.core.live_session().map(|s| s.id())
@@ -181,7 +182,7 @@ impl Client {
         self.core.data.is_moving()
     }
 
-    /// The use of the sector cache: bytes in it, reads that it served, and reads that it could not serve.
+    /// Statistics of the sector cache: bytes in it, reads that it served, and reads that it could not serve.
     #[must_use]
     pub fn cache_use(&self) -> (u64, u64, u64) {
         self.core.sectors.usage()
@@ -229,8 +230,9 @@ impl Client {
     pub async fn request(&self, request: &MetaRequest, timeout: Duration) -> Result<MetaReply, ClientError> {
         let deadline = runtime::now() + timeout;
         match (self.core.request(request, Patience::Whole, deadline).await?, request) {
-            // Another client must publish its changes first. The caller expects the reply `Answered` to every
-            // query, so recall the changes and repeat the query here.
+            // The reply says that another client must publish its changes first. But the caller expects the
+            // reply `Answered` to every query, so recall that client's claims or grants and repeat the query
+            // here.
             (
                 MetaReply::Claimed { .. } | MetaReply::Owner(_),
                 MetaRequest::Query { cred, query, epoch, .. },

@@ -12,9 +12,9 @@ pub enum Spread {
     /// Queries go to one server, so that its caches stay warm. That server is chosen at random, and changed
     /// when it fails. Updates, and queries right after an update, go to the leader if it is known.
     Pin,
-    /// Calls go to all servers that answer, so that a process with many callers loads them evenly. All
-    /// queries about one inode go to the same server: it has the inode in its cache and answers simultaneous
-    /// queries together. Updates go to each server in turn.
+    /// Calls go to all servers that answer, so that a process with many callers loads the servers evenly. All
+    /// queries about one inode go to the same server, which has the inode in its cache and answers
+    /// simultaneous queries together. Updates go to each server in turn.
     Even,
 }
 
@@ -30,9 +30,9 @@ pub struct ClientOptions {
     pub call_timeout: Duration,
     /// Longest time of `connect`.
     pub connect_timeout: Duration,
-    /// How long the session lives without a keep-alive; the cluster clamps it to its limits. The locks of a
-    /// dead client are released after this time; an election starts the time anew. A client that is suspended
-    /// for this long loses its locks.
+    /// How long the session lives without a keep-alive; the cluster clamps this value to its own limits. The
+    /// locks of a dead client are released after this time; an election starts the time anew. A client that
+    /// is suspended for this long loses its locks.
     pub session_ttl: Duration,
     /// How calls are distributed over the metadata servers.
     pub spread: Spread,
@@ -51,8 +51,8 @@ pub struct ClientOptions {
     /// Size in bytes of the cache for blocks that are read more than once; 0 turns it off.
     pub cache_max: usize,
     /// Maximum number of blocks of one stream or file in flight at the same time. With eight, each fsync of a
-    /// data server covers several blocks, and the queue of a disk that writes 100 MB/s stays below half a
-    /// second.
+    /// data server covers several blocks, and a disk that writes 100 MB/s still needs less than half a second
+    /// for the queued blocks.
     pub blocks_in_flight: usize,
 }
 
@@ -76,8 +76,8 @@ impl Default for ClientOptions {
 }
 
 impl ClientOptions {
-    /// The default options with the rights of this process instead of root's, and a label that names its
-    /// program, id and host.
+    /// The default options, but with the rights of this process instead of root's, and with a label that
+    /// names the program, the process id and the host.
     #[must_use]
     pub fn of_process() -> Self {
         let program = std::path::PathBuf::from(std::env::args_os().next().unwrap_or_default());

@@ -124,7 +124,8 @@ impl Client {
     }
 
     /// Replaces the key that signs tokens, as the cluster does every hour. A token stays valid until the
-    /// second replacement; running clients renew their tokens within a few seconds of the first.
+    /// signing key has been replaced twice; running clients renew their tokens within a few seconds after
+    /// each replacement.
     ///
     /// # Errors
     /// Those of [`Client::revoke_key`].

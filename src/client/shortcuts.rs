@@ -118,7 +118,8 @@ impl Client {
         }
     }
 
-    /// The names in a directory with their attributes, unsorted, as a `Stream`. It ends after an error.
+    /// The names in a directory with their attributes, unsorted, as a `Stream`. The stream ends after an
+    /// error.
     ///
     /// # Errors
     /// Those of `opendir(3)`.

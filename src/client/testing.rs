@@ -69,7 +69,7 @@ pub(crate) struct World {
     pub(crate) ask: Mutex<Vec<InodeId>>,
     /// What clients answered in keep-alives: each inode, and whether they hold it.
     pub(crate) told: Mutex<Vec<(InodeId, bool)>>,
-    /// Called for each update.
+    /// If set, draws the fault of each update.
     pub(crate) dice: Mutex<Option<Dice>>,
     /// Updates received, including repeated ones.
     pub(crate) update_count: AtomicU64,

@@ -52,8 +52,8 @@ async fn an_outdated_answer_is_not_accepted() {
     }
 }
 
-/// A silent server delays only the first read that waits for it, whether it was asked to answer or as a
-/// witness.
+/// A silent server delays only the first read that waits for it, whether the read asked that server for the
+/// answer or used it as a witness.
 #[tokio::test]
 async fn reads_go_on_while_a_server_is_silent() {
     let fake = Fake::start(3, 0).await;
@@ -70,7 +70,8 @@ async fn reads_go_on_while_a_server_is_silent() {
     }
 }
 
-/// Updates go to the leader once it is known, and to other servers when it refuses or does not answer.
+/// Updates go to the leader once it is known, and to other servers when the leader refuses or does not
+/// answer.
 #[tokio::test]
 async fn updates_go_to_the_leader_or_to_others_when_it_fails() {
     let fake = Fake::start(3, 0).await;
@@ -113,8 +114,8 @@ async fn a_client_that_only_updates_follows_the_leader() {
     }
 }
 
-/// Calls from another runtime use connections of their own, which end with that runtime without harm to other
-/// calls.
+/// Calls from another runtime use connections of their own. These connections end with that runtime, without
+/// harm to other calls.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_may_come_from_any_runtime() {
     let fake = Fake::start(3, 0).await;
@@ -155,7 +156,8 @@ async fn blocks_are_stored_after_the_runtime_of_the_first_one_ended() {
     assert_eq!(contents(&client, "/f").await, [data.clone(), data].concat());
 }
 
-/// A new client gets to know all servers, also those that no call has gone to: a majority read needs that.
+/// A new client learns the node ids of all servers, also of those that no call has gone to: a majority read
+/// needs the ids.
 #[tokio::test]
 async fn a_new_client_gets_to_know_all_servers() {
     let fake = Fake::start(5, 0).await;
@@ -295,7 +297,7 @@ async fn an_update_waits_at_a_live_server_and_silent_ones_are_found() {
     );
 }
 
-/// A silent server is given up soon, however much time the call has.
+/// A call soon abandons a silent server, however far off its deadline is.
 #[tokio::test]
 async fn a_call_with_a_long_deadline_leaves_a_silent_server_soon() {
     let fake = Fake::start(3, 0).await;
@@ -489,7 +491,7 @@ async fn a_block_lost_everywhere_is_named_with_its_servers() {
     assert!(text.contains("block 1:1") && text.contains("node 102 at 127.0.0.1:"), "{text}");
 }
 
-/// A block that is gone is no error if the file was overwritten after its extents were read.
+/// A missing block does not fail a read if the file was overwritten after the read fetched its extents.
 #[tokio::test]
 async fn a_read_succeeds_if_its_block_was_replaced_meanwhile() {
     let fake = Fake::start(1, 3).await;
@@ -551,7 +553,7 @@ async fn a_read_shows_one_moment_even_if_a_block_is_replaced_meanwhile() {
         let read = read.await.unwrap();
         assert!(read == before || read == after, "through a reader: {through_reader}");
 
-        // Restore the contents for the other way to read.
+        // Restore the contents for the next round, which reads the file in another way.
         file.truncate(0).await.unwrap();
         file.write_at(0, Bytes::from(before[..50_000].to_vec())).await.unwrap();
         file.truncate(100_000).await.unwrap();

@@ -1,7 +1,7 @@
 //! The tokens that metadata servers gave this client, and which of them go with a request.
 //!
-//! `metadata/retry` and `blocks/data_servers` call it for every request. Holds: only a client's key
-//! keeps and sends tokens; their number is bounded. Not here: asking for tokens (`rights`).
+//! `metadata/retry` and `blocks/data_servers` call it for every request. Holds: tokens are kept and sent only
+//! if the key has the role of a client; their number is bounded. Not here: asking for tokens (`rights`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,8 @@ use crate::wire::rights::{Denial, RightsRequest, attach};
 /// Maximum number of tokens of files and blocks that are kept: about 30 MB. Beyond that the older half is
 /// dropped, except for the tokens of open files. The next lookup or read fetches a dropped token again.
 const KEPT_MAX: usize = 131_072;
-/// Sessions whose tokens are kept. An open file may still read unpublished blocks of an earlier session.
+/// Maximum number of sessions whose tokens are kept. One is not enough: an open file may still read
+/// unpublished blocks of an earlier session.
 const SESSIONS_MAX: usize = 4;
 
 /// The tokens of one client.
@@ -120,7 +121,8 @@ impl Tokens {
         encoded.map_err(|e| RpcError::Refused { reason: e.to_string() })
     }
 
-    /// Notes a data server's error. If it refused the key or its token, the next attempt gets a new token.
+    /// Notes a data server's error. If the server refused the key or the token, forgets the token of the
+    /// block's session, so that the next attempt gets a new one.
     pub(super) fn refused(&self, request: &DataRequest, error: &RpcError) {
         let session = match request {
             DataRequest::Put { id, .. } => id.session,

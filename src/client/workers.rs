@@ -28,8 +28,8 @@ use super::{claims, records, rights};
 const KEEP_ALIVES: u32 = 4;
 /// Pause between two probes of servers that failed.
 const PROBE_PERIOD: Duration = Duration::from_millis(250);
-/// Pause between two checks of the leader. After an election, a follower forwards updates until the next
-/// check.
+/// Pause between two checks of which server is the leader. After an election, the client's updates go through
+/// a follower until the next check.
 const LEADER_PERIOD: Duration = Duration::from_secs(1);
 /// Longest wait for the answer to a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -73,8 +73,8 @@ async fn keep_alive(core: Arc<Core>, stop: StopSignal) {
             }
         }
         let session = core.live_session();
-        // Without a session, the next call opens one. Look again soon enough to send the first keep-alive of
-        // that session in time.
+        // Without a session, pause only briefly: the next call opens a session, and its first keep-alive must
+        // be sent in time.
         let pause = match session.as_ref() {
             None => Duration::from_secs(1),
             Some(session) if heard => session.ttl() / KEEP_ALIVES,
@@ -134,8 +134,8 @@ async fn keep_once(core: &Core, session: &Session, failures: &Failures) -> bool 
                 session.set_gone();
                 return true;
             }
-            // Give the session up. Otherwise later updates would wait for earlier updates that can never be
-            // settled.
+            // The servers refuse the key, and the session may have expired: give it up. Otherwise later
+            // updates would wait for earlier updates that can never be settled.
             Err(error) if error.is_about_key() && !session.surely_lives() => {
                 tracing::warn!(session = session.id().0, %error, "session has ended: the key is refused");
                 session.set_gone();

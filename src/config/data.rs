@@ -178,7 +178,7 @@ impl DataConfig {
     }
 
     /// The address at which others reach this server. If `listen` has port 0, the caller must first replace
-    /// it with the bound port.
+    /// the 0 with the port that the server got.
     #[must_use]
     pub fn address(&self) -> NodeAddress {
         NodeAddress(if self.advertise.is_empty() { &self.listen } else { &self.advertise }.clone())
@@ -274,7 +274,8 @@ impl DataConfig {
                 found.add(ConfigError::value("directories", "\"\"", "paths that are not empty"));
                 continue;
             }
-            // `/a`, `/a/` and `/a/./` are the same directory: two copies of a block there would be one.
+            // `/a`, `/a/` and `/a/./` are the same directory: two mirrors of a block there would really be
+            // one copy.
             let plain: PathBuf = directory.components().filter(|c| *c != Component::CurDir).collect();
             if let Some(other) = seen.iter().find(|s| s.starts_with(&plain) || plain.starts_with(s)) {
                 let allowed = format!("neither listed twice nor inside another one ({})", other.display());

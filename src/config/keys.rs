@@ -60,7 +60,7 @@ pub(super) fn keys<T: ToSchema + Serialize + DeserializeOwned>(example: &T) -> V
     let (schema, example) = (json!(T::schema()), json!(example));
     let least = schemas.least(&schema, &example);
     // The schema and serde have to agree on which keys have defaults, else a key would wrongly count as
-    // missing. A test reads the smallest configuration of both roles.
+    // missing. To check this, a test reads the smallest configuration of each kind of server.
     let defaults = serde_json::from_value::<T>(least).map_or(Value::Null, |config| json!(config));
     schemas.keys(&schema, &example, &defaults)
 }
@@ -181,8 +181,8 @@ pub(super) fn nearest_of<'a>(key: &str, candidates: impl Iterator<Item = &'a str
     candidates.map(|c| (distance(key, c), c)).filter(|(d, _)| *d <= near).min().map(|(_, c)| c)
 }
 
-/// Levenshtein's edit distance, one row at a time. Keys are short, and the command line limits the length of
-/// a flag.
+/// Levenshtein's edit distance, computed one row at a time. Its quadratic time does no harm: keys are short,
+/// and the command line limits the length of a flag.
 fn distance(a: &str, b: &str) -> usize {
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, x) in a.bytes().enumerate() {

@@ -1,9 +1,9 @@
 //! Turns files, environment variables and flags into a validated configuration.
 //!
 //! Called once by `cli` at the start. Holds: an unknown key is refused, and the error names the most similar
-//! known key. An unknown environment variable is only logged, because other programs may own variables with
-//! the same prefix. But the variable is refused if a part or a table of the configuration follows that prefix
-//! in its name. An error names all mistakes.
+//! known key. An unknown environment variable is only logged, because other programs may own variables that
+//! begin with `POHMELFS_`. But the variable is refused if its name goes on with a part or a table of the
+//! configuration, as in `POHMELFS_TIMERS__`. An error names all mistakes.
 //! Not here: which keys there are (`keys`), what they mean (`meta`, `data`), and in which encoding a file was
 //! saved (`read`).
 
@@ -25,8 +25,8 @@ use super::{DataConfig, MetaConfig};
 /// separated by commas.
 pub const ENV_PREFIX: &str = "POHMELFS_";
 
-/// Variables that begin with [`ENV_PREFIX`] but are not configuration keys. A test in `cli` compares them
-/// with the variables that the command line reads.
+/// Variables that begin with [`ENV_PREFIX`] but are not configuration keys. A test in `cli` compares this
+/// list with the variables that the command line reads.
 const ENV_RESERVED: &[&str] =
     &["cluster", "http", "bin", "log", "log_format", "threads", "config", "pretend", "parent", "key", "keys"];
 
@@ -105,8 +105,8 @@ pub(super) fn load<T: Serialize + DeserializeOwned>(
     found.result().map(|()| config)
 }
 
-/// Sets the keys that variables and flags name. Returns, by the path of each key, the variable that set the
-/// key. A key that a flag overrides is left out of that map.
+/// Sets the keys that variables and flags name. Returns a map from the path of a key to the variable that set
+/// the key. A key that a flag overrides is left out of that map.
 fn set_variables_and_flags(
     source: &Source,
     file: &File,
@@ -226,7 +226,7 @@ fn unknown_variable(name: &str, prefix: &str, path: &str, keys: &[Key]) -> Resul
     Ok(())
 }
 
-/// The path that a variable names; `None` without the prefix.
+/// The dotted path of the key that a variable names; `None` if the name lacks [`ENV_PREFIX`].
 fn path_of(name: &str) -> Option<String> {
     name.strip_prefix(ENV_PREFIX).map(|rest| rest.to_lowercase().replace("__", "."))
 }

@@ -45,9 +45,9 @@ pub struct Server {
     pub http: NodeAddress,
     /// Its storage directories.
     pub directories: Vec<PathBuf>,
-    /// Its key; empty if it has none.
+    /// Its key file; empty if it has none.
     pub key_file: PathBuf,
-    /// It also talks to peers without a key.
+    /// True if it also talks to peers without a key.
     pub allow_keyless: bool,
 }
 
@@ -156,7 +156,7 @@ impl Machine {
     }
 }
 
-/// True if two servers cannot listen on these addresses at the same time.
+/// True if these addresses collide: two servers could not listen on one each at the same time.
 fn collide(one: &str, other: &str) -> bool {
     let (Ok(one), Ok(other)) = (one.parse::<SocketAddr>(), other.parse::<SocketAddr>()) else { return false };
     let share_ip = one.ip() == other.ip() || one.ip().is_unspecified() || other.ip().is_unspecified();

@@ -312,8 +312,8 @@ impl MetaConfig {
         Layout { replica_count: self.replicas, durable_min: self.durable_min, block_len: BLOCK_LEN_MAX }
     }
 
-    /// The layout with which this server founds a cluster. `None` if it joins one, whose layout it takes
-    /// over.
+    /// The layout with which this server founds a cluster. `None` if the server joins a cluster: it then
+    /// takes over that cluster's layout.
     #[must_use]
     pub const fn founds_with(&self) -> Option<Layout> {
         if self.join { None } else { Some(self.layout()) }
@@ -565,8 +565,8 @@ mod tests {
         refused_for("directory", |c| c.directory = PathBuf::new());
     }
 
-    /// If a server listens on all addresses, `peers` gives its address and the host of its HTTP address. A
-    /// server that joins is not in `peers`, so it has to say where it is reached.
+    /// If a server listens on all addresses, its entry in `peers` gives its advertised address, and also the
+    /// host of its HTTP address. A server that joins is not in `peers`, so it has to say where it is reached.
     #[test]
     fn a_server_that_listens_on_all_addresses_is_reached_where_peers_say() {
         let everywhere = |c: &mut MetaConfig| {

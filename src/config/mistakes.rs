@@ -27,7 +27,7 @@ pub enum ConfigError {
     /// A key that does not exist.
     #[error("unknown key `{key}`{}", .nearest.as_ref().map(|n| format!(": did you mean `{n}`?")).unwrap_or_default())]
     UnknownKey {
-        /// As it was written, with the tables that it is in.
+        /// The key as it was written, with the tables that it is in.
         key: String,
         /// The most similar known key.
         nearest: Option<String>,
@@ -72,7 +72,7 @@ impl Mistakes {
         result.map_err(|error| self.add(error)).ok()
     }
 
-    /// Adds a key that is not set, unless it was reported as misspelled or wrong.
+    /// Reports that a key is not set, unless the key was already reported as misspelled or wrong.
     pub(super) fn add_missing(&mut self, key: String, advice: &str) {
         if !self.keys.contains(&key) {
             self.errors.push(ConfigError::Read(format!("missing: `{key}`, {advice}")));

@@ -88,7 +88,7 @@ fn check_given_out(key: &str, address: &str) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// A server that listens on all addresses has to say at which address others reach it.
+/// Checks that `advertise` is set if the server listens on all addresses: others must know where to reach it.
 fn check_advertised(listen: &str, advertise: &str) -> Result<(), ConfigError> {
     if advertise.is_empty() && is_everywhere(listen) {
         let allowed =
@@ -108,7 +108,8 @@ fn http_address(listen: &str, advertise: &str, address: &NodeAddress) -> NodeAdd
     NodeAddress(format!("{host}:{port}"))
 }
 
-/// Operators choose node ids. 0 is refused because it means "no server" in several places.
+/// Checks a node id, which an operator has chosen. 0 is refused because it means "no server" in several
+/// places.
 fn check_node(key: &str, node: u64) -> Result<(), ConfigError> {
     if node == 0 {
         Err(ConfigError::value(key, node, "1 or more, unique in the cluster, never reused"))
@@ -117,7 +118,8 @@ fn check_node(key: &str, node: u64) -> Result<(), ConfigError> {
     }
 }
 
-/// Names appear in file names, in metrics and on the screen.
+/// Checks the length and the characters of a name, because names appear in file names, in metrics and on the
+/// screen.
 fn check_name(key: &str, value: &str) -> Result<(), ConfigError> {
     let fine = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     if value.is_empty() || value.len() > 64 || !value.chars().all(fine) {
@@ -126,7 +128,8 @@ fn check_name(key: &str, value: &str) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// With fewer than 10 requests per second a client could not even list a directory and keep its session.
+/// Checks `limits.requests_per_second`. With fewer than 10 requests per second a client could not even list a
+/// directory and keep its session.
 fn check_rate(value: u32) -> Result<(), ConfigError> {
     if value != 0 && !(10..=10_000_000).contains(&value) {
         return Err(ConfigError::value(

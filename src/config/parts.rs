@@ -84,8 +84,8 @@ impl File {
         self.part(Part::Meta).or(self.part(Part::Data)).is_some()
     }
 
-    /// True if the file configures this server. A file without parts belongs to the kind of server that knows
-    /// more of the file's keys.
+    /// True if the file configures the server `part`. A file without parts configures the kind of server that
+    /// knows more of the file's keys than the other kind does.
     pub(super) fn has(&self, part: Part) -> bool {
         if self.has_parts() {
             return self.part(part).is_some();

@@ -13,13 +13,13 @@ use super::{DataConfig, MetaConfig, Peer};
 /// The directory in which servers store their state, unless a plan says otherwise.
 pub const STATE_DIRECTORY: &str = "/var/lib/pohmelfs";
 
-/// The port of a metadata server, which `mount -t pohmelfs` assumes too.
+/// The default port of a metadata server. `mount -t pohmelfs` has the same default.
 const PORT: u16 = 7000;
 /// Offsets of the other ports of a machine from the port of its metadata server.
 const META_HTTP: u16 = 10;
 const DATA: u16 = 20;
 const DATA_HTTP: u16 = 50;
-/// Ids up to this one are left for metadata servers.
+/// Node ids up to this one are reserved for metadata servers.
 const META_NODE_MAX: u64 = 100;
 
 /// A machine, and the first of its ports: `HOST` or `HOST:PORT`.
@@ -117,7 +117,7 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// A cluster whose servers all store below `directory`.
+    /// A cluster whose servers all keep their state below `directory`.
     #[must_use]
     pub fn new(hosts: Vec<Host>, directory: &Path) -> Self {
         Self { hosts, meta_directory: directory.to_owned(), data_directories: vec![directory.to_owned()] }

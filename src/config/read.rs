@@ -14,8 +14,8 @@ const ERRORS_MAX: usize = 20;
 /// An error quotes this many bytes of a line: more than a line that a person has typed.
 const QUOTED_LEN_MAX: usize = 200;
 
-/// Characters that word processors and web pages put in place of typed ones, a description of them, and what
-/// to write instead.
+/// Characters that word processors and web pages put in place of typed ones. Each entry has the characters, a
+/// description of them, and what to write instead.
 const REPLACED: &[(&[char], &str, &str)] = &[
     (&['“', '”', '„', '‟', '«', '»', '″', '＂'], "a quotation mark of a word processor", "\""),
     (&['‘', '’', '‚', '‛', '′', '´'], "a quotation mark of a word processor", "'"),

@@ -47,8 +47,8 @@ fn split(text: &str) -> Option<(String, String)> {
         .then(|| (number.replace('_', ""), unit.trim_start().to_ascii_lowercase()))
 }
 
-/// `number` times `unit`, rounded down. A fraction has one or two digits, because `1.024` means 1024 in many
-/// countries. A number of bytes or milliseconds has no fraction.
+/// `number` times `unit`, rounded down. A fraction may have only one or two digits, because `1.024` means
+/// 1024 in many countries. If `unit` is 1 (bytes or milliseconds), no fraction is allowed.
 fn times(number: &str, unit: u64) -> Option<u64> {
     let (whole, hundredths) = match number.split_once('.') {
         None => (number, 0),

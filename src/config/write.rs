@@ -22,11 +22,11 @@ pub enum Detail {
     Changed,
     /// Every key.
     All,
-    /// Every key with its meaning. Keys at their defaults are comments.
+    /// Every key with its meaning. Keys that have their default values are commented out.
     Explained,
 }
 
-/// The table `name` and the tables within it, each after an empty line.
+/// The text of the table `name` and of the tables within it. Each table begins with an empty line.
 pub(super) fn table(name: &str, keys: &[Key], values: &Value, detail: Detail) -> String {
     let (mut own, mut within) = (format!("\n[{name}]\n"), String::new());
     for key in in_order(keys) {

@@ -25,7 +25,8 @@ use crate::wire::message::{MetaReply, MetaRequest};
 const GATHER: Duration = Duration::from_millis(50);
 /// Time between two searches for idle claims.
 const IDLE_PERIOD: Duration = Duration::from_secs(1);
-/// Pause before the leader is asked for recalls again, after a failure or without a session.
+/// Pause before the client asks the leader for recalls again, if the last request failed or the client has no
+/// session.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Longest wait for one answer, before another server is asked.
 const PATIENCE: Duration = ClaimsRequest::WAIT_MAX.saturating_mul(3);
@@ -70,7 +71,8 @@ impl Core {
         }
     }
 
-    /// Waits a moment for recalls of this client's claims.
+    /// Asks the leader which claims of this client are recalled. The request waits a moment at the leader if
+    /// there are none yet.
     async fn recalled_claims(&self) -> Vec<Claim> {
         if let Some(session) = self.live_session() {
             match self.ask_about_claims(ClaimsRequest::Watch(session.id()), runtime::now() + PATIENCE).await {

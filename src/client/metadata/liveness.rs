@@ -53,8 +53,8 @@ pub(in crate::client) async fn unless_silent<T>(
     }
 }
 
-/// Asks `asked` and all servers that are not suspect, and marks the silent ones as suspect. True if `asked`
-/// is silent.
+/// Probes the server `asked` and all servers that are not suspect, and marks the silent ones as suspect. True
+/// if `asked` is silent.
 async fn is_silent(servers: &MetaServers, asked: &Arc<MetaServer>, suspected: &impl Fn()) -> bool {
     let list = servers.list();
     let others = list.iter().filter(|server| !server.is_suspect() && !Arc::ptr_eq(server, asked));

@@ -52,13 +52,13 @@ impl Ranges {
 struct Locker {
     /// Locks that were reported to the owner.
     held: Ranges,
-    /// The part of `held` that was reported since `turn` was last locked.
+    /// The part of `held` that was reported to the owner since the mutex `turn` was last acquired.
     told_since: Ranges,
     /// Requests that have not ended, by number. While a caller waits for the answer, the value is the
     /// requested range.
     requests: BTreeMap<u64, Option<LockRange>>,
-    /// This mutex is held while a lock of this owner is given back. New requests wait for it, because a lock
-    /// that was granted meanwhile would be released too.
+    /// This mutex is held while a file lock of this owner is given back. New lock requests wait for the
+    /// mutex; otherwise the unlock could also release a file lock that was granted meanwhile.
     turn: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -135,7 +135,7 @@ impl Asked {
         turn
     }
 
-    /// The lock was granted and reported to its owner.
+    /// Notes that the lock was granted and reported to its owner.
     pub(in crate::client) fn held(&self) {
         self.locker(|locker| {
             locker.requests.insert(self.number, None);
@@ -144,15 +144,15 @@ impl Asked {
         });
     }
 
-    /// The request waits in the cluster's queue. To wait for a stronger `flock`, the cluster releases the
-    /// weaker one.
+    /// Notes that the request waits in the cluster's queue. When it queues a request for a stronger `flock`,
+    /// the cluster releases the owner's weaker one.
     pub(in crate::client) fn queued(&self) {
         if self.whose.1.kind == LockKind::Flock {
             self.given_up();
         }
     }
 
-    /// The caller no longer waits for the answer.
+    /// Notes that the caller no longer waits for the answer.
     pub(in crate::client) fn left(&self) {
         self.locker(|locker| locker.requests.insert(self.number, None));
     }

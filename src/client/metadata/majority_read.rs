@@ -11,7 +11,8 @@
 //! is new enough ([`Question::since`], decision 0020).
 //!
 //! Holds: the witnesses are asked after the query began, and each must be the node that the query names.
-//! While updates are on their way, majority reads mostly fail; after a failure, some queries skip them.
+//! While updates are on their way, majority reads mostly fail. So after a failure, the next few queries skip
+//! the majority read.
 //! Not here: resends, deadlines of calls (`retry`).
 
 use std::sync::Arc;
@@ -30,7 +31,7 @@ use super::liveness::unless_silent;
 use super::retry::{ATTEMPT_TIMEOUT, blames_server};
 use super::servers::{LogEnd, Majority, MetaServer, MetaServers};
 
-/// After a failed majority read, the next `PAUSE` queries skip it; each further failure doubles that number,
+/// After a failed majority read, the next `PAUSE` queries try none; each further failure doubles that number,
 /// up to `PAUSE_MAX`.
 const PAUSE: u32 = 4;
 const PAUSE_MAX: u32 = 64;
@@ -85,7 +86,7 @@ impl Answer {
 /// The result of a majority read.
 #[derive(Default)]
 pub(in crate::client) struct Tried {
-    /// None: ask for an exact answer instead.
+    /// The answer. `None`: the caller must ask one server for an exact answer instead.
     pub(in crate::client) answer: Option<Answer>,
     /// True if a server became suspect during the read.
     pub(in crate::client) suspects: bool,
@@ -96,12 +97,13 @@ pub(in crate::client) struct Tried {
 pub(in crate::client) struct MajorityReads {
     /// How many queries still skip the majority read.
     skipped: AtomicU32,
-    /// How many queries skipped it after the last failure; 0 after a success.
+    /// The number to which the last failure set `skipped`; 0 after a success.
     pause: AtomicU32,
 }
 
 impl MajorityReads {
-    /// Asks a majority, if one is known and recent majority reads succeeded.
+    /// Tries a majority read, if a majority is known and no recent failure pauses such reads. A question with
+    /// `since` goes to one server, without witnesses.
     pub(in crate::client) async fn ask(
         &self,
         servers: &MetaServers,

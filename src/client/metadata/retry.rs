@@ -19,8 +19,9 @@ use super::super::error::ClientError;
 use super::liveness::unless_silent;
 use super::servers::MetaServers;
 
-/// Longest attempt of the first round, in which each server is asked once; `liveness` ends an attempt at a
-/// silent server earlier. Long enough for a group commit on a busy disk and most elections.
+/// Timeout of an attempt in the first round, in which each server is asked once. It is long enough for a
+/// group commit on a busy disk, and for most elections. If the server is silent, `liveness` ends the attempt
+/// earlier.
 pub(in crate::client) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longest attempt in later rounds. Under overload, longer attempts help, whereas more attempts would
 /// multiply the load.
@@ -106,8 +107,8 @@ fn attempt_timeout(attempt: u32, server_count: u32, patience: Patience, left: Du
     }
 }
 
-/// The request of an [`exchange`]. It is notified of each attempt, so that a dropped call knows whether it
-/// may have taken effect.
+/// The request of an [`exchange`]. The exchange notifies it of each attempt, so that it is known whether the
+/// request may have taken effect, even if the call is dropped.
 pub(in crate::client) trait Watch {
     /// The request, encoded for this attempt.
     ///

@@ -66,7 +66,8 @@ pub(super) struct LogEnd {
     pub(super) leader: Option<NodeId>,
 }
 
-/// Timeout of a call while no server answers: enough for one attempt at a server that has just come back.
+/// Timeout of a call while no server answers. It is long enough for one attempt, in case a server has just
+/// come back.
 const PATIENCE_IN_VAIN: Duration = Duration::from_secs(1);
 
 /// How long after an update a client sends its queries to the leader: a few round trips, after which the
@@ -118,7 +119,7 @@ impl MetaServer {
         if let Some(line) = self.others.read().iter().find(of_this) {
             return line.clone();
         }
-        // Check again under the write lock, so that a runtime gets only one line. Also drop the connections
+        // Check again under the write lock, so that a runtime gets only one `Line`. Also drop the connections
         // of runtimes that have ended.
         let mut others = self.others.write();
         if let Some(line) = others.iter().find(of_this) {
@@ -171,7 +172,8 @@ impl MetaServer {
         is_new
     }
 
-    /// The end of the server's log, from a request that was sent after this call began.
+    /// Asks the server for the end of its log. Concurrent callers share one request, but a caller never
+    /// shares a request that was sent before its own call began.
     ///
     /// # Errors
     /// The exchange failed, or the server does not remember its log.
@@ -254,7 +256,8 @@ pub(in crate::client) struct MetaServers {
     voter_count: AtomicUsize,
     list: RwLock<Arc<Vec<Arc<MetaServer>>>>,
     turn: AtomicUsize,
-    /// The leader, as a server said lately; 0: not known. The leader may have changed since.
+    /// The node id of the leader, as a server reported it lately; 0: not known. The leader may have changed
+    /// since.
     leader: AtomicU64,
     /// True if a call has needed the leader since the last [`MetaServers::check_leader`].
     needs_leader: AtomicBool,
@@ -330,8 +333,8 @@ impl MetaServers {
 
     /// The list position of the first server to ask in a call that changes nothing.
     ///
-    /// Shortly after an update this is the leader, which has applied the update. The other servers learn of
-    /// its commit only with the next entry.
+    /// Shortly after an update this is the leader, which has applied the update. The other servers learn only
+    /// with the next log entry that the update is committed.
     pub(super) fn start(&self) -> usize {
         let updated_lately = self.since_began() < self.updated.load(Ordering::Relaxed) + UPDATED_LATELY_MS;
         if updated_lately { self.start_of_update() } else { self.next_turn() }
@@ -353,14 +356,14 @@ impl MetaServers {
 
     /// Asks a server for the current leader, if a call has needed the leader since the last check. Without
     /// this check, the client would learn the leader only from majority reads, and a client with leased
-    /// records makes hardly any.
+    /// records makes hardly any majority reads.
     pub(in crate::client) async fn check_leader(&self) {
         if self.spread == Spread::Even || !self.needs_leader.load(Ordering::Relaxed) {
             return;
         }
         let server = self.pick(self.start_of_update(), 0);
         self.needs_leader.store(false, Ordering::Relaxed);
-        // If the server does not answer, the calls notice that themselves.
+        // Ignore a failure: if the server does not answer, the calls that go to it will notice.
         if let Ok(LogEnd { leader: Some(leader), .. }) = server.sign_of_life().await {
             self.note_leader(Some(leader));
         }
@@ -420,8 +423,8 @@ impl MetaServers {
         let healthy = || (0..list.len()).map(at).filter(|s| !s.is_suspect());
         let asked = healthy().next()?.clone();
         let cluster = asked.cluster()?;
-        // Prefer the map's number of voters to the length of the list: an address from the options that never
-        // answered may belong to no server.
+        // Prefer the map's number of voters to the length of the list: the list may have an address from the
+        // options at which there is no server.
         let others = match self.voter_count.load(Ordering::Relaxed) {
             0 => list.len() / 2,
             voters => voters / 2,
@@ -460,21 +463,22 @@ impl MetaServers {
         };
         let mut new: Vec<Arc<MetaServer>> =
             list.iter().filter(|s| self.given.contains(&s.address) && !is_gone(s)).cloned().collect();
-        // A suspect server whose address differs from the map has most likely moved, so the address in the
-        // map is added. If the old address answers again, the next map or probe removes the second address.
+        // If a server is suspect and the map has another address for it, the server has most likely moved, so
+        // the map's address is added to the list. If the old address answers again, the next map or probe
+        // removes the added address.
         let known = |s: &Arc<MetaServer>, meta: &MetaNode| {
             s.address == meta.address || (!s.is_suspect() && s.node() == Some(meta.node))
         };
         let missing: Vec<_> = map.meta.values().filter(|meta| !new.iter().any(|s| known(s, meta))).collect();
-        // A server at an address from the options may appear in the map under another address. So for each
-        // such server whose node id is still unknown, skip one server of the map; `workers` calls this
-        // function again later.
+        // A server at an address from the options may appear in the map under another address, and should not
+        // be listed twice. So for each such server whose node id is still unknown, skip one server of the
+        // map; `workers` calls this function again later.
         let is_named = |s: &Arc<MetaServer>| map.has_meta_at(&s.address);
         let may_be = new.iter().filter(|s| s.node().is_none() && !s.is_suspect() && !is_named(s)).count();
         for meta in missing.into_iter().skip(may_be) {
             let kept = list.iter().find(|s| s.address == meta.address).cloned();
-            // If this node is silent at its other address, it may be dead. Then it starts as a suspect, so
-            // that a probe tests it before any call does.
+            // If this node is silent at its other address, it may be dead. Then the new address starts as
+            // suspect, so that a probe tests it before any call does.
             let is_silent = new.iter().any(|s| s.is_suspect() && s.node() == Some(meta.node));
             new.push(kept.unwrap_or_else(|| {
                 let server =

@@ -24,8 +24,8 @@ use super::lockers::Lockers;
 
 /// Maximum number of updates in flight, including dropped ones that are being settled.
 pub(super) const IN_FLIGHT_MAX: usize = 1024;
-/// Maximum number of ids from the lowest unanswered one to the newest. The namespace remembers 4096 replies
-/// of a session; the difference leaves room for requests in flight.
+/// Maximum number of request ids from the lowest unanswered one to the newest. The namespace remembers 4096
+/// replies of a session; this limit is lower, to leave room for requests in flight.
 const WINDOW_MAX: u64 = 4096 - IN_FLIGHT_MAX as u64;
 
 /// Which requests were answered.
@@ -164,7 +164,7 @@ impl Session {
         self.surely_lives_until().is_some_and(|until| runtime::now() < until)
     }
 
-    /// The end of [`Session::surely_lives`], unless another keep-alive is confirmed.
+    /// The moment until which [`Session::surely_lives`] is true. Each confirmed keep-alive moves it.
     pub(in crate::client) fn surely_lives_until(&self) -> Option<Instant> {
         self.confirmed.lock().map(|sent| sent + self.ttl * 3 / 4)
     }
@@ -195,7 +195,7 @@ impl Session {
         BlockId { session: self.id, index: self.next_block.fetch_add(1, Ordering::Relaxed) }
     }
 
-    /// A handle on `inode`, until it is dropped.
+    /// Returns a handle on `inode`. The session holds the inode until the handle is dropped.
     pub(in crate::client) fn hold(self: &Arc<Self>, inode: InodeId) -> Handle {
         let mut handles = self.handles.lock();
         let count = handles.held.entry(inode).or_insert(0);
@@ -207,7 +207,8 @@ impl Session {
         Handle { session: self.clone(), inode, late }
     }
 
-    /// Notes that a create is on its way. The caller drops the guard once it holds the new inode.
+    /// Notes that a create is on its way. The caller drops the returned guard once it has a handle on the new
+    /// inode.
     pub(in crate::client) fn making(self: &Arc<Self>) -> Making {
         let mut handles = self.handles.lock();
         let number = handles.next_making;
@@ -273,9 +274,9 @@ impl Session {
         self.lockers.any_holds(inode)
     }
 
-    /// Waits for room, then returns the next request id and the lowest unanswered id. With `in_order`, also
-    /// waits until all given-up updates are settled. None of them can take effect after that, even if a
-    /// server has kept a copy.
+    /// Waits until another request may be in flight, then returns the next request id and the lowest
+    /// unanswered id. With `in_order`, also waits until all given-up updates are settled. No given-up update
+    /// can take effect after that, even if a server has kept a copy.
     pub(super) async fn take(&self, in_order: bool) -> (RequestId, RequestId) {
         let permit = self.slots.acquire().await;
         loop {
@@ -418,8 +419,8 @@ mod tests {
         }
     }
 
-    /// A dropped call whose request may still be on its way keeps the cluster from forgetting the reply:
-    /// otherwise a resend would be applied a second time.
+    /// While the request of a dropped call may still be on its way, the cluster must not forget its reply.
+    /// Otherwise a resend would be applied a second time.
     #[test]
     fn a_dropped_call_counts_as_unanswered_until_it_is_settled() {
         let session = Arc::new(Session::new(SessionId(7), Duration::from_secs(15), None));
@@ -439,8 +440,8 @@ mod tests {
         assert_eq!(lowest(&session), 3);
     }
 
-    /// No update begins until a given-up one is settled. A follower may keep a given-up truncate for the next
-    /// leader and deliver it after the file was written anew.
+    /// No update begins until a given-up one is settled. Otherwise a follower could keep a given-up truncate,
+    /// and forward it to the next leader after the file was written anew.
     #[test]
     fn no_update_begins_before_a_given_up_one_is_settled() {
         let session = Arc::new(Session::new(SessionId(7), Duration::from_secs(15), None));

@@ -55,16 +55,16 @@ pub(in crate::client) struct Ticket {
     /// The error with which a server refused the update. Set only when an update without effect has taken its
     /// place ([`Ticket::is_refused_in_doubt`]).
     refusal: Option<FsError>,
-    /// The kept records that the update touches.
+    /// Marks the cached records that the update touches, while the update is in flight.
     updating: Option<Updating>,
     settle: mpsc::UnboundedSender<Ticket>,
 }
 
 impl Ticket {
     /// Takes the next request id of `session` for `update`. Waits while too many updates are in flight, and
-    /// until those that were given up are settled. A ticket dropped with an unknown outcome goes to `settle`,
-    /// an unbounded channel that holds at most [`IN_FLIGHT_MAX`](super::session::IN_FLIGHT_MAX) tickets of a
-    /// session.
+    /// until all given-up updates are settled. A ticket dropped with an unknown outcome goes to the channel
+    /// `settle`. That channel has no bound of its own, but a session has at most
+    /// [`IN_FLIGHT_MAX`](super::session::IN_FLIGHT_MAX) tickets.
     pub(in crate::client) async fn take(
         session: &Arc<Session>,
         cred: &Cred,
@@ -94,10 +94,10 @@ impl Ticket {
         }
     }
 
-    /// Call this when a server refuses the update, for space or rights, without writing it to the log. An
-    /// earlier attempt may still be in the log. In that case this method puts an update without effect under
-    /// the same request id and returns true; the answer will tell which of the two updates took effect.
-    /// Returns false if no earlier attempt can be in the log.
+    /// Call this when a server refuses the update, for lack of space or rights, without writing it to the
+    /// log. An earlier attempt may still be in the log. In that case this method puts an update without
+    /// effect under the same request id and returns true; the answer will tell which of the two updates the
+    /// cluster applied. Returns false if no earlier attempt can be in the log.
     pub(in crate::client) fn is_refused_in_doubt(&mut self, why: FsError) -> bool {
         match &mut self.request {
             Some(MetaRequest::Update(request)) if self.in_doubt && self.refusal.is_none() => {
@@ -121,15 +121,15 @@ impl Ticket {
         }
     }
 
-    /// Call this before the update is sent. Until the update ends, `records` answers no query about the
-    /// records that it touches.
+    /// Call this before the update is sent. Until the update ends, the cache `records` answers no query about
+    /// the records that the update touches.
     pub(in crate::client) fn begin_updating(&mut self, records: &Arc<KeptRecords>) {
         if let Some(MetaRequest::Update(request)) = &self.request {
             self.updating = records.updating(&request.update);
         }
     }
 
-    /// Passes the result of the update, and the records that came with it, to the kept records.
+    /// Passes the result of the update, and the records that came with it, to the cache of records.
     pub(in crate::client) fn learn(&mut self, result: &UpdateResult, then: Option<RecordsReply>) {
         match (self.updating.take(), result, then) {
             (Some(updating), Ok(_), Some(brought)) => updating.done(brought),

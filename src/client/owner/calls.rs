@@ -61,7 +61,8 @@ impl Client {
         }
     }
 
-    /// A mark for the losses so far. [`Client::sync_changes`] reports the losses that come after this mark.
+    /// A mark of how many losses of written-back changes there were so far. [`Client::sync_changes`] reports
+    /// the losses that come after this mark.
     #[must_use]
     pub fn sync_mark(&self) -> SyncMark {
         self.core.owner.state.read().losses.mark()
@@ -134,7 +135,8 @@ impl Core {
         if !self.owner.has(inode) || len > self.packed_max(&self.owner.state.read()) {
             return false;
         }
-        // After an error, the file's own upload asks again, and reports the error.
+        // If the policy cannot be fetched, the file uploads its own block. That upload asks for the policy
+        // again, and reports the error.
         let policy = self.policy_of(inode).await;
         policy.is_ok_and(|policy| policy.replica_count.is_none() && policy.durable_min.is_none())
     }

@@ -19,7 +19,7 @@ use crate::types::{
     Timestamp, Update, UpdateReply, UpdateResult, codec,
 };
 
-/// A grant ends after this time without a change, so that the death of an idle mount delays no other client.
+/// A grant ends after this time without a change, so that no other client has to wait if an idle mount dies.
 const IDLE_MAX: Duration = Duration::from_secs(5);
 /// A grant ends when its records take more bytes than this. Inodes that are still in use are then taken
 /// again.
@@ -41,7 +41,7 @@ pub(in crate::client) struct Grant {
     pub(super) leaving: BTreeSet<InodeId>,
     /// The cluster's time, and the local instant at which it was estimated.
     clock: (Timestamp, Instant),
-    /// The cluster's time and the local instant of the last change.
+    /// When the last change was made: in the cluster's time, and as a local instant.
     changed: (Timestamp, Instant),
     /// For each inode: until when a kernel may cache an answer about it.
     shown: Mutex<BTreeMap<InodeId, Instant>>,
@@ -89,8 +89,8 @@ impl Grant {
     }
 
     /// Sets the grant's clock from a reply. The cluster's time was `at` at some moment between `sent` and
-    /// now, which gives a lower and an upper bound for its time now. The local wall clock is clamped to these
-    /// bounds.
+    /// now, which gives a lower and an upper bound for the cluster's current time. The grant's clock is the
+    /// local wall clock, clamped to these bounds.
     pub(super) fn set_clock(&mut self, at: Timestamp, sent: Instant) {
         self.clock = (runtime::wall_clock().clamp(at, later(at, sent)), runtime::now());
     }

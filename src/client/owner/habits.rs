@@ -81,9 +81,9 @@ impl Habits {
     }
 
     /// Notes that this client releases an inode for an update of its own. The client avoids the inode (does
-    /// not take it for a while) only after the second release in a row. If it did so at once, it would avoid
-    /// more and more inodes: renaming an avoided file releases its directory, and linking a file into an
-    /// avoided directory releases that file.
+    /// not take it for a while) only after the second release in a row. If one release were enough, the
+    /// client would avoid more and more inodes: renaming an avoided file releases its directory, and linking
+    /// a file into an avoided directory releases that file.
     pub(super) fn gave_up(&mut self, inode: InodeId, now: Instant) {
         let is_repeated = self.avoided_until.get(&inode).is_some_and(|until| now < *until + GAP_MAX);
         self.avoid_until(inode, if is_repeated { now + AVOIDED } else { now });

@@ -11,7 +11,8 @@ use crate::types::{InodeId, Logged, OwnerUpdate};
 
 /// Steps are collected for this long before they are sent, unless a call waits for them.
 pub(super) const GATHER: Duration = Duration::from_millis(100);
-/// Further changes wait while a step is older than this. So a crash loses at most this much work.
+/// Further changes wait while a step in the log is older than this. So a crash loses at most the changes of
+/// this much time.
 const AGE_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of bytes of steps in a batch: half of the longest request.
 pub(super) const BATCH_LEN_MAX: usize = 512 << 10;
@@ -36,7 +37,7 @@ pub(super) struct Entry {
 }
 
 impl Entry {
-    /// Maximum number of bytes that the step takes in a batch with a block.
+    /// Maximum number of bytes that the step takes in a batch once a stored block has replaced its stand-ins.
     fn weight(&self) -> usize {
         self.step.weight() + self.packed.len() * STAND_IN_GROWTH
     }

@@ -13,7 +13,7 @@ use crate::types::InodeId;
 /// If more inodes than this have an unreported loss, the next loss clears the list first.
 const INODES_MAX: usize = 1 << 18;
 
-/// How many losses of written-back changes an opener knows of. See
+/// How many losses of written-back changes the user of an open file or directory already knows of. See
 /// [`Client::sync_changes`](crate::client::Client::sync_changes).
 #[derive(Debug)]
 pub struct SyncMark(AtomicU64);
@@ -81,8 +81,8 @@ impl Losses {
         fail_if(self.is_any_since(mark) && self.inodes.contains(&inode))
     }
 
-    /// Fails once after a loss, for a change of a name. `named` is the inode to which the change gives a new
-    /// name.
+    /// Call this before a change of a name. Fails once after a loss. `named` is the inode to which the change
+    /// gives a new name.
     pub(super) fn tell_change(&mut self, named: Option<InodeId>) -> Result<(), ClientError> {
         let is_incomplete = named.is_some_and(|inode| self.incomplete.remove(&inode));
         fail_if(is_incomplete | std::mem::take(&mut self.fails_change))

@@ -34,8 +34,8 @@ pub use self::lost_log::SyncMark;
 use crate::runtime;
 use crate::types::{Claim, InodeId, Logged, Update};
 
-/// After this many recalls the whole grant ends, because another client is probably walking through all its
-/// inodes.
+/// After this many recalls the whole grant ends, because another client is probably walking through all
+/// inodes of the grant.
 const RECALLS_MAX: u32 = 16;
 
 /// Statistics of a client's write-back mode.
@@ -80,8 +80,8 @@ struct State {
     log: Log,
     habits: Habits,
     losses: Losses,
-    /// The inodes that waiting calls have asked the sender to take. A call wakes up when its channel is
-    /// dropped.
+    /// The inodes that waiting calls have asked the sender task to take. A call wakes up when the
+    /// `oneshot::Sender` of its entry is dropped.
     wishes: VecDeque<(Vec<InodeId>, oneshot::Sender<()>)>,
     counts: WriteBackUse,
 }
@@ -129,7 +129,7 @@ impl Ownership {
         self.is_on.load(Ordering::Relaxed)
     }
 
-    /// True if the mode is on, and no loss has to be reported before an update.
+    /// True if the write-back mode is on, and no loss has to be reported before an update.
     pub(super) fn has_no_loss(&self) -> bool {
         self.is_on() && !self.state.read().losses.may_fail_change()
     }

@@ -44,7 +44,7 @@ impl Packs {
         }
     }
 
-    /// Forgets the stand-ins from `count` on.
+    /// Forgets all stand-ins except the first `count`.
     pub(super) fn truncate(&mut self, count: usize) {
         self.0.truncate(count);
     }

@@ -33,9 +33,10 @@ use crate::{namespace, placement};
 /// with few, because unused ids may be lost, and 32-bit programs need small ids.
 const ID_COUNT_MIN: u16 = 64;
 const ID_COUNT_MAX: u16 = 4096;
-/// The maximum wait for data servers. It is short because other clients may be waiting for the batch.
+/// Longest wait for data servers to store the block of a batch. It is short because other clients may be
+/// waiting for the batch.
 const UPLOAD_PATIENCE: Duration = Duration::from_secs(5);
-/// Contents are packed only if some group has this much room, which is more than the log can hold.
+/// File contents are packed only if some group has this many free bytes, which is more than the log can hold.
 const ROOM_MIN: u64 = 64 << 20;
 /// Pause before a request that no server has accepted is sent again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -224,7 +225,7 @@ impl Core {
         }
     }
 
-    /// Begins a grant if there is none. True if the grant needs ids.
+    /// Begins a grant if there is none. True if the grant needs ids for new inodes.
     fn begin_grant(&self, session: Arc<Session>) -> bool {
         let State { grant, last_number, habits, .. } = &mut *self.owner.state.write();
         let grant = grant.get_or_insert_with(|| {
@@ -326,8 +327,8 @@ mod tests {
     use crate::types::{BlockId, Checksum, Extent, ExtentSource, GroupId, Publish, SessionId, Timestamp};
     use crate::wire::message::META_REQUEST_LEN_MAX;
 
-    /// An extent grows when its block is stored. If the batch became too long for a request, the whole log
-    /// would be lost.
+    /// An extent grows when the stored block replaces its stand-in, and the batch must still fit into a
+    /// request. Otherwise the whole log would be lost.
     #[test]
     fn a_batch_of_scattered_writes_fits_into_a_request() {
         let (mut log, mut packs) = (Log::default(), Packs::default());

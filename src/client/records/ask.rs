@@ -160,8 +160,8 @@ pub(in crate::client) async fn watch(core: Arc<Core>, stop: StopSignal) {
         let usage = core.records.usage();
         let prolongs = usage.answered + usage.asked > used;
         used = usage.answered + usage.asked;
-        // Round up, because the next watch request confirms a recall only if no kernel caches its records any
-        // more.
+        // Round the wait up. It ends when kernels stop caching the records of a recall, and only after that
+        // moment may the next watch request confirm the recall.
         let wait_ms = u32::try_from(wait.min(WATCH_SPAN).as_millis()).unwrap_or(0) + 1;
         let request = MetaRequest::Watch { holder: asked.holder, wait_ms, prolongs };
         let told = tokio::select! {

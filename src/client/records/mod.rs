@@ -7,9 +7,9 @@
 //!   own update ──> queries about the touched records go to the cluster, until the reply brings new records
 //! ```
 //!
-//! Holds: a lease ends here before it ends at the leader, because the client counts its time from before the
-//! request was sent, and subtracts the possible clock drift. A record in a reply is not cached if it was
-//! recalled, or changed by this client, after the request was sent.
+//! Holds: a lease ends here before it ends at the leader, because the client counts the lease's time from
+//! before the request was sent, and subtracts the possible clock drift. A record in a reply is not cached if
+//! it was recalled, or changed by this client, after the request was sent.
 //! Not here: the leader's side, which decides how long a lease lasts (`meta::recalls`). (Decision 0026.)
 
 mod ask;
@@ -60,7 +60,8 @@ pub(super) struct KeptRecords {
 #[derive(Debug, Default)]
 struct State {
     part: Partial,
-    /// The client's newest session. A record with a claim of another session is not used for answers.
+    /// The client's newest session. A cached record is not used for answers if another session has claimed
+    /// its file.
     session: SessionId,
     /// Epoch of the cluster map to which the records of groups belong.
     epoch: Epoch,
@@ -97,7 +98,7 @@ pub struct RecordUse {
     pub answered: u64,
     /// Queries for which the client asked the leader for records.
     pub asked: u64,
-    /// Inodes whose records other clients were about to change.
+    /// Inodes whose leases were recalled, because other clients were about to change their records.
     pub recalled: u64,
 }
 
@@ -326,8 +327,9 @@ impl KeptRecords {
     }
 
     /// Call this before an update of this client is sent. Until the update has ended, the cache answers no
-    /// query about the records that it touches. Returns `None` if there are no leases, or if the cache cannot
-    /// tell which records the update touches. The leader then treats this client like one without a cache.
+    /// query about the records that the update touches. Returns `None` if there are no leases, or if the
+    /// cache cannot tell which records the update touches. The leader then treats this client like one
+    /// without a cache.
     pub(super) fn updating(self: &Arc<Self>, update: &Update) -> Option<Updating> {
         let mut state = self.state.write();
         let is_leased = state.until.is_some_and(|until| runtime::now() < until);
@@ -405,13 +407,13 @@ impl Updating {
         ChangeRequest { update, holder: self.asked.holder, own, then }
     }
 
-    /// The cluster refused the update: nothing has changed.
+    /// Notes that the cluster refused the update: nothing has changed.
     pub(super) fn refused(mut self) {
         self.is_over = true;
         self.kept.state.write().own.end(&self.touching);
     }
 
-    /// The update took effect, and its reply brought the new records.
+    /// Notes that the update took effect. `brought` has the new records from its reply.
     pub(super) fn done(mut self, brought: RecordsReply) {
         self.end(Some(brought));
     }

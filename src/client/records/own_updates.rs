@@ -10,7 +10,7 @@ use crate::types::{Cookie, FsResult, InodeId, Query, QueryReply, Update};
 pub(super) struct Touching {
     /// Inodes whose own records may change.
     pub(super) inodes: Vec<InodeId>,
-    /// Slots of names that may change, each with its directory.
+    /// The slots (directory and cookie) of the dentries that may change.
     pub(super) slots: Vec<(InodeId, Cookie)>,
     /// Queries that the leader answers after the update, so that the reply contains the new records.
     pub(super) then: Vec<Query>,

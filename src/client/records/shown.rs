@@ -1,11 +1,11 @@
 //! Which answers a kernel may cache, and how that delays recalls.
 //!
 //! A mount gives the kernel names and attributes with a short time to live, so that one system call does not
-//! ask for the same directory several times. The mount cannot invalidate them without kernel locks that other
-//! calls hold. So a recall of such records is confirmed only when their time to live is over. For a while
-//! after that, the kernel must not cache any name or attribute from the directory of the recalled inode.
-//! Otherwise clients that change the directory in turns would wait for each other's kernels at every update.
-//! The time to live is longer while nothing disturbs a reader ([`Calm`]).
+//! ask for the same directory several times. To invalidate these answers early, the mount would need kernel
+//! locks that other calls hold. So a recall of such records is confirmed only when their time to live is
+//! over. For a while after that, the kernel must not cache any name or attribute from the directory of the
+//! recalled inode. Otherwise clients that change the directory in turns would wait for each other's kernels
+//! at every update. The time to live is longer while nothing disturbs a reader ([`Calm`]).
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -13,26 +13,26 @@ use std::time::Duration;
 use crate::runtime::Instant;
 use crate::types::{InodeId, Query, QueryReply};
 
-/// How long a kernel keeps an answer at least: longer than one call of a program takes.
+/// The shortest time to live that a kernel gets for an answer: longer than one call of a program takes.
 const TTL_MIN: Duration = Duration::from_millis(10);
-/// How long a kernel keeps an answer at most: a third of a lease.
+/// The longest time to live that a kernel gets for an answer: a third of a lease.
 const TTL_MAX: Duration = Duration::from_millis(100);
-/// A kernel may keep an answer this much longer than it was told to. It counts from the moment when the
-/// calling thread receives the answer, and in ticks of up to 10 ms.
+/// A kernel may keep an answer this much longer than its time to live. The reason: the kernel starts that
+/// time only when the calling thread receives the answer, and measures it in ticks of up to 10 ms.
 pub(in crate::client) const SLACK: Duration = Duration::from_millis(15);
 /// The longest time for which a kernel may really keep an answer.
 pub(in crate::client) const KEPT_MAX: Duration = TTL_MAX.saturating_add(SLACK);
-/// Answers get a long time to live after this many answers without a disturbance.
+/// Answers get a long time to live after this many answers without a recall or a change by an owner.
 const CALM_AFTER: u32 = 256;
 /// After other clients have changed a directory, the kernel must not cache names or attributes from it for
 /// this long.
 const QUIET: Duration = Duration::from_secs(5);
-/// Maximum number of inodes remembered. Beyond that, the kernel must not cache new answers until some inodes
-/// have expired.
+/// Maximum number of inodes that [`Shown`] remembers. Beyond that, the kernel must not cache new answers
+/// until some earlier answers have expired.
 const INODES_MAX: usize = 1 << 16;
 
-/// Chooses the time to live of answers. A long one spares a reader most requests, but a recall has to wait
-/// for it. So after a recall all answers get the short one, for the time [`QUIET`].
+/// Chooses the time to live of answers. A long time spares a reader most requests, but a recall has to wait
+/// until that time is over. So for [`QUIET`] after a recall, all answers get the short time.
 #[derive(Debug, Default)]
 pub(in crate::client) struct Calm {
     /// Answers since the last call of `changed` or `recalled`.
@@ -50,8 +50,9 @@ impl Calm {
         (left >= TTL_MIN).then(|| if is_calm { left.min(TTL_MAX) } else { TTL_MIN })
     }
 
-    /// Notes a change by an owner. An owner that keeps changing things may soon have to release an inode for
-    /// an update of its own, and would then wait for its own kernel.
+    /// Notes that this client has made a change as an owner, after which answers get the short time to live.
+    /// An owner that keeps changing things may soon have to release an inode for an update of its own, and
+    /// would then wait until its own kernel no longer caches the inode.
     pub(in crate::client) const fn changed(&mut self) {
         self.answer_count = 0;
     }

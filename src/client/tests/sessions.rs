@@ -23,7 +23,7 @@ async fn an_update_that_was_given_up_does_not_take_effect_later() {
     assert_eq!(client.stat("/").await.unwrap(), root, "the replacement changes nothing");
 }
 
-/// The same holds for an append: the caller may append the data again.
+/// An append that was given up does not take effect later: the caller may append the data again.
 #[tokio::test]
 async fn an_append_that_was_given_up_does_not_take_effect_later() {
     let fake = Fake::start(1, 0).await;
@@ -37,8 +37,8 @@ async fn an_append_that_was_given_up_does_not_take_effect_later() {
     assert_eq!(contents(&client, "/f").await, "line;");
 }
 
-/// Once the late answer to a publish has arrived, the open file stops counting these writes in its size. It
-/// reports the cluster's size, even if another client has truncated the file.
+/// Once the late answer to a publish has arrived, the open file stops counting the published writes in its
+/// size. It reports the size that the cluster has, even if another client has truncated the file.
 #[tokio::test]
 async fn after_a_late_answer_the_size_comes_from_the_cluster_again() {
     let fake = Fake::start(1, 0).await;
@@ -88,7 +88,7 @@ async fn keep_alives_answer_for_open_files_and_close_ends_the_session() {
     assert!(matches!(clone.mkdir("/x", 0o755).await, Err(ClientError::Closed | ClientError::At { .. })));
 }
 
-/// A call that finds the session expired goes on in a new one, if nothing was done in the old one.
+/// A call that finds the session expired goes on in a new session, if the call had no effect in the old one.
 #[tokio::test]
 async fn the_first_call_after_an_expiry_goes_on_in_a_new_session() {
     let fake = Fake::start(1, 3).await;
@@ -215,8 +215,8 @@ async fn writes_to_a_file_that_is_gone_fail() {
     file.flush_and_report(&told).await.unwrap();
 }
 
-/// A leader without disk space refuses an update without writing to the log. That says nothing about an
-/// earlier attempt, which may be in the log of another leader.
+/// A leader without disk space refuses an update without writing to the log. This refusal says nothing about
+/// an earlier attempt, which may be in the log of another leader.
 #[tokio::test]
 async fn a_refusal_without_disk_space_says_nothing_about_an_earlier_attempt() {
     let fake = Fake::start(1, 0).await;
