@@ -35,8 +35,8 @@ pub(super) fn admit(
 }
 
 /// Checks the caller's cluster at each request. The check of the hello is not enough, because this server may
-/// not have known its cluster when the connection began. Otherwise a data server could reach a new cluster at
-/// the addresses of its old one, and would be told that nothing refers to its blocks.
+/// not have known its own cluster when the connection began. Without this check, a data server could reach a
+/// new cluster at the addresses of its old one, and would be told that nothing refers to its blocks.
 fn belongs_here(caller: Option<ClusterId>, ours: impl FnOnce() -> Option<ClusterId>) -> Result<(), RpcError> {
     let Some(caller) = caller else { return Ok(()) };
     match ours() {

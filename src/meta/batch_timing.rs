@@ -18,7 +18,8 @@ pub(super) const ENTRY_OPS_MAX: usize = 512;
 /// Maximum number of entries in flight. Two keep the disk busy while the network works; the others absorb a
 /// burst.
 const IN_FLIGHT_MAX: usize = 4;
-/// An entry waits until the queue holds this fraction of the operations that were recently in flight.
+/// An entry waits until the queue holds this fraction (numerator, denominator) of the operations that were
+/// recently in flight.
 const COMPANY: (usize, usize) = (7, 8);
 /// Longest time that an entry waits for more operations. The timer of the runtime may fire up to a
 /// millisecond late.

@@ -7,10 +7,10 @@
 //!   End(claim) ─────────> commits the end ──────────> asks its question again
 //! ```
 //!
-//! Holds: only liveness depends on this file. The claims themselves are in the namespace, which refuses
-//! updates that meet one. Waiting clients repeat their requests, so a lost answer or a new leader only costs
-//! time. The end of a claim recalls no lease, because a client never answers from a record that shows another
-//! session's claim. (Decision 0028.)
+//! Holds: only liveness depends on this file. The claims themselves are in the namespace, which refuses an
+//! update of a file that another session has claimed. Waiting clients repeat their requests, so a lost answer
+//! or a new leader only costs time. The end of a claim recalls no lease, because a client never answers from
+//! a record that shows another session's claim. (Decision 0028.)
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -77,7 +77,8 @@ impl Claims {
             }
             ClaimsRequest::Watch(session) => Ok(self.watch(session, until).await),
             ClaimsRequest::Recall(claims) => {
-                // Otherwise a claim that this server has not applied yet would count as ended.
+                // Catch up first. Otherwise a claim that this server has not applied yet would count as
+                // ended.
                 self.linearizer.linearize(until).await?;
                 self.recall(claims, until).await
             }
@@ -91,8 +92,8 @@ impl Claims {
         Ok(claim.filter(|claim| claim.session != own))
     }
 
-    /// Waits until no other session has a claim on the file. No other session can claim it while the returned
-    /// guard exists. `None`: the wait took too long, and the client must send the update again.
+    /// Waits until no session except `own` has a claim on the file. No other session can claim the file while
+    /// the returned guard exists. `None`: the wait took too long, and the client must send the update again.
     pub(super) async fn take_turn(
         &self,
         inode: InodeId,

@@ -25,8 +25,8 @@ use crate::wire::message::{BLOCKS_MAX, BlockFate, Grace, Kept, MetaReply, TROUBL
 use crate::wire::upkeep::Home;
 use crate::wire::{Program, RpcError};
 
-/// Maximum number of entries of the reclaim queue that one request looks at: some tenths of a second, less
-/// than the caller waits.
+/// Maximum number of entries of the reclaim queue that one request looks at. Scanning that many takes some
+/// tenths of a second, which is less than the caller's timeout.
 const SCANNED_MAX: usize = 64 << 10;
 
 /// Maximum number of data servers whose programs are remembered. No cluster is expected to have more.
@@ -73,7 +73,8 @@ impl DataServers {
         Ok(grace::running(newest, self.reclaim_grace_ms, runtime::wall_clock()))
     }
 
-    /// Notes how much a data server keeps for the grace, if it reports that, and returns the current grace.
+    /// Notes how much the data server `node` keeps for the grace after a restore, if `kept` is given. Returns
+    /// the current grace.
     pub(super) fn keeps(
         &self,
         leader: &Leader,
@@ -113,8 +114,8 @@ impl DataServers {
         let unchanged = known.is_some_and(|k| {
             (&k.name, &k.address, &k.http, &k.domain) == (&spec.name, &spec.address, &spec.http, &spec.domain)
         });
-        // A server that registers under another server's id is refused, so it must not count as that server's
-        // heartbeat.
+        // A server that registers under another server's id is refused, so its registration must not count as
+        // a heartbeat of the server that has the id.
         if known.is_none_or(|known| known.name == spec.name) {
             leader.heartbeat(
                 NodeReport {
@@ -265,8 +266,8 @@ pub(super) fn bounded(blocks: &[BlockId]) -> Result<(), RpcError> {
     Ok(())
 }
 
-/// What should become of a block. During the grace, unknown blocks are kept; blocks that were freed after the
-/// restore are deleted as always.
+/// What should become of a block. During the grace after a restore, blocks that the namespace does not know
+/// are kept; blocks that were freed after the restore are deleted as always.
 fn fate(of: BlockUse, in_grace: bool) -> BlockFate {
     match of {
         BlockUse::Referenced(_) => BlockFate::Referenced,

@@ -106,8 +106,8 @@ impl Guard {
         }
     }
 
-    /// True if `key` may use all `sessions`. False if a session is not open; an error if another key has
-    /// opened a session.
+    /// True if `key` may use all `sessions`. False if one of them is not open; an error if one of them was
+    /// opened by another key.
     fn are_own(&self, key: &KeyInfo, sessions: &[SessionId]) -> Result<bool, RpcError> {
         let mut are_open = true;
         for session in sessions.chunk_by(PartialEq::eq).map(|run| run[0]) {
@@ -250,8 +250,8 @@ fn reached(signing: &Signing, key: &KeyInfo, tokens: &[Token]) -> BTreeSet<Inode
     tokens.iter().filter(|token| signing.verifies(key.serial, token)).filter_map(file).collect()
 }
 
-/// Refuses to publish a block of another session: the caller could then read its own file, and would get a
-/// token for that block.
+/// Refuses to publish a block of another session. If such a block became part of the caller's own file, the
+/// caller would get a token for the block by reading that file.
 fn require_own_blocks(key: &KeyInfo, request: &UpdateRequest) -> Result<(), RpcError> {
     let Update::Publish(publish) = &request.update else { return Ok(()) };
     for extent in &publish.extents {

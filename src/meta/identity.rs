@@ -182,8 +182,8 @@ fn read(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
     disk.open(path)?.read_at(0, LEN_MAX + 1)
 }
 
-/// The name of a foreign entry in a directory without an identity file, if there is one. Every entry is
-/// foreign except `lost+found` and the temporary file that an interrupted first start may have left.
+/// For a directory without an identity file: the name of an entry that does not belong there, if there is
+/// one. Only `lost+found` and the temporary file of an interrupted first start belong there.
 fn foreign(disk: &dyn Disk, dir: &Path) -> Result<Option<String>, StoreError> {
     let failed = |e: io::Error| StoreError::new(format!("listing {}", dir.display()), e);
     let names = disk.list(dir).map_err(failed)?.into_iter();
@@ -238,7 +238,7 @@ fn decode(bytes: &[u8]) -> Result<Told, String> {
     Ok(Told { node: NodeId(node), cluster, level })
 }
 
-/// Decodes any bytes, as they are and with a correct checksum, which a fuzzer cannot guess.
+/// Decodes any bytes: first as they are, then with a correct checksum, which a fuzzer cannot guess.
 pub(crate) fn fuzz(input: &[u8]) {
     drop(decode(input));
     for len in [BODY_LEN, BODY_LEN + LEVEL_LEN] {

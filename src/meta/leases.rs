@@ -36,8 +36,8 @@ use crate::types::{
 use crate::wire::RpcError;
 use crate::wire::message::{LeaseRequest, MetaReply};
 
-/// Maximum number of facts noted at a time, of a few hundred bytes each. Beyond them, answers come without a
-/// lease.
+/// Maximum number of facts noted at a time; each takes a few hundred bytes. Beyond this number, answers come
+/// without a lease.
 const FACTS_MAX: usize = 200_000;
 /// Maximum number of attempts to read an answer that keeps changing between two reads.
 const READS_MAX: usize = 4;
@@ -75,9 +75,9 @@ fn said(query: &Query, answer: &FsResult<QueryReply>) -> Option<Vec<Fact>> {
     }
 }
 
-/// The facts that an update may change, as far as the update itself tells. A create touches its name even if
-/// the name is free, because an unlink of that name may be applied but not acknowledged yet, and a client
-/// that still relies on the old inode must not see the new one first.
+/// The facts that an update may change, as far as the update itself tells. A create touches the name that it
+/// makes, even though the name is free: an unlink of that name may be applied but not acknowledged yet. The
+/// create must then not be acknowledged while a client still relies on the old inode.
 #[derive(Debug, Default)]
 pub(super) struct Touched {
     facts: Vec<Fact>,
@@ -180,7 +180,8 @@ pub(super) struct Leases(Mutex<Table>);
 #[derive(Debug, Default)]
 struct Table {
     facts: HashMap<Fact, Holder>,
-    /// In the order of the requests, which is roughly the order in which the leases end.
+    /// The facts of each lease, with the time at which the lease ends. They are in the order of the requests,
+    /// which is roughly the order in which the leases end.
     ends: VecDeque<(Instant, Vec<Fact>)>,
     /// Number of facts in `ends`.
     noted: usize,
@@ -227,7 +228,7 @@ impl Leases {
         table.facts.is_empty()
     }
 
-    /// When the last lease of another session on any of `facts` ends; none if there is no such lease.
+    /// The time at which all leases of other sessions on `facts` have ended; none if there is no such lease.
     fn over(&self, session: SessionId, facts: &[Fact], now: Instant) -> Option<Instant> {
         let table = self.0.lock();
         let holders = facts.iter().filter_map(|fact| table.facts.get(fact));

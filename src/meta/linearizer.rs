@@ -1,8 +1,8 @@
 //! Waits until the state of this server shows every update that was acknowledged before a read began.
 //!
-//! Readers share rounds of questions. A round asks a majority how far its logs reach (`quorum`), or else the
-//! leader. Holds: a reader gets the answer of a round that began after its call. Not here: reading the state
-//! (`reader`).
+//! Readers share rounds of questions. A round asks a majority how far its logs reach (`quorum`); if that
+//! fails, it asks the leader for a read index. Holds: a reader gets the answer of a round that began after
+//! the reader's call. Not here: reading the state (`reader`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

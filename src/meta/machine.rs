@@ -79,8 +79,8 @@ pub struct Room {
     pub free: u64,
     /// Space for the next snapshot, and for the growth of the log while it is built.
     pub needed: u64,
-    /// The space that the removal of all files, one after the other, may use up before any space is freed.
-    /// With less free space than this, no files are made.
+    /// The space that is kept free so that all files can be removed, one after the other: the removals use up
+    /// space before they free any. With less free space than this, no files are made.
     pub reserve: u64,
     /// A number for the disk, the same on all servers that share it; 0 if it is not known.
     pub disk: u64,
@@ -124,8 +124,8 @@ pub trait Machine: Send + Sync + 'static {
     /// Deletes files that are kept only for safety. Called while the disk is nearly full.
     fn delete_spare_files(&self) {}
 
-    /// Builds a snapshot of a consistent cut while entries are applied. It is durable when this returns. Of
-    /// the older snapshots, only the newest one stays.
+    /// Builds a snapshot of the state at one log index, while further entries are applied. The snapshot is
+    /// durable when this returns. Of the older snapshots, only the newest one stays.
     ///
     /// # Errors
     /// When the disk is full or fails: the previous snapshot stays.

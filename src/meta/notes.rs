@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::pulse::seconds;
 use crate::types::{Layout, Timestamp};
 
-/// A time gets a note only if it is more than this many nanoseconds ahead of the clock.
+/// [`of_times`] makes a note only if the newest time is more than this many nanoseconds ahead of the clock.
 const AHEAD_MIN: i64 = Timestamp::NANOS;
 
 /// A note if the layout in a server's configuration differs from the layout of the cluster.

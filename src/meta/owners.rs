@@ -104,9 +104,9 @@ impl Owners {
         Ok(true)
     }
 
-    /// Call this right before an update is proposed. `Some`: the caller must recall these grants, and begin
-    /// the update again. The list is empty if the only obstacle is that the update's names now lead to other
-    /// inodes.
+    /// Finds the grants that keep an update from running. Call this right before the update is proposed.
+    /// `Some`: the caller must recall these grants, and begin the update again. The list is empty if the only
+    /// obstacle is that the update's names now lead to inodes whose leases `turn` has not recalled.
     pub(super) fn grants_in_the_way(
         &self,
         update: &Update,
@@ -126,8 +126,8 @@ impl Owners {
         })
     }
 
-    /// The request for one more round of recalls. After `until`, the client is told to ask again, because it
-    /// would treat a longer wait as a failure of this server.
+    /// The request for one more round of recalls. After `until` this fails with `Busy`, so that the client
+    /// asks again: the client would treat a longer wait as a failure of this server.
     pub(super) fn recall_before(
         &self,
         until: Instant,

@@ -1,9 +1,9 @@
 //! Channels to the other metadata servers: for requests that the leader must answer, and for questions about
 //! the servers themselves. Consensus has its own channels.
 //!
-//! Holds: the channels lead to the members of the applied state, which `worker` reports; until there are any,
-//! to the configured servers. If the configuration has an address for a member, it is used instead of the one
-//! in the log, so that a server may move.
+//! Holds: the channels lead to the members of the applied state, which `worker` reports. Until that state has
+//! members, the channels lead to the configured servers. If the configuration has an address for a member,
+//! that address is used instead of the one in the log, so that a server may move.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -150,8 +150,8 @@ impl Peers {
         deadline: Duration,
     ) -> Result<(Introduction, Program), RpcError> {
         let hello = self.state.read().hello.clone();
-        // A refused connection fails at once. But a server that is still starting may take until the deadline
-        // to send its hello.
+        // Give the connection all the time until the deadline: a server that is still starting may take that
+        // long to send its hello. A refused connection still fails at once.
         let options = ChannelOptions {
             node: Some(node),
             connect_timeout: deadline,

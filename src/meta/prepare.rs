@@ -19,7 +19,8 @@ const SLOWER: u32 = 2;
 /// Gives commands their times.
 #[derive(Debug, Default)]
 pub struct Prepare {
-    /// The time of the newest command. `given` is the moment at which that time was given out.
+    /// The time of the newest command. The next field, `given`, is the moment at which that time was given
+    /// out.
     newest: Timestamp,
     given: Option<Instant>,
 }
@@ -35,7 +36,7 @@ impl Prepare {
         }
         let passed = self.given.map_or(Duration::ZERO, |given| now.saturating_duration_since(given));
         let slowly = i64::try_from((passed / SLOWER).as_nanos()).unwrap_or(i64::MAX);
-        // `command` adds the last nanosecond.
+        // Stay a nanosecond behind the clock, because `command` adds one.
         self.newest = Timestamp(self.newest.0.saturating_add(slowly).max(clock.0.saturating_sub(1)));
         self.given = Some(now);
     }

@@ -38,7 +38,8 @@ struct Item {
 /// A caller that waits for the answer to an operation.
 struct Waiter {
     reply: oneshot::Sender<Result<Reply, RpcError>>,
-    /// Released when the outcome is known, even if the caller has gone away.
+    /// Keeps other clients from getting leases on what the operation touches. It is released when the outcome
+    /// is known, even if the caller has gone away.
     turn: Option<Turn>,
 }
 
@@ -97,7 +98,7 @@ impl Proposer {
         self.submit_in_turn(op, None).await
     }
 
-    /// As [`Proposer::submit`]; `turn` lasts until the outcome is known.
+    /// As [`Proposer::submit`], and keeps `turn` until the outcome of `op` is known.
     pub(super) async fn submit_in_turn(&self, op: Op, turn: Option<Turn>) -> Result<Reply, RpcError> {
         let (reply, answered) = oneshot::channel();
         self.queue.try_send(Item { op, waiter: Waiter { reply, turn } }).map_err(|e| match e {
@@ -180,8 +181,8 @@ fn fill(prepare: &mut Prepare, queued: &mut Vec<Item>) -> (Vec<Command>, Waiters
     queued.drain(..count).map(|Item { op, waiter }| (prepare.command(op), waiter)).unzip()
 }
 
-/// The newest time that the namespace has given out. A read error is ignored here, because it stops this
-/// server anyway when the entry is applied.
+/// The newest time that the namespace has given out. A read error is ignored here: the same error stops this
+/// server anyway when the next entry is applied.
 fn newest(state: &State) -> Timestamp {
     state.read(namespace::superblock).ok().flatten().map_or(Timestamp(0), |superblock| superblock.newest)
 }

@@ -40,7 +40,8 @@ const CLOCK_SLACK: i64 = Timestamp::NANOS;
 /// Bytes of a metadata server's disk that one more file takes: database, log and snapshots.
 const FILE_LEN: u64 = 2 << 10;
 
-/// The reason that a copy of a member gives when it refuses a request.
+/// The reason that a server gives when it refuses a request because it is a copy: a second process with the
+/// id of a member.
 pub(super) const DOUBLE: &str = "another server with the same id answers at the address that the cluster uses, and this one is a copy: stop it; \
                                  to make it another member, give it an id of its own and an empty directory";
 
@@ -49,8 +50,8 @@ pub(super) const DOUBLE: &str = "another server with the same id answers at the 
 struct Answer {
     pulse: Pulse,
     at: Instant,
-    /// Lower and upper bound of how many nanoseconds its clock is ahead of ours. Its clock was read at some
-    /// moment between question and answer.
+    /// Lower and upper bound of how many nanoseconds the other server's clock is ahead of ours. There are two
+    /// bounds because that clock was read at an unknown moment between question and answer.
     ahead: (i64, i64),
 }
 
@@ -61,8 +62,8 @@ struct Caller {
     from: IpAddr,
     first: Instant,
     last: Instant,
-    /// True if, while this process ran, another process answered at the address that this server has for the
-    /// same id.
+    /// True if the caller is a copy: while it ran, another process answered at the address that this server
+    /// has for the caller's id.
     is_double: bool,
 }
 
@@ -102,7 +103,7 @@ struct Heard {
     silent: BTreeMap<NodeId, Instant>,
     /// Metadata servers that asked, by node id and by the random number that a process draws at its start.
     callers: BTreeMap<(NodeId, u64), Caller>,
-    /// Data servers that still run although another one has taken their id.
+    /// Data servers that still run although another data server has taken over their id.
     replaced: BTreeMap<NodeId, (NodeAddress, Instant)>,
 }
 
@@ -113,14 +114,14 @@ impl Pulses {
         Self { own, heard: Mutex::default(), is_double: no(), are_full: no() }
     }
 
-    /// True if this server is a copy of the process that the cluster calls under its id. It then answers
-    /// nothing.
+    /// True if this server is a copy: the cluster reaches another process under this server's id. A copy
+    /// refuses requests.
     pub(super) fn is_double(&self) -> bool {
         self.is_double.load(Ordering::Relaxed)
     }
 
-    /// Notes that `process` asked at `now`. True if another process answers at the address that this server
-    /// has for the same id.
+    /// Notes that `process` asked for a pulse at `now`. True if `process` is a copy: another process answers
+    /// at the address that this server has for the id of `process`.
     pub(super) fn asked(&self, process: Process, from: IpAddr, now: Instant) -> bool {
         let mut heard = self.heard.lock();
         heard.callers.retain(|_, caller| now.saturating_duration_since(caller.last) < FRESH);
@@ -277,9 +278,9 @@ impl Disks {
     }
 
     /// True if full disks leave less than a majority of the voters able to write. An entry that most voters
-    /// cannot write is never committed, even if it removes a file. If the disks were full `before`, a disk
-    /// counts as full until a little more than its reserve is free; otherwise the answer would flip with
-    /// every file.
+    /// cannot write is never committed, even if it removes a file. `before` is true if the disks were full at
+    /// the last look. A disk then counts as full until a little more than its reserve is free; otherwise the
+    /// answer would flip with every file.
     pub(super) fn are_full(&self, before: bool) -> bool {
         let more = |reserve: u64| if before { reserve.saturating_add(reserve / 16) } else { reserve };
         let full = self.rooms().filter(|(_, free, reserve)| *free < more(*reserve)).count();
@@ -303,7 +304,7 @@ impl Disks {
         let mut files: Vec<u64> =
             self.told.iter().map(files).chain(std::iter::repeat_n(0, self.silent)).collect();
         files.sort_unstable();
-        // Voters that do not report a disk have enough room.
+        // A voter that does not report its disk counts as having enough room.
         let majority = self.voters / 2 + 1;
         files.get(self.voters.checked_sub(majority)?).copied()
     }

@@ -7,8 +7,8 @@
 //! Charapko, Ailijiang, Demirbas, "Linearizable Quorum Reads in Paxos", HotStorage 2019.)
 //!
 //! With three servers, the cost is one message to one other server. The read needs no round of the leader and
-//! no clock, and works while there is no leader. It fails while an update is in flight, whereas the leader's
-//! read index does not wait for that update.
+//! no clock, and works while there is no leader. It fails while an update is in flight; the leader's read
+//! index has the advantage that it need not wait for such an update.
 //! Holds: only servers that remember everything they ever accepted are counted; the voters are those of the
 //! applied state, the same before and after the questions.
 //! Not here: sharing one round among readers (`runtime/rounds`).
@@ -88,13 +88,13 @@ impl Quorum {
     }
 }
 
-/// For a client that asks the `witnesses` itself: the index as of which this server may answer now. `None`
-/// unless the witnesses and this server are a majority, and this server has applied its whole log. A read
+/// The index as of which this server may answer now, for a client that asks the `witnesses` itself. `Some`
+/// only if the witnesses and this server are a majority, and this server has applied its whole log. A read
 /// *after* this call shows every update acknowledged before the client's query began, on two conditions: the
 /// client asks the witnesses after the query began, and none of their logs reaches beyond the index.
 pub fn beside(consensus: &Consensus, witnesses: &[NodeId]) -> Option<LogIndex> {
-    // The order matters: if an entry up to this index changes the voters, the voters read after it show the
-    // change.
+    // Read the applied index before the voters. Then, if an entry up to that index changes the voters,
+    // `voters` shows the change.
     let applied = consensus.applied();
     let own = consensus.accepted()?;
     let voters = consensus.voters()?;

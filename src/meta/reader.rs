@@ -32,7 +32,8 @@ impl StateReader {
         Self { state, map: RwLock::default(), cluster: OnceLock::new() }
     }
 
-    /// The cluster map as of now. Figures of capacity may be older than those of the namespace.
+    /// The cluster map as of now. The map is decoded only once for each epoch, so its figures of capacity may
+    /// be older than those in the namespace.
     ///
     /// # Errors
     /// The state cannot be read.
@@ -76,8 +77,8 @@ impl StateReader {
     }
 
     /// Runs `f` on the applied position, the state at that position, and the epoch of its map. Refuses while
-    /// a restore is in progress. That is enough to hide a partly restored state, because every answer that
-    /// anybody acts on is read here.
+    /// a restore is in progress. This one check is enough to hide a partly restored state, because every
+    /// answer that anybody acts on is read here.
     pub(super) fn read_at<R>(
         &self,
         f: impl FnOnce(LogIndex, &dyn View, Epoch) -> Result<R, ViewError>,
@@ -96,8 +97,8 @@ impl StateReader {
         }
     }
 
-    /// Answers a query of a client that knows the map of `epoch`. `as_of` maps the applied position to the
-    /// index that the answer reports. With `with_claims`, the answer lists the claims on its files.
+    /// Answers a query of a client that knows the map of `epoch`. `as_of` turns the applied position into the
+    /// index that the answer reports. If `with_claims` is true, the answer lists the claims on its files.
     pub(super) fn answer(
         &self,
         cred: &Cred,

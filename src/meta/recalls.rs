@@ -119,8 +119,8 @@ impl Recalls {
         self.consensus.leader().map_or(0, |leader| leader.term)
     }
 
-    /// Prolongs the leases of a client to [`Consensus::promise_max`]
-    /// from now, if no other server can lead before that. Otherwise the leases keep their end.
+    /// Prolongs the leases of a client so that they end [`Consensus::promise_max`] from now, if no other
+    /// server can lead before that time. Otherwise the end of the leases stays as it is.
     fn terms(&self, client: u64, life: u64, began: Instant) -> Terms {
         let until = runtime::now() + self.consensus.promise_max();
         let (leads, term) = (self.consensus.leads_until(until), self.term());
@@ -143,8 +143,8 @@ impl Recalls {
         let deadline = began + self.wait_max;
         if self.consensus.leads_until(began) {
             // No other server leads, so this one has applied every acknowledged update. But a follower may
-            // apply an entry earlier and show it to another reader. So wait for every entry that was
-            // announced to followers as committed.
+            // apply an entry before this server does, and show it to another reader. So wait for every entry
+            // that was announced to followers as committed.
             self.consensus.wait_applied(self.consensus.announced(), deadline).await?;
         } else {
             self.linearizer.linearize(deadline).await?;

@@ -294,7 +294,8 @@ fn room_to_start(disk: &dyn Disk, directory: &Path) -> Result<(), StoreError> {
     Err(StoreError { is_full: true, ..StoreError::new(format!("directory {}", directory.display()), reason) })
 }
 
-/// Refuses to start if this server does not fit the others. Servers that do not answer do not count.
+/// Refuses to start if this server does not fit the others, which is so in two cases. Servers that do not
+/// answer do not count.
 ///
 /// - Most metadata servers say that they belong to another cluster. Then this directory is in the wrong
 ///   place, and its server could lead alone and serve another namespace. If only one other server says so, it
@@ -343,7 +344,7 @@ async fn refuse_misfits(
 /// Maximum number of bytes by which a request grows when a server passes it on.
 const FORWARD_LEN: u32 = 64;
 
-/// Largest meta and payload of a request, by kind, in bytes.
+/// The largest lengths, in bytes, of the `meta` part and of the payload of a request of this `kind`.
 fn frame_limit(kind: u16) -> (u32, u32) {
     use crate::wire::message::{META_REQUEST_LEN_MAX, kind as kinds};
     match kind {

@@ -1,7 +1,7 @@
 //! Revokes keys and replaces the signing key through the log, and answers questions about both.
 //!
-//! Holds: the signing keys go only to a server's key and to root of this machine. A clock decides only when
-//! the leader proposes a new signing key, never whether a token counts.
+//! Holds: the signing keys go only to a caller with a server's key, and to the user root on this machine. A
+//! clock decides only when the leader proposes a new signing key, never whether a token counts.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -26,7 +26,7 @@ use crate::wire::RpcError;
 /// Time between two ticks: a tenth of the shortest timeout that a tick checks, which is the default silence
 /// after which a data server is suspect.
 const TICK: Duration = Duration::from_millis(150);
-/// If a tick is later than this, the process was suspended and has missed heartbeats and keep-alives.
+/// If a tick is late by more than this, the process was suspended and has missed heartbeats and keep-alives.
 const STOOD_STILL: Duration = Duration::from_secs(2);
 /// Time between two looks at the format level, which rises about once in the life of a program.
 const LEVEL_LOOK: Duration = Duration::from_millis(500);
@@ -44,7 +44,7 @@ pub struct LeaderConfig {
     pub rewrite_after: Duration,
     /// The layout that the cluster gets if this server founds it.
     pub layout: Layout,
-    /// This server makes a cluster if there is none.
+    /// True if this server founds a cluster when there is none.
     pub founds: bool,
     /// True if the directory had the file `founding` and was still at the first format level when this server
     /// started (see `identity`).
@@ -97,8 +97,8 @@ async fn follow_members(service: Arc<Service>, stop: StopSignal) {
 }
 
 /// Once the cluster id is known, passes it to the listener, the channels and the identity file. Afterwards
-/// keeps the format level in that file up to date. This is a task of its own, because the founder leads from
-/// the first moment on, and must refuse servers of other clusters meanwhile.
+/// keeps the format level in that file up to date. This is a task of its own, because on the founder the main
+/// task is busy leading from the first moment on, and servers of other clusters must be refused meanwhile.
 async fn learn_cluster(
     service: Arc<Service>,
     server: Server,
@@ -282,8 +282,8 @@ async fn tick_through(
             _ = changes.changed() => {}
         }
         // After a suspension, drop the leader's tables. If there are other voters, one of them leads by now.
-        // A single voter leads on, but gives all sessions and data servers their full time again, as after a
-        // crash.
+        // If this is the only voter, it goes on leading, but gives all sessions and data servers their full
+        // time again, as after a crash.
         if runtime::now().saturating_duration_since(rests) > STOOD_STILL {
             tracing::warn!(term, node = %service.node, "this server was suspended: it drops the tables of the leader");
             break;

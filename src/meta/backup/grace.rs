@@ -16,8 +16,9 @@ use crate::wire::message::Grace;
 /// restore, so every id below the floor is older than the restore, whichever dump contains it.
 pub(in crate::meta) fn running(newest: Option<Restored>, grace_ms: u64, now: Timestamp) -> Option<Grace> {
     let newest = newest?;
-    // The clock of the new cluster's leader may have been far behind. So also use the time in the floor: it
-    // comes from the machine that ran the restore, whose clock was checked against the dump.
+    // `newest.at` comes from the clock of the new cluster's leader, which may have been far behind. So also
+    // use the time that is encoded in the floor: that time comes from the machine that ran the restore, whose
+    // clock was checked against the dump.
     let restored = Timestamp::from_parts(floor_secs(newest.floor), 0);
     let until = newest.at.max(restored).plus_millis(grace_ms);
     (now < until).then_some(Grace { below: SessionId(newest.floor), until })

@@ -40,8 +40,8 @@ impl Restorer {
         step: RestoreStep,
         is_full: bool,
     ) -> Result<Result<RestoreProgress, RestoreRefusal>, RpcError> {
-        // The founder raises the format level in its first moments. Wait for that: the raise is refused
-        // during a restore, and the dump may need the level.
+        // The server that founds a cluster raises the format level right after the founding. A restore must
+        // wait for that: the raise is refused during a restore, and the dump may need the higher level.
         let is_new = self.reader.cluster().is_none() || self.membership.is_raising();
         if is_new && matches!(step, RestoreStep::Begin { .. }) {
             return Err(RpcError::NotReady { reason: "the cluster is being founded: wait a moment".into() });

@@ -33,8 +33,8 @@ use sessions::SessionTable;
 /// within a few milliseconds; the next tick continues where this one ended.
 const PAGE: usize = 1024;
 
-/// The keys of `table` above `after` and up to `end` that are missing from `page`, because their records no
-/// longer exist. A bound of `None` leaves that side open.
+/// The keys of `table` whose records no longer exist: the keys above `after` and up to `end` that are missing
+/// from `page`. A bound of `None` leaves that side open.
 fn gone_since<K: Ord + Copy, V>(
     table: &BTreeMap<K, V>,
     (after, end): (Option<K>, Option<K>),
@@ -98,8 +98,8 @@ impl Leader {
         Self { tables: Mutex::new(tables), times, session_count: AtomicUsize::new(0) }
     }
 
-    /// Counts one more session; false if there are `max` already. If opening the session fails later, it
-    /// stays counted until the next tick.
+    /// Counts a session that is about to be opened; false if there are `max` sessions already. If the opening
+    /// fails later, the session stays counted until the next tick.
     pub fn one_more_session(&self, max: usize) -> bool {
         if self.session_count.fetch_add(1, Ordering::Relaxed) < max {
             return true;
@@ -124,7 +124,7 @@ impl Leader {
         Some(tables.orphans.questions(session, handles))
     }
 
-    /// Notes that a data server is alive, and its figures.
+    /// Notes that a data server is alive, and keeps the figures that it reports.
     pub fn heartbeat(&self, report: NodeReport, now: Instant) {
         self.tables.lock().nodes.seen(report, now);
     }

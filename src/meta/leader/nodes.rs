@@ -61,8 +61,8 @@ impl NodeTable {
         let silent = now.saturating_duration_since(seen.unwrap_or(self.began).max(self.began));
         match (seen, silent) {
             (_, silent) if silent > times.down_after => NodeState::Down,
-            // Only a heartbeat improves the state of a server. A short silence proves nothing if it is
-            // counted from the start of a new leader.
+            // A short silence alone proves nothing, because it may be counted from the start of a new leader.
+            // So this arm only worsens the state of a server; only a heartbeat improves it.
             (_, silent) if silent > times.suspect_after && node.state.answers() => NodeState::Suspect,
             // The namespace turns Up into Draining if an operator has ordered that.
             (Some(_), silent) if silent <= times.suspect_after && !node.state.answers() => NodeState::Up,
@@ -71,10 +71,10 @@ impl NodeTable {
     }
 }
 
-/// True if the figures changed enough to commit them: the total space at all, the free space by 1 % of the
-/// total, or the count of blocks by more than a tenth plus 100. Placement compares servers with each other
-/// and needs no finer scale. Also true when the free space crosses 1 % of the total or the size of a full
-/// block, in either direction.
+/// True if the figures changed enough to commit them. That is so if the total space changed at all, if the
+/// free space changed by 1 % of the total, or if the count of blocks changed by more than a tenth plus 100.
+/// Placement compares servers with each other and needs no finer scale. Also true when the free space passes
+/// one of two marks, in either direction: 1 % of the total, and the size of a full block.
 fn moved(committed: Capacity, reported: Capacity) -> bool {
     let step = (reported.total / 100).max(1);
     committed.total != reported.total

@@ -5,7 +5,8 @@
 //! it holds the inode. An orphan that no session holds is freed.
 //!
 //! An inode that was made without a dentry can be held only by the session that made it, so only that session
-//! is asked. If the inode gets a dentry, it leaves the table; it may come back later like any other orphan.
+//! is asked. If the inode gets a dentry, the leader forgets the inode. If it loses that dentry later, it is
+//! an orphan like any other.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,8 +22,8 @@ const FREED_MAX: usize = 256;
 
 /// What the leader waits for before it frees an orphan.
 struct Waiting {
-    /// The only session that may hold the inode, if it was made without a dentry. If this changes, the inode
-    /// had a dentry meanwhile, and all sessions are asked.
+    /// The only session that may hold the inode, if the inode was made without a dentry. If the namespace
+    /// later shows another value for this, the inode had a dentry meanwhile, and all sessions are asked.
     holder: Option<SessionId>,
     /// Sessions that have not yet said that they do not hold the inode.
     sessions: BTreeSet<SessionId>,
@@ -42,9 +43,9 @@ impl OrphanTable {
         self.cursor
     }
 
-    /// Takes in the next page of orphans: all after the cursor, but at most `page_max`. Returns those that no
-    /// session holds. An orphan that lost its last dentry before session `kept_below` began is kept: after a
-    /// restore, a newer dump may have a name for it.
+    /// Takes in the next page of orphans: the first `page_max` after the cursor, or fewer at the end. Returns
+    /// the orphans that no session holds. An orphan that lost its last dentry before session `kept_below`
+    /// began is kept: after a restore, a newer dump may have a name for it.
     pub(super) fn observe(
         &mut self,
         page: &[OrphanInfo],
@@ -104,8 +105,7 @@ impl OrphanTable {
         }
     }
 
-    /// Notes the answers of a session. The leader asks the session again about every orphan that it still
-    /// holds.
+    /// Notes the answers of a session. The leader asks again about every orphan that the session still holds.
     pub(super) fn answered(&mut self, session: SessionId, handles: &[(InodeId, bool)]) {
         for (inode, _) in handles.iter().filter(|(_, held)| !held) {
             self.stop_waiting_for(session, *inode);

@@ -11,7 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::gone_since;
 use crate::types::{BlockId, ClusterMap, NodeId, NodeState, Unreferenced};
 
-/// Maximum number of blocks remembered. A block that does not fit is reported again after a later page.
+/// Maximum number of blocks remembered. A report that does not fit is dropped; the block stays in the queue,
+/// so its data servers report it again.
 const BLOCKS_MAX: usize = 64 << 10;
 
 #[derive(Default)]

@@ -1,8 +1,9 @@
 //! Makes the membership changes that an operator asks for: on the leader, one at a time.
 //!
-//! `service` calls it for `MetaRequest::Members`, `worker` at each tick. Holds: `rules` decides on a view
-//! that was gathered while no other change could run; a change that was interrupted, or whose leader died, is
-//! finished at a later tick. Not here: the decisions, and the cluster map after a change (`worker`).
+//! `service` calls it for `MetaRequest::Members`, `worker` at each tick. Holds: `rules` decides from a view
+//! of the members that was gathered while no other change could run; a change that was interrupted, or whose
+//! leader died, is finished at a later tick. Not here: the decisions, and the cluster map after a change
+//! (`worker`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -91,7 +92,7 @@ impl Membership {
             }
             let other = self.now.lock().clone();
             match other {
-                // The same request, sent again: the caller wants to know its outcome.
+                // The change in progress is this same request, which was sent again. Wait for its outcome.
                 Some(same) if same == *request => runtime::sleep(ANSWER_MAX / 10).await,
                 Some(other) => return Ok(Err(Refusal::Changing { what: words(&other) })),
                 None => runtime::sleep(ANSWER_MAX / 50).await,

@@ -23,7 +23,7 @@ use crate::wire::{Program, RpcError};
 /// The maximum number of ticks in which the founder of a cluster tries to raise the level. A restore cannot
 /// begin while the founder is still trying.
 const RAISES_MAX: u32 = 40;
-/// Pause between two looks for founders that are silent.
+/// Pause between two checks whether all servers of a new cluster answer.
 const FOUNDERS_PAUSE: Duration = Duration::from_secs(1);
 
 /// A member with the program that it runs, or with the reason why its program is not known.
@@ -133,8 +133,8 @@ impl Membership {
         }
     }
 
-    /// A text that names the servers known to keep the level below `needed`, and says what to do. Asks no
-    /// server.
+    /// A text that names the servers that are known to keep the level below `needed`, and says what to do.
+    /// This function asks no server.
     fn why(&self, needed: Level) -> String {
         let map = self.reader.map().unwrap_or_default();
         let own = (self.own.node, Some(self.program.clone()));
@@ -164,8 +164,8 @@ impl Membership {
         self.raises.load(Ordering::Relaxed) > 0
     }
 
-    /// Tries once to raise a new cluster to the newest level that its servers know, while ticks for that
-    /// remain.
+    /// Tries once to raise a new cluster to the newest level that its servers know. Does nothing if `raises`
+    /// has no attempts left.
     pub(in crate::meta) async fn raise_after_founding(&self) -> Result<(), RpcError> {
         let left = self.raises.load(Ordering::Relaxed);
         if left == 0 {
@@ -184,8 +184,9 @@ impl Membership {
         Ok(())
     }
 
-    /// Raises a new cluster from the first level, however long a founder is silent. Clients may use the
-    /// cluster meanwhile. Returns when the level has risen, or when a member knows no other level.
+    /// Raises a new cluster from the first level as soon as all members answer, however long that takes.
+    /// Clients may use the cluster meanwhile. Returns when the level has risen, or when a member knows only
+    /// the first level.
     pub(in crate::meta) async fn raise_when_all_answer(&self) {
         let failures = Failures::new();
         loop {

@@ -19,8 +19,8 @@ use crate::runtime::Instant;
 use crate::types::{InodeId, Name};
 use crate::wire::message::{self, Recall};
 
-/// Maximum number of leases of all clients together, of about 100 bytes each. Beyond them, answers come
-/// without a lease.
+/// Maximum number of leases of all clients together; each takes about 100 bytes. Beyond this number, answers
+/// come without a lease.
 const LEASES_MAX: usize = 1_000_000;
 /// Maximum number of recalls that a client may leave unconfirmed. A client with more is forgotten once its
 /// leases have ended.
@@ -36,7 +36,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 struct Holder {
     /// A random number that distinguishes these leases from earlier ones of the same client.
     life: u64,
-    /// The raft term in which this life began. Another server may lead between two terms of this server, and
+    /// The raft term in which `life` was drawn. Another server may lead between two terms of this server, and
     /// the updates of that other leader recall none of these leases. So the client must forget its records in
     /// each new term.
     term: u64,
@@ -70,8 +70,8 @@ struct Marked {
     by: Option<u64>,
 }
 
-/// The client that makes an update, and the inodes whose records it invalidates itself: it does not rely on
-/// them until the reply has arrived.
+/// The client that makes an update, and the inodes whose records that client invalidates itself. The client
+/// does not rely on these records until the reply has arrived.
 pub(in crate::meta) type Own<'o> = Option<(u64, &'o [InodeId])>;
 
 /// Marks of an update on its way.
@@ -98,9 +98,9 @@ pub(super) struct Table {
     unconfirmed: HashMap<InodeId, Vec<Wait>>,
     /// See [`COOLING`].
     cooling: HashMap<InodeId, Instant>,
-    /// Clients that recently caused a recall of an inode by changing a name, and until when they get a lease
-    /// on that inode in spite of [`COOLING`]. A kernel asks for the directory several times before each such
-    /// change, so one recall costs less than these requests.
+    /// Clients that are exempt from [`COOLING`] for an inode, and until when. Such a client has recently
+    /// caused a recall of the inode by changing a name. A kernel asks for the directory several times before
+    /// each such change, so one recall costs less than answering these requests without a lease.
     name_changers: HashMap<(InodeId, u64), Instant>,
 }
 
@@ -139,12 +139,12 @@ impl Table {
         (holder.life, holder.recalls.len() < before)
     }
 
-    /// True if the leases of a client are of this life and this term, so that they may be prolonged.
+    /// True if the client's leases have the given `life` and `term`, so that they may be prolonged.
     pub(super) fn is_current(&self, client: u64, life: u64, term: u64) -> bool {
         self.holders.get(&client).is_some_and(|holder| (holder.life, holder.term) == (life, term))
     }
 
-    /// Notes that a client relies on the records of `inodes`. Returns the inodes on which it may not rely.
+    /// Gives a client leases on the records of `inodes`. Returns the inodes for which the lease is refused.
     pub(super) fn grant(
         &mut self,
         client: u64,
@@ -211,7 +211,7 @@ impl Table {
         Some(marks)
     }
 
-    /// Marks inodes that an update was found to touch as well.
+    /// Adds marks for further inodes that an update turned out to touch.
     pub(super) fn mark_more(
         &mut self,
         marks: &mut Marks,

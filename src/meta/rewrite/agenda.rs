@@ -52,7 +52,8 @@ impl Agenda {
         due.take(limit).map(|(file, _)| file).collect()
     }
 
-    /// Asks for a crawl because of an event at `at`. Events within one delay share a crawl.
+    /// Asks for a crawl one `delay` after `at`, the time of the event that calls for it. Events within one
+    /// `delay` share a crawl.
     pub(super) fn want_crawl(&mut self, at: Instant) {
         let at = at + self.delay;
         self.crawl_at = Some(self.crawl_at.map_or(at, |known| known.min(at)));

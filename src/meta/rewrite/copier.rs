@@ -118,7 +118,8 @@ impl Copier<'_> {
         Ok(Outcome::Done)
     }
 
-    /// Recalls the files from mounts in the write-back mode. False if some stay owned.
+    /// Recalls the files of `rewrite` from their owners, which are mounts in the write-back mode. False if
+    /// some files are still owned after the wait.
     async fn is_released(&self, rewrite: &Rewrite) -> Result<bool, RpcError> {
         let files = BTreeSet::from_iter(rewrite.parts.iter().map(|part| part.inode));
         for _ in 0..LOOKS_MAX {
@@ -151,7 +152,7 @@ impl Copier<'_> {
         }
     }
 
-    /// Bytes on all data servers for `len` bytes in `class`.
+    /// The bytes that all data servers together store for `len` bytes of data in `class`.
     fn stored(&self, class: StorageClass, len: u64) -> u64 {
         len * self.map.width(class) as u64 / class.needed() as u64
     }

@@ -19,8 +19,8 @@ use crate::wire::RpcError;
 /// After reading for this long, the finder pauses [`PAUSE_FACTOR`] times as long.
 const SLICE: Duration = Duration::from_millis(2);
 const PAUSE_FACTOR: u32 = 4;
-/// Maximum length of each of the two queues for rewrites: that of files, and that of ranges of shared blocks.
-/// A full queue takes about 10 MiB.
+/// Maximum length of each of the two queues of work: the queue of files, and the queue of ranges in blocks
+/// that several files share. A full queue takes about 10 MiB.
 const QUEUED_MAX: usize = 100_000;
 /// Maximum number of references to shared blocks that a crawl keeps: about 100 MiB.
 const SHARED_MAX: usize = 250_000;
@@ -76,7 +76,7 @@ pub(super) struct Finder {
     /// Files take turns: the next batch begins with this one.
     turn: InodeId,
     shared: VecDeque<Rewrite>,
-    /// Time spent reading since the last pause. `busy` is the total time spent reading.
+    /// Time spent reading since the last pause. The next field, `busy`, is the total time spent reading.
     slice: Duration,
     busy: Duration,
 }
@@ -200,7 +200,7 @@ impl Finder {
         Ok(())
     }
 
-    /// Commits a step without a recall. The step must change no record that clients answer from.
+    /// Commits a step without recalling leases. So the step must change no record that clients answer from.
     pub(super) async fn commit(&self, step: Option<RewriteStep>) -> Result<(), RpcError> {
         let Some(step) = step else { return Ok(()) };
         let refused =
@@ -243,8 +243,8 @@ impl Finder {
                 }
                 return Ok(Some(scan));
             }
-            // A crawl must adopt this file first. Ask for one, unless a crawl is adopting files now: that
-            // crawl scans this file afterwards.
+            // A directory must adopt this file first, which happens in a crawl. Ask for a crawl, unless one
+            // is adopting files now: that crawl scans this file afterwards.
             Looked::File(_) | Looked::Unadopted if !is_adopting => {
                 self.has_unadopted = true;
                 self.agenda.want_crawl(runtime::now());

@@ -42,10 +42,12 @@ pub(super) struct Rewriter {
     finder: Finder,
     /// Connected only while there is work.
     client: Option<Client>,
-    /// This and `refusing` are lent to each [`Copier`].
+    /// The moment from which the rate limit allows the next block. Each [`Copier`] borrows this field and
+    /// `refusing`.
     next_at: Mutex<Instant>,
     refusing: Mutex<BTreeMap<StorageClass, String>>,
-    /// The number of crawls and the epoch of the last round. When either changes, `refusing` is cleared.
+    /// The count of crawls and the epoch of the map, both as of the last round. When either changes,
+    /// `refusing` is cleared.
     seen: (u64, Epoch),
     progress: Progress,
 }

@@ -418,7 +418,8 @@ impl Service {
                 applied = Applied::Maybe;
             }
             if !worth_waiting(&failed) || runtime::now() + LEADER_POLL >= deadline {
-                // An earlier leader may have applied the request, whatever the last leader said.
+                // An earlier leader may have applied the request, even if the last error says that it was not
+                // applied.
                 let is_open = applied == Applied::Maybe && failed.applied() == Applied::No;
                 return Err(if is_open { RpcError::LeaderLost } else { failed });
             }
@@ -522,7 +523,8 @@ impl Service {
         }
         let ask = leader.keep_alive(session, &keep_alive.handles, runtime::now());
         let ask = ask.ok_or_else(|| RpcError::NotReady { reason: "the session is being ended".into() })?;
-        // A replaced leader must confirm nothing: its successor has already begun to count the ttl.
+        // A leader that was replaced must not confirm a keep-alive: its successor has already begun to count
+        // the session's ttl.
         if !self.consensus.leads_until(runtime::now()) {
             self.consensus.read_index().await?;
         }

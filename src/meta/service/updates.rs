@@ -109,8 +109,8 @@ impl Service {
         let has_leases = self.allow_records(&holder).is_ok();
         let own = has_leases.then_some((holder.client, own.as_slice()));
         let (result, epoch) = self.update(leader, update, own).await?;
-        // The update is done, whether or not the new records can be read now. It changes no groups of data
-        // servers, so the reply leaves them out: the client has them, or asks when it needs them.
+        // The update is done, whether or not the new records can be read now. The update changes no groups of
+        // data servers, so the reply leaves the groups out: the client has them, or asks when it needs them.
         let then = match result {
             Ok(_) if has_leases => self.recalls.lend(&holder, &Cred::root(), &then, epoch).await.ok(),
             _ => None,

@@ -9,7 +9,7 @@ use crate::types::{ClusterMap, DataNode, NodeId, NodeLoad, NodeReport, NodeState
 use crate::wire::message::Kept;
 use crate::wire::status::{DataNodeStatus, HeardStatus, KeptStatus};
 
-/// What the leader has heard of data servers, for the status of its server.
+/// What the leader has heard of data servers, in the form in which the leader's own status shows it.
 pub(super) fn heard(reports: &[NodeReport], kept: &BTreeMap<NodeId, Kept>) -> Vec<HeardStatus> {
     let line = |report: &NodeReport| {
         let NodeReport { node, capacity, load } = *report;
@@ -66,8 +66,8 @@ mod tests {
     use super::*;
     use crate::types::{Capacity, Timestamp};
 
-    /// The figures come from the last heartbeat: the map gets them rarely. A server that is down has no
-    /// rates.
+    /// The figures in the status come from the last heartbeat, because those in the map are rarely updated. A
+    /// server that is down has no rates.
     #[test]
     fn figures_of_a_data_server_are_those_of_its_last_heartbeat_while_it_is_up() {
         let mut server = DataNode {

@@ -10,7 +10,7 @@ use crate::types::NodeId;
 use crate::wire::status::{History, HistoryPoint, ServerStatus, Totals};
 use crate::wire::traffic::Tallies;
 
-/// Time between two points of the hour.
+/// Time between two points of the series that covers the last hour.
 pub(super) const STEP: Duration = Duration::from_secs(10);
 /// Time between two points of the series that covers the last day.
 const DAY_STEP: Duration = Duration::from_secs(240);
@@ -23,8 +23,8 @@ pub(super) struct Recorder {
     history: History,
     /// The counters of the servers that answered the last time.
     before: BTreeMap<NodeId, Tallies>,
-    /// The requests and the elapsed time of the unfinished step of the day's series. Each sample replaces the
-    /// point of that step until the step is over.
+    /// The last step of the day's series while that step is unfinished: its requests, and its length so far.
+    /// Each sample replaces the point of that step until the step is over.
     open: Option<(Tallies, Duration)>,
 }
 
@@ -46,9 +46,9 @@ impl Recorder {
             let uptime = Duration::from_millis(server.uptime_ms);
             match before.get(&server.node) {
                 Some(before) if uptime >= span => requests.add(&traffic.total.since(before)),
-                // The server has restarted, or was still starting the last time.
+                // The server has restarted, or was still starting at the last call. All its requests count.
                 _ if uptime < 2 * span => requests.add(&traffic.total),
-                // The server was silent the last time. Its requests may be from any step, so they are left
+                // The server was silent at the last call. Its requests may be from any step, so they are left
                 // out.
                 _ => {}
             }

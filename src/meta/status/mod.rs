@@ -380,7 +380,7 @@ impl StatusSource for MetaStatusSource {
 
 /// A server is ready if it knows a leader, has applied what it knows to be committed, and, if it is a voter,
 /// may vote. Operators who restart or wipe servers one by one go on to the next server when this one is
-/// ready. If this one could not vote yet, stopping the next would lose the majority.
+/// ready. If this one counted as ready before it could vote, stopping the next would lose the majority.
 fn readiness(raft: &super::raft::RaftStatus, superblock: Option<&SuperblockInfo>) -> (bool, String) {
     let lag = raft.committed.0.saturating_sub(raft.applied.0);
     let restoring = superblock.and_then(|s| s.restoring);
@@ -584,8 +584,8 @@ mod tests {
     use super::*;
     use crate::types::{ClusterId, Epoch, InodeId, LogIndex, MetaNode, NodeAddress, SessionId, Timestamp};
 
-    /// A voter that cannot vote yet is not ready. Otherwise the next server would be stopped, and there would
-    /// be no majority.
+    /// A voter that cannot vote yet is not ready. Otherwise an operator would stop the next server, and there
+    /// would be no majority.
     #[test]
     fn a_server_without_its_vote_is_not_ready() {
         let status = |state| RaftStatus {
@@ -622,8 +622,8 @@ mod tests {
         }
     }
 
-    /// A server at an address that the others do not know gets no log. It is not ready, and says where they
-    /// look for it.
+    /// A server at an address that the others do not know gets no log. It is not ready, and its status names
+    /// the address at which the others call it.
     #[test]
     fn a_server_that_gets_no_calls_names_the_address_that_the_others_use() {
         let called = |at: &[&str]| {

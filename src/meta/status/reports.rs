@@ -64,7 +64,7 @@ impl MetaStatusSource {
     }
 
     /// Adds a point to the history at every step; never returns. It begins with the longest history that
-    /// another metadata server has, so that a restart of one server after the other loses nothing.
+    /// another metadata server has, so that no history is lost when the servers are restarted one by one.
     pub async fn keep_history(&self) {
         let peers = &self.parts.peers;
         let asked = peers.ids().into_iter().map(|node| peers.report(node, Topic::History, INHERIT_PATIENCE));
@@ -122,7 +122,8 @@ impl MetaStatusSource {
         let turn = self.reports.walking.clone().lock_owned().await;
         let (state, map) = (self.parts.state.clone(), self.parts.reader.map().map_err(unavailable)?);
         let walked = runtime::blocking("usage", move || {
-            // Move the lock into the thread, because the thread keeps running when the caller gives up.
+            // Move the lock's guard into the thread, because the thread keeps running when the caller gives
+            // up.
             let (_turn, began, root) = (turn, runtime::now(), Cred::root());
             let mut ask = |query: &Query| {
                 (began.elapsed() < WALK_MAX).then(|| state.read(|view| namespace::query(view, &root, query)))

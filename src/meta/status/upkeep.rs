@@ -8,7 +8,8 @@ use crate::placement::domain_count;
 use crate::types::{ClusterMap, Group, Job, NodeId, StorageClass};
 use crate::wire::status::{Health, HealthReason, UpkeepStatus};
 
-/// The map without the groups of unused classes: if these lose their servers, no file is harmed.
+/// The map without the groups of storage classes that have no blocks: if these groups lose their servers, no
+/// file is harmed.
 pub(super) fn in_use<'m>(map: &'m ClusterMap, upkeep: Option<&UpkeepStatus>) -> Cow<'m, ClusterMap> {
     let mut map = Cow::Borrowed(map);
     for class in upkeep

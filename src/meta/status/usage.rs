@@ -29,14 +29,14 @@ struct Pending {
     inode: InodeId,
     after: Cookie,
     path: String,
-    /// The index of the top directory's entry whose tree contains this directory. `None` for the top
+    /// Which entry of the top directory this directory is, or is below, as an index. `None` for the top
     /// directory itself.
     entry: Option<usize>,
 }
 
 struct Walk<'a> {
     ask: Ask<'a>,
-    /// The groups with silent members, each with a lower bound of its remaining replicas.
+    /// The groups with silent members, each with the number of replicas that its blocks still have at least.
     short_groups: BTreeMap<GroupId, u64>,
     /// Directories take turns page by page, so that a walk that ends early has seen a part of each.
     pending: VecDeque<Pending>,
@@ -147,8 +147,8 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// The fewest remaining replicas among the blocks of the file that are in groups with silent members.
-    /// None if the file has no such block.
+    /// The number of remaining replicas of the file's worst block. Only blocks in groups with silent members
+    /// count; none if the file has no such block.
     fn fewest_replicas(&mut self, attr: &Attr) -> Result<Option<u64>, ViewError> {
         let may_lack = attr.kind == FileKind::File && attr.used > 0 && !self.short_groups.is_empty();
         let (mut next, mut fewest) = (may_lack.then_some(0), None);

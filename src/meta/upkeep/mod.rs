@@ -55,7 +55,7 @@ pub(super) struct Upkeep {
     proposer: Proposer,
     table: Mutex<Table>,
     census: Mutex<Option<Census>>,
-    /// An order waits for a census.
+    /// True if an operator's order waits for a census.
     wants_census: AtomicBool,
     /// Held from reading the map until the steps that follow from it are committed.
     deciding: tokio::sync::Mutex<()>,
@@ -195,7 +195,8 @@ impl Upkeep {
             table.expect(&plan.moves);
             (table.ended(&map), table.drained(&map, &facts))
         };
-        // The default groups are formed in `leader`, because data servers of older releases may join them.
+        // The groups of the default class are not formed here but in the module `leader`, because data
+        // servers of older releases may join them.
         let classes = map.classes().into_iter().filter(|class| knows_all && *class != StorageClass::DEFAULT);
         let formed = classes.flat_map(|class| orders::new_groups(&map, &facts, class)).collect();
         let took = began.elapsed();

@@ -82,7 +82,7 @@ fn server(map: &ClusterMap, node: NodeId) -> Result<&DataNode, String> {
         .ok_or_else(|| format!("node {node} is not a data server: see `pohmelfs cluster members`"))
 }
 
-/// An error if the other servers cannot take the blocks of `node`. The takers in `facts` exclude `node`.
+/// An error if the other servers cannot take the blocks of `node`. `facts.takers` must not include `node`.
 fn may_drain(map: &ClusterMap, facts: &Facts, node: NodeId, drain: Drain) -> Result<(), String> {
     if let Some(successor) = drain.successor.filter(|successor| !facts.takers.contains_key(successor)) {
         let name = &server(map, successor)?.name;

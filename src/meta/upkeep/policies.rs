@@ -44,7 +44,8 @@ impl Upkeep {
         })
     }
 
-    /// Forms the groups that the policy needs. Returns the answer if the policy is not to be committed.
+    /// Forms the groups that the policy needs. Returns `None` if the policy may be committed now, and
+    /// otherwise the answer for the operator.
     async fn prepare(&self, dir: InodeId, new: Policy) -> Result<Option<Ordered>, RpcError> {
         let refused = |reason| Ok(Some(Ordered::Refused(reason)));
         let (old, map) =
@@ -74,7 +75,8 @@ impl Upkeep {
             };
             let free = spaces().map(|space| space.free).fold(0, u64::saturating_add);
             let total = spaces().map(|space| space.total).fold(0, u64::saturating_add);
-            // Clones and reserved ranges count as used, but take no space.
+            // Clones and reserved ranges count as used, but take no space. So limit the sum to what the data
+            // servers really hold.
             let used = self.used_below(dir).await?.min(total.saturating_sub(free) / u64::from(had.max(1)));
             let more = used.saturating_mul((count - had).into());
             if more > free {

@@ -14,8 +14,9 @@ use crate::wire::upkeep::{Comparison, Report};
 
 /// How long decisions wait for the first report of a server that is up. Older programs never send one.
 const FIRST_REPORT: Duration = Duration::from_secs(3);
-/// Repairs wait this many times as long if several data servers are down and these are more than a third of
-/// all. Then the network has most likely failed, and the copies would fill the remaining servers for nothing.
+/// Repairs wait this many times as long if the data servers that do not answer are several, and more than a
+/// third of all. Then the network has most likely failed, and the copies would fill the remaining servers for
+/// nothing.
 const OUTAGE_FACTOR: u32 = 6;
 
 /// How long a data server may be silent.
@@ -52,7 +53,7 @@ pub(super) struct Table {
     began: Instant,
     patience: Patience,
     reports: BTreeMap<NodeId, Report>,
-    /// The state of each server, and when this leader first saw it.
+    /// The state of each server, and when this leader first saw the server in that state.
     states: BTreeMap<NodeId, (NodeState, Instant)>,
     /// Since when each server has lacked blocks and had no room.
     cramped: BTreeMap<NodeId, Instant>,
@@ -90,8 +91,8 @@ impl Table {
         &self.reports
     }
 
-    /// The oldest epoch under which a comparison by `node` counts for the moves and drains that wait for
-    /// `node`.
+    /// The epoch from which on a comparison by `node` (of its blocks with the namespace) counts. The moves
+    /// and drains that wait for `node` ignore a comparison that was made under an older map.
     pub(super) fn compare_at(&self, node: NodeId) -> Epoch {
         self.compare_at.get(&node).copied().unwrap_or_default()
     }
@@ -114,8 +115,8 @@ impl Table {
         self.moves.contains_key(&group)
     }
 
-    /// Notes that these groups are about to get a stayer. This is needed because the map shows a move only if
-    /// a member leaves.
+    /// Notes that these groups are about to get a stayer. The table must be told, because the map shows a
+    /// move only if a member leaves.
     pub(super) fn expect(&mut self, groups: &[Group]) {
         for group in groups {
             self.moves.entry(group.group).or_default();
@@ -209,8 +210,8 @@ impl Table {
         let away_count = away.clone().filter(|server| members.contains(&server.node)).count();
         let is_outage = away_count > 1 && 3 * away_count > members.len();
         let limit = self.patience.repair_after * if is_outage { OUTAGE_FACTOR } else { 1 };
-        // Take the longer of two durations. The one from the map survives a change of leader; the leader's
-        // own count stays right if a clock was set back.
+        // How long a server has been down is measured in two ways, and the longer result counts. The time in
+        // the map survives a change of leader; the leader's own count stays right if a clock was set back.
         let is_lost = |server: &&DataNode| {
             let by_map = u64::try_from(clock.0.saturating_sub(server.since.0)).unwrap_or(0);
             let down_for = Duration::from_nanos(by_map).max(self.in_state(server, now));
@@ -225,7 +226,8 @@ impl Table {
         self.reports.get(&node)?.compared.as_ref().filter(|compared| compared.epoch >= since)
     }
 
-    /// None if `server` has made a good comparison since the map `since`; otherwise the reason to wait.
+    /// None if `server` has reported a comparison that it began under epoch `since` or later, and `is_good`
+    /// accepts that comparison; otherwise the reason to wait.
     fn wait_for(
         &self,
         server: &DataNode,
