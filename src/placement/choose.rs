@@ -36,11 +36,12 @@ pub struct Choice<'m> {
 /// Chooses the group for a block of `len` bytes. `None` if no group has as many usable members as the write
 /// rule asks for.
 ///
-/// Whole groups are preferred, so that a writer does not depend on repair. Next, groups whose members lie in
-/// different failure domains are preferred; the other groups were formed when fewer domains were up, and
-/// groups are never removed. Among equal groups, `seed` draws two, and the one with more room wins ("the
-/// power of two choices": the groups fill nearly evenly, without a rush to the emptiest one). `avoid` lists
-/// servers that the caller has just seen fail, although the map does not show that yet.
+/// Whole groups (see [`Choice::whole`]) are preferred, so that a writer does not depend on repair. Next,
+/// groups whose members lie in different failure domains are preferred. Groups with a shared domain exist
+/// because they were formed when fewer domains were up, and groups are never removed. Among equal groups,
+/// `seed` draws two, and the one with more room wins ("the power of two choices": the groups fill nearly
+/// evenly, without a rush to the emptiest one). `avoid` lists servers that the caller has just seen fail,
+/// although the map does not show that yet.
 #[must_use]
 pub fn choose<'m>(map: &'m ClusterMap, len: u64, seed: u64, avoid: &[NodeId]) -> Option<Choice<'m>> {
     choose_in(map, Demand::default(), len, seed, avoid)

@@ -24,8 +24,9 @@ pub fn encode(block: &BlockRef, bytes: &[u8]) -> Result<Vec<Bytes>, Error> {
     Ok(pieces.zip(0..).map(|(piece, number)| [piece, &block.seal(number, piece)].concat().into()).collect())
 }
 
-/// Adds the data shards that `known` lacks. `known` has the same range of each shard, by the shard's number;
-/// the range begins and ends at multiples of 64 bytes, and excludes the seal.
+/// Computes the data shards that `known` lacks, and adds them. `known` maps shard numbers to bytes, which
+/// must be the same range of each shard. The range begins and ends at multiples of 64 bytes, and excludes the
+/// seal.
 ///
 /// # Errors
 /// Too few shards are known, or their ranges differ in length.

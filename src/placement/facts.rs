@@ -119,7 +119,7 @@ impl Facts {
         self.sizes.range(class.group_ids()).map(|(_, size)| size.len).sum()
     }
 
-    /// The bytes that the takers can hold with `replica_count` replicas.
+    /// How many bytes of blocks fit on the `takers` if each block has `replica_count` replicas.
     #[must_use]
     pub fn room(&self, replica_count: u8) -> u64 {
         let places = self.takers.values().map(|space| Storage { room: space.usable(), each_max: 1 });
@@ -139,7 +139,9 @@ fn by_domain<'m, 'n>(
     counts
 }
 
-/// True if a member could move from the domain with the most members to one with at least two fewer.
+/// True if a member of a group could move from the domain with the most members to a domain that has at least
+/// two members fewer, and a server to spare. `members` counts the group's members in each domain, `available`
+/// the servers that can be given groups.
 fn is_lopsided(members: &BTreeMap<&DomainLabel, usize>, available: &BTreeMap<&DomainLabel, usize>) -> bool {
     let most = members.values().copied().max().unwrap_or(0);
     most > 1

@@ -38,7 +38,8 @@ pub fn form_groups_in(
     // domains as evenly as possible.
     let by_domain = distinct.len() >= replica_count;
 
-    // Once there are enough domains, a group whose stayers share a domain no longer counts.
+    // Once there are enough domains, a group whose stayers share a domain no longer counts towards the groups
+    // that a server should have.
     let counts = |group: &&Group| !by_domain || stands_apart(map, map.stayers(group));
     let is_up: BTreeSet<NodeId> = up.iter().map(|n| n.node).collect();
     let is_whole = |group: &&Group| {
@@ -121,7 +122,7 @@ fn partners(
 ) -> Option<BTreeSet<NodeId>> {
     let mut members: BTreeMap<NodeId, &DataNode> = BTreeMap::from([(first.node, first)]);
     while members.len() < replica_count {
-        // For each server: the groups that it shares with the members, and all its groups.
+        // For each server, two numbers: how many groups it shares with the members, and how many it is in.
         let mut counts: BTreeMap<NodeId, (usize, usize)> = BTreeMap::new();
         for group in groups {
             let is_shared = members.keys().any(|m| group.contains(m));

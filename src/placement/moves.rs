@@ -27,8 +27,8 @@ const INCOMING_MAX: usize = 8;
 const INCOMING_REBALANCED_MAX: usize = 4;
 /// While the emptiest server is busy, a repair uses other servers up to this fullness: 90 %.
 const SPARE_FULLNESS_MAX: u64 = FULL / 10 * 9;
-/// One move carries at most a fiftieth of a member's space: half of the difference in fullness that a
-/// rebalance tolerates.
+/// One move carries at most a member's space divided by this number. That is 2 %: half of the difference in
+/// fullness that a rebalance tolerates.
 const STEPS_PER_SERVER: u64 = 50;
 /// One move away from a full server carries at most this many bytes. Writers wait for such a move, which
 /// takes half a second at the default rate.
@@ -71,8 +71,9 @@ pub fn plan(map: &ClusterMap, facts: &Facts) -> Plan {
     planner.plan
 }
 
-/// Makes `node` a stayer again in the groups that it is leaving; their newest stayer leaves instead. Coded
-/// groups complete their moves, because the map does not say which shard a leaver has.
+/// Makes `node` a stayer again in the groups that it is leaving; the newest stayer of each leaves instead.
+/// Returns the changed groups. Coded groups are left to complete their moves, because the map does not say
+/// which shard a leaver has.
 #[must_use]
 pub fn call_back(map: &ClusterMap, node: NodeId) -> Vec<Group> {
     let back = |group: &Group| {
@@ -83,9 +84,13 @@ pub fn call_back(map: &ClusterMap, node: NodeId) -> Vec<Group> {
     map.groups.values().filter_map(back).collect()
 }
 
-/// Reorders each group so that its best `replica_count` stayers come first, and returns the groups that
-/// change. Lowering the number of replicas turns the last stayers into leavers, so the leader commits the new
-/// order first. Otherwise the same servers would leave all groups.
+/// Prepares for lowering the number of replicas to `replica_count`, and returns the groups that change.
+///
+/// Lowering that number turns the last stayers of each group into leavers. In the existing order, the same
+/// servers could be last in all their groups, and would have to leave them all. So this function reorders the
+/// stayers, and the leader commits the new order first. The last place goes to a server that is not among
+/// [`Facts::takers`]. Ties go to the server without which the group keeps the most failure domains, and then
+/// to the fullest server.
 #[must_use]
 pub fn thin_out(map: &ClusterMap, facts: &Facts, replica_count: u8) -> Vec<Group> {
     let mut planner = Planner::new(map, facts);
@@ -120,7 +125,8 @@ pub fn newcomers<'g>(map: &ClusterMap, group: &'g Group) -> &'g [NodeId] {
     if is_coded(group) { stayers } else { &stayers[stayers.len().saturating_sub(1)..] }
 }
 
-/// Makes `old` a leaver and `new` the last stayer. In a coded group, `new` takes the place of `old`.
+/// Makes `old` a leaver and `new` the last stayer. In a coded group, `new` is not put last, but gets the
+/// position of `old`.
 fn with_stayer(map: &ClusterMap, group: &Group, new: NodeId, old: Option<NodeId>) -> Group {
     let (stayers, leavers) = group.members.split_at(map.stayers(group).len());
     let place = stayers.iter().position(|node| Some(*node) == old).filter(|_| is_coded(group));
@@ -139,7 +145,8 @@ struct Planner<'a> {
     incoming: BTreeMap<NodeId, usize>,
     /// The servers that had room at the start of the plan, by failure domain.
     roomy: BTreeMap<Option<&'a DomainLabel>, Vec<NodeId>>,
-    /// Number of groups that must wait because the best server for them is busy.
+    /// Number of groups that must wait, because the server chosen for them already fetches [`INCOMING_MAX`]
+    /// groups.
     waiting_count: usize,
     /// Groups that the plan moves or splits.
     planned: BTreeSet<GroupId>,
@@ -234,9 +241,9 @@ impl<'a> Planner<'a> {
             && group.members.iter().all(|node| self.facts.takers.contains_key(node))
     }
 
-    /// Removes evicted members from an empty group whose class needs more servers than the cluster has.
-    /// Otherwise a class that was used once would prevent the removal of servers. Returns false if the group
-    /// does not shrink.
+    /// Removes members without replacing them, if an unpaused job takes them out of an empty group whose
+    /// class needs more servers than the cluster has. Otherwise a class that was used once would prevent the
+    /// removal of servers. Returns false if the group does not shrink.
     fn shrink(&mut self, group: &Group) -> bool {
         let class = group.group.class();
         let stays = |node: &NodeId| {
@@ -283,9 +290,9 @@ impl<'a> Planner<'a> {
         if candidates.iter().any(|node| self.has_room(*node, step)) && self.split(group, step) {
             return;
         }
-        // A leaver needs no room, because it still has the replicas. There are two exceptions. In a coded
-        // group, the leaver may have a different shard. And if `old` is full, the leaver needs room too:
-        // otherwise two full servers would replace each other for ever.
+        // A leaver can become a stayer again without having room, because it still has the replicas. There
+        // are two exceptions. In a coded group, the leaver may have a different shard. And if `old` is full,
+        // the leaver needs room too: otherwise two full servers would replace each other for ever.
         let needs_room =
             |node: NodeId| !is_leaver(node) || is_coded(group) || old.is_some_and(|old| self.is_full(old));
         let successor = old.and_then(|old| self.facts.orders.drains.get(&old)?.successor);
@@ -373,8 +380,9 @@ impl<'a> Planner<'a> {
             // Consider all emptier servers, because the emptiest one may already be in every group of `from`.
             let emptier =
                 targets.iter().take_while(|to| self.fullness(**to, 0) + GAP_MAX / 2 < self.fullness(from, 0));
-            // A rack with larger disks is always emptier, and may be unable to take any group. To save time,
-            // check that once for each domain, not for each server.
+            // A rack with larger disks is always emptier, but may be unable to take any group without getting
+            // a second replica of it. To save time, check once for each domain, not for each server, whether
+            // the domain can take a group.
             let (groups, mut judged) = (&movable[&from], BTreeMap::new());
             let welcome = emptier.filter(|&&to| {
                 let takes_any = || groups.iter().any(|group| self.keeps_apart(group, from, to));
@@ -385,7 +393,8 @@ impl<'a> Planner<'a> {
                 movable.remove(&from);
                 continue;
             };
-            // Wait for the best server: bytes sent to the second best would have to move again.
+            // If the emptiest suitable server is busy, wait for it: bytes sent to a fuller server would have
+            // to move again.
             if self.incoming(to) >= INCOMING_REBALANCED_MAX {
                 return;
             }
@@ -413,7 +422,8 @@ impl<'a> Planner<'a> {
     fn offer(&self, groups: &[&'a Group], from: NodeId, to: NodeId) -> Option<(&'a Group, u64)> {
         let (source, target) = (self.facts.takers.get(&from)?, self.facts.takers.get(&to)?);
         let step = (source.total.min(target.total) / STEPS_PER_SERVER).max(BLOCK);
-        // Free space is reported in whole blocks. Without a margin, that rounding would move blocks back.
+        // Free space is reported in whole blocks, so the target must stay emptier than the source by a
+        // margin. Otherwise the rounding could make a later plan move the blocks back.
         let (step, margin) = if self.is_full(from) {
             (step.min(URGENT_LEN_MAX), target.share(BLOCK))
         } else {

@@ -26,8 +26,8 @@ pub fn hide_classes(map: &mut ClusterMap) {
     for group in map.groups.values_mut().filter(|group| group.group.class() != StorageClass::DEFAULT) {
         let stand_in = stand_ins.next();
         group.group = stand_in.unwrap_or_default();
-        // Without a stand-in, no default group takes blocks. Add an unknown member, so that the client does
-        // not take this entry for a whole group and write to it.
+        // If there is no stand-in, no group of the default class can take blocks. Then add a member that does
+        // not exist, so that the client does not think that all members are up and write to this entry.
         group.members.extend(stand_in.is_none().then_some(NOBODY));
     }
 }

@@ -129,7 +129,8 @@ impl RaftConfig {
             // leading in the same term, it would give that index to another command under the same log id,
             // and the two could not be told apart. In a new term the log ids differ.
             enable_leader_restore: Some(false),
-            // The first pause is about the time it takes to connect to a server that has just come back.
+            // The pauses before openraft tries an unreachable peer again. The first pause is about the time
+            // it takes to connect to a server that has just come back.
             backoff: "20ms 40ms ...1s".into(),
             ..openraft::Config::default()
         }

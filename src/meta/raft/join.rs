@@ -1,9 +1,9 @@
 //! How a node with an empty disk joins a cluster without breaking promises that it no longer remembers.
 //!
-//! A voter promises votes and keeps entries. If its disk was wiped, it comes back under its old id and
-//! has forgotten both. If it voted or counted at once, an entry that it had helped to commit could be
-//! lost. So a node with an empty log first asks the others who the members are. Until that is clear, it
-//! neither votes nor stores:
+//! A voter must remember the votes that it gave and the entries that it stored. If its disk was wiped, it
+//! comes back under its old id and has forgotten both. If it voted or counted in majorities at once, an entry
+//! that it had helped to commit could be lost. So a node with an empty log first asks the others who the
+//! members are, and neither votes nor stores until the answers show one of these cases:
 //!
 //! - No configured server has ever seen a leader: nothing can have been committed. If this node is a founder,
 //!   it makes the cluster. Others may be a step ahead and campaign already. This node then refuses the terms
@@ -11,19 +11,20 @@
 //! - The newest membership that any server knows lists this node as a voter: the node was wiped. It waits
 //!   until *all* other voters have answered, and refuses all terms up to the highest that any of them knows.
 //!   (It cannot have voted in a higher term, because a candidate stores its term before it asks.) Then it
-//!   joins: it takes entries or a snapshot, but neither votes nor campaigns until it has applied everything
-//!   that its leader's log held when it asked. That is enough, because this leader either was elected without
-//!   the forgotten log, or had itself sent all of that log. No newer membership can be in force: an entry
-//!   that changes the voters is in the logs of a majority of the previous voters, so at least one of the
-//!   asked voters has it.
+//!   joins: it takes entries or a snapshot, and asks its leader how far the leader's log reaches. It neither
+//!   votes nor campaigns until it has applied all of that log. That is enough, because this leader either was
+//!   elected without the forgotten log, or had itself sent all of the forgotten log. No newer membership can
+//!   be in force: an entry that changes the voters is in the logs of a majority of the previous voters, so at
+//!   least one of the asked voters has that entry.
 //! - A leader that a majority has confirmed lists this node as a learner: the node has promised nothing that
 //!   counts, and joins in the same way.
 //! - Such a leader does not list this node as a member. If the node was removed, it stops here; otherwise it
 //!   is a stranger and waits to be added.
 //!
-//! All this is safe with one wiped voter at a time. While another voter does not answer, a wiped one waits:
-//! if both have lost their disks, perhaps no server remembers the promise. If two of three are wiped at once,
-//! nothing is overwritten, but the cluster may stay without a leader until it is restored (docs/failures.md).
+//! All this is safe with one wiped voter at a time. A wiped voter waits as long as any other voter does not
+//! answer, because the silent voter may be the only server that remembers what was promised. If two of three
+//! are wiped at once, nothing is overwritten, but the cluster may stay without a leader until it is restored
+//! (docs/failures.md).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -320,7 +321,7 @@ impl Consensus {
         }
     }
 
-    /// Waits until `target` is applied under `leader`; false if that node no longer leads.
+    /// Waits until this node has applied `target`. Returns false if `leader` stops leading before that.
     async fn reaches(&self, target: LogIndex, leader: Leader, metrics: &mut MetricsWatch) -> bool {
         loop {
             {

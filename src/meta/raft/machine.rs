@@ -27,8 +27,8 @@ use crate::types::LogIndex;
 /// The maximum number of entries applied in one call. The limit bounds how long the proposer of the first
 /// entry waits for the last entry.
 const BATCH_MAX: usize = 512;
-/// Pause before a snapshot that found no room is begun again. Another server on the same
-/// disk may be building its own.
+/// Pause before another attempt to build a snapshot for which the disk had no room. Another server on the
+/// same disk may be using the room to build its own snapshot.
 const FULL_PAUSE: Duration = Duration::from_secs(2);
 /// Maximum number of bytes of commands applied in one call.
 const BATCH_LEN_MAX: usize = 4 << 20;
@@ -59,7 +59,7 @@ fn stop(error: StoreError) -> io::Error {
 
 impl StateMachine {
     /// `applied` receives each index that the state reaches; before that, `members` receives the members as
-    /// of that index. Snapshots wait for `transfers` and `room`.
+    /// of that index. A new snapshot waits for `transfers` to end, and for `room` to show enough space.
     pub(super) fn new(
         machine: Arc<dyn Machine>,
         applied: watch::Sender<LogIndex>,

@@ -107,7 +107,7 @@ impl Heard {
     }
 }
 
-/// The change in openraft's terms, and whether voters that leave stay as learners.
+/// Translates `change` into openraft's type. The flag says whether voters that leave stay as learners.
 fn in_words(change: Change, is_voter: impl Fn(NodeId) -> bool) -> (ChangeMembers<u64, BasicNode>, bool) {
     match change {
         Change::AddLearner(node, address) => {
@@ -159,7 +159,8 @@ impl Consensus {
             || self.leader().is_some_and(|leader| leader.node == self.shared.config.node)
     }
 
-    /// Sets whether this node may stand for election. A second process with the id of a member must not.
+    /// Sets whether this node may stand for election. It must not if it is a second process that runs with
+    /// the id of a member.
     pub fn let_elect(&self, may: bool) {
         let is_member = *self.shared.standing.lock() == Standing::Member && !self.is_removed();
         if let Some(raft) = self.shared.raft.get() {
@@ -187,8 +188,8 @@ impl Consensus {
         let members = self.members();
         let (change, keep) = in_words(change, |node| members.voters.contains(&node));
         let raft = self.raft()?;
-        // openraft lets a leader go on for 150 ms after its own removal. A change in that time breaks an
-        // assertion of openraft, so leave the change to the next leader.
+        // openraft lets a leader go on leading for 150 ms after its own removal. A change of the members in
+        // that time breaks an assertion of openraft, so leave the change to the next leader.
         let newest = raft.metrics().borrow_watched().membership_config.clone();
         if newest.membership().get_node(&self.shared.config.node.0).is_none() {
             return Err(ConsensusError::NotLeader { leader: None });
@@ -229,7 +230,8 @@ impl Consensus {
             // Repeat the request: `to` refuses while its disk lags behind, and openraft asks only once. A
             // repeated request causes no second campaign.
             raft.trigger().transfer_leader(to.0).await.map_err(|e| stopped(&e, Applied::No))?;
-            // If `to` has died, this node may be elected again. It then keeps its new term.
+            // If `to` has died, this node may be elected again, in a higher term. That also ends the wait,
+            // and this node goes on leading.
             let over = leader.wait_for(|l| l.is_some_and(|l| l.node != me || l.term > term));
             if let Ok(over) = runtime::timeout(self.shared.config.timers.election_min / 4, over).await {
                 return Ok(over.is_ok_and(|leader| leader.is_some_and(|l| l.node != me)));
@@ -305,16 +307,16 @@ impl Consensus {
         Ok(roster)
     }
 
-    /// Runs while this node takes part: closes connections to nodes that left, and finds out
-    /// when this node was removed.
+    /// Closes connections to nodes that left the cluster, and finds out whether this node was removed. Runs
+    /// as long as this node takes part in consensus.
     pub(super) async fn watch_place(self) {
         let stopping = self.shared.tasks.stopping();
         let mut members = self.watch_members();
         loop {
             let now = members.borrow_and_update().clone();
             let me = self.shared.config.node;
-            // When this node is no longer listed, the connections to its last fellow members stay
-            // open: it may have to ask them.
+            // If this node is no longer listed as a member, keep the connections to the last members that it
+            // knew: it may have to ask them whether it was removed.
             if !now.addresses.is_empty() && now.addresses.contains_key(&me) {
                 self.shared.network.keep(&now.addresses);
             }

@@ -1,8 +1,8 @@
 //! What metadata servers tell each other about consensus, and the layout of these messages in a frame.
 //!
-//! The meta part is a version byte and the encoded message. The commands of entries and the bytes of a
-//! snapshot travel as payload. Holds: a message from a peer is checked before openraft sees it: lengths add
-//! up, and indexes follow each other.
+//! The `meta` part of a frame holds a version byte and the encoded message. The commands of entries and the
+//! bytes of a snapshot travel in the payload. Holds: a message from a peer is checked before openraft sees
+//! it: lengths add up, and indexes follow each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -171,7 +171,8 @@ struct Shared {
     place: watch::Sender<OwnMembership>,
     heard: Heard,
     promises: Promises,
-    /// When this node started. The node does not remember which leader it followed before the start.
+    /// When this node started. It matters because the node does not remember which leader it followed before
+    /// the start.
     began: Instant,
     leader: watch::Sender<Option<Leader>>,
     failure: watch::Sender<Option<StoreError>>,
@@ -284,8 +285,8 @@ impl Consensus {
     ///
     /// This happens when a power cut destroys the view, the newest snapshot is damaged, and the previous
     /// snapshot does not cover all purged entries. The entries in the log are useless without those in the
-    /// gap. So this server gets a snapshot from the leader, like a server whose disk was replaced; but it
-    /// still knows its promises.
+    /// gap. So this server gets a snapshot from the leader, like a server whose disk was replaced. Unlike
+    /// such a server, it still knows how it has voted.
     async fn forget_log(&self, standing: Standing) -> Result<Standing, StoreError> {
         let (machine, log) = (self.shared.machine.clone(), &self.shared.log);
         let purged = log.hard().purged;
@@ -420,7 +421,8 @@ impl Consensus {
     }
 
     /// On the leader: returns a read index. A state that has applied this index shows all updates that were
-    /// acknowledged before this call. Calls that arrive during a round share the next one.
+    /// acknowledged before this call. The leader confirms with a majority that it still leads, one round of
+    /// heartbeats at a time. Calls that arrive during a round share the next round.
     ///
     /// # Errors
     /// This node does not lead, or cannot prove that it does.
@@ -429,7 +431,7 @@ impl Consensus {
         let (answer, must_run) = self.shared.reads.join();
         if must_run {
             let this = self.clone();
-            // The task ends when no call waits; the lease bounds each round.
+            // The task ends when no call waits. A round takes at most as long as the leader's lease.
             runtime::spawn("read index", async move {
                 this.shared.reads.run(|| this.read_round()).await;
             })
@@ -481,9 +483,9 @@ impl Consensus {
         self.shared.config.node
     }
 
-    /// The last entry in the log of this node, committed or not. It covers every committed entry that this
-    /// node ever accepted. `None` after the node was removed. Also `None` if the node started with an empty
-    /// disk and has not caught up: it cannot know then what it accepted.
+    /// The index of the last entry in the log of this node, committed or not. No committed entry that this
+    /// node ever accepted has a higher index. `None` after the node was removed. Also `None` if the node
+    /// started with an empty disk and has not caught up: such a node cannot know what it accepted earlier.
     #[must_use]
     pub fn accepted(&self) -> Option<LogIndex> {
         if *self.shared.standing.lock() != Standing::Member || self.is_removed() {
@@ -499,8 +501,8 @@ impl Consensus {
         *self.shared.applied.borrow()
     }
 
-    /// The voters as of the applied state, in the same `Arc` until they change. None while they are being
-    /// changed, and on a node that is not a voter.
+    /// The voters as of the applied state. Every call returns the same `Arc` until the members change. `None`
+    /// while the voters are being changed, and on a node that is not a voter.
     #[must_use]
     pub fn voters(&self) -> Option<Arc<BTreeSet<NodeId>>> {
         self.shared.members.voters().filter(|voters| voters.contains(&self.shared.config.node))

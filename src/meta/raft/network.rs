@@ -1,8 +1,8 @@
 //! openraft's network over [`Channel`]. Each peer has three connections, so that neither entries nor a
 //! snapshot delay a heartbeat.
 //!
-//! Holds: appends are pipelined, and are sent and answered in order; every call has a deadline; a stream that
-//! continues where the log is purged ends.
+//! Holds: appends are pipelined, and are sent and answered in order; every call has a deadline; a stream of
+//! appends ends if the entries that it must send next are purged from the log.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -71,7 +71,8 @@ pub(super) struct Network {
     pub(super) transfers: Transfers,
     /// The highest commit index that this node has announced to a peer.
     pub(super) announced: Arc<AtomicU64>,
-    /// The cluster, once it is known; until then the one in the hello of `peers`, if any.
+    /// The cluster whose peers this node connects to. Until `set_cluster` is called, it is the cluster named
+    /// in this node's own hello, if any.
     cluster: Arc<Mutex<Option<ClusterId>>>,
     channels: Arc<Mutex<BTreeMap<(u64, Lane), Channel>>>,
 }
@@ -209,18 +210,18 @@ async fn append(
     Ok(response.into_stream_result(prev, last))
 }
 
-/// Ends a stream of openraft that continues where the leader's log is purged. Such a stream finds nothing to
-/// read and would send requests without entries for ever. After an error, the leader checks again what the
-/// peer has, and sends a snapshot.
+/// Ends a stream of appends with an error if its next entries are purged from the leader's log. Such a stream
+/// finds nothing to read and would send requests without entries for ever. The error makes the leader check
+/// again what the peer has, and send a snapshot.
 struct StuckStream {
     log: Log,
     said_nothing: bool,
 }
 
 impl StuckStream {
-    /// Fails at the second empty request that follows a purged entry. The first one must pass, for two
-    /// reasons: it tells a peer that is receiving a snapshot what is committed, and a heartbeat consists of
-    /// just one such request.
+    /// Fails at the second request without entries whose next entry is purged. The first such request must
+    /// pass, for two reasons: it tells a peer that is receiving a snapshot what is committed, and a heartbeat
+    /// consists of just one such request.
     fn check(&mut self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), ReadError> {
         if !request.entries.is_empty() {
             return Ok(());
@@ -260,8 +261,9 @@ impl RaftNetworkV2<TypeConfig> for Client {
         Ok(append(self.append.clone(), self.kind, request, self.timers.append).await?.into())
     }
 
-    /// Ignores the timeout in the option, which is one heartbeat interval. That is far too short for an
-    /// append that waits for a disk, and the worker that sends heartbeats enforces the timeout itself.
+    /// Sends a stream of appends. Ignores the timeout in `_option`, which is one heartbeat interval. That is
+    /// far too short for an append that waits for a disk. For heartbeats, openraft's worker that sends them
+    /// enforces the timeout itself.
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
@@ -352,7 +354,7 @@ mod tests {
     use super::*;
     use crate::runtime::disk::MemoryDisk;
 
-    /// The request that a stream makes when it continues where the leader's log is purged.
+    /// A request without entries, as a stream makes it when its next entries are purged from the log.
     fn empty(prev: Option<u64>) -> AppendEntriesRequest<TypeConfig> {
         AppendEntriesRequest {
             vote: Vote::new_committed(1, 1),

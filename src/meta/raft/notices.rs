@@ -2,13 +2,14 @@
 //! instead.
 //!
 //! When a majority has an entry, openraft at once tells the followers so, in an append without entries: a
-//! notice. The notice would leave before the caller's reply, and costs the leader and each follower as much
-//! as an append with entries. So it waits here for a moment. The reply leaves first, and under a steady load
-//! the next entries carry the news instead. `network` passes each stream of appends through here.
+//! *notice*. The notice would leave before the reply to the caller that proposed the entry, and costs the
+//! leader and each follower as much as an append with entries. So the notice waits here for a moment. The
+//! reply leaves first, and under a steady load the next entries carry the commit index instead. `network`
+//! passes each stream of appends through here.
 //!
 //! Holds: appends keep their order. If no entries follow, the notice leaves after a moment, or at once when
-//! the stream ends. Readers on other servers do not wait for a notice: the leader's heartbeat, which answers
-//! them, says what is committed.
+//! the stream ends. Readers on other servers do not wait for a notice: to give them a read index, the leader
+//! sends a heartbeat, and that heartbeat says what is committed.
 
 use std::time::Duration;
 
@@ -40,7 +41,8 @@ where
     })
 }
 
-/// The first append with entries that comes before `until`; else the last notice.
+/// Returns the first append with entries that arrives before `until`. If none does, returns the newest
+/// notice.
 async fn overtaken<S>(mut notice: Append, until: Instant, appends: &mut S) -> Append
 where
     S: Stream<Item = Append> + Unpin,

@@ -53,7 +53,7 @@ struct Promised {
     /// Number of [`Hold`]s. Each means that another node may lead soon, so nothing is promised while one
     /// exists.
     holds: usize,
-    /// The last term in which this node began to hand over the lead, even if that failed.
+    /// The last term in which this node began to hand over the lead, even if the hand-over failed.
     given_up: u64,
 }
 
@@ -138,14 +138,15 @@ impl Consensus {
                 || metrics.last_quorum_acked.is_some_and(|at| at.elapsed() + left < covered))
     }
 
-    /// While this node leads: no other node has applied an entry of this term beyond the returned index.
+    /// The highest commit index that this node has announced to a peer. While this node leads, no other node
+    /// has applied an entry of this term beyond that index.
     #[must_use]
     pub fn announced(&self) -> LogIndex {
         LogIndex(self.shared.network.announced.load(Ordering::SeqCst))
     }
 
-    /// Returns once all promises that this node made before its restart are over. A node that is the only
-    /// voter leads again at once, and must keep them.
+    /// Returns once all promises that this node made before its restart are over. The wait is needed because
+    /// a node that is the only voter leads again at once, and must still keep those promises.
     pub async fn old_promises_over(&self) {
         let until = self.shared.began + self.promise_max();
         if runtime::now() < until {

@@ -1,4 +1,5 @@
-//! Read indexes: calls that arrive during a round share the next one.
+//! Shares read indexes among calls. The leader gets a read index in a *round*, in which a majority confirms
+//! that it still leads. Calls that arrive during a round share the next round.
 //!
 //! Holds: the round that answers a call began after the call, so its index covers everything
 //! acknowledged before the call.
@@ -21,7 +22,7 @@ pub(super) struct ReadIndexes {
 
 #[derive(Default)]
 struct Waiting {
-    /// A task runs the rounds. It looks at `calls` once more before it stops.
+    /// True while a task runs the rounds. That task looks at `calls` once more before it stops.
     is_running: bool,
     calls: Vec<oneshot::Sender<Answer>>,
 }
@@ -58,7 +59,8 @@ impl ReadIndexes {
     }
 }
 
-/// Drops the waiting calls, and so ends them, if the task is ended from outside.
+/// A guard in the task that runs the rounds. If that task is cancelled, the guard drops the waiting calls,
+/// which makes them fail.
 struct Running<'a> {
     reads: &'a ReadIndexes,
     is_over: bool,
@@ -77,7 +79,8 @@ mod tests {
     use super::*;
     use std::sync::atomic::{AtomicU64, Ordering};
 
-    /// A call never joins a round that has begun: it could miss what was acknowledged after that.
+    /// A call never joins a round that has begun: the round's index could miss updates that were acknowledged
+    /// after the round began.
     #[tokio::test]
     async fn a_call_never_joins_a_round_that_has_begun() {
         let reads = ReadIndexes::default();

@@ -29,8 +29,8 @@ const ADVANCES_MIN: u32 = 3;
 /// How far the disk of this node lags behind the others.
 #[derive(Debug)]
 struct Lag {
-    /// The last entry on this disk. From the moment `since` on, the disk has been behind the commit index and
-    /// has written no further entry.
+    /// The index of the last entry on this disk. From the moment in the field `since` on, the disk has been
+    /// behind the commit index and has written no further entry.
     own: Option<u64>,
     since: Instant,
     /// The last committed entry. `advances` counts how often it has advanced after the moment `since`.
@@ -63,7 +63,8 @@ fn progress(metrics: &openraft::RaftMetrics<TypeConfig>) -> Option<(Option<u64>,
 }
 
 impl Consensus {
-    /// Runs while this node takes part.
+    /// Hands over the lead whenever this node leads and its disk is late. Runs as long as this node takes
+    /// part in consensus.
     pub(super) async fn watch_disk(self) {
         let stopping = self.shared.tasks.stopping();
         let mut lag = Lag::new(None, None, runtime::now());

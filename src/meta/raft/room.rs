@@ -5,8 +5,8 @@
 //! log is and how much room the disk has. Started by `take_part`. `machine` waits for room before it builds a
 //! snapshot, and the status shows the room.
 //!
-//! Holds: a log longer than [`super::RaftConfig::log_len_max`] is cut as far as a snapshot covers it; if none
-//! covers any of it, one is built.
+//! Holds: a log longer than [`super::RaftConfig::log_len_max`] is cut as far as a snapshot covers it; if no
+//! snapshot covers any entry of that log, a snapshot is built.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -22,8 +22,8 @@ use crate::runtime::{self, Failures, Instant};
 const LOOK: Duration = Duration::from_secs(1);
 /// Time between two checks while the disk may fill up within seconds.
 const LOOK_LOW: Duration = Duration::from_millis(100);
-/// Longest pause between snapshots on a nearly full disk, if anything has changed. Removed records take room
-/// until the next snapshot.
+/// Longest pause between snapshots on a nearly full disk, provided that entries were applied since the last
+/// snapshot. The pause is short because removed records take room until the next snapshot.
 const SNAPSHOT_LOW: Duration = Duration::from_secs(60);
 /// A rate in bytes a second. On a nearly full disk, the pause between snapshots is the room that a snapshot
 /// needs divided by this rate. So a smaller snapshot is built sooner.
@@ -91,7 +91,7 @@ impl Consensus {
         self.room().is_some_and(|room| room.is_low(room.reserve.max(shared)))
     }
 
-    /// Runs while this node takes part.
+    /// Calls `look_at_room` again and again, as long as this node takes part in consensus.
     pub(super) async fn watch_room(self) {
         let stopping = self.shared.tasks.stopping();
         let mut asked = runtime::now();
@@ -114,8 +114,8 @@ impl Consensus {
         let reserve = shared.disk_reserve.load(Ordering::Relaxed);
         let look = move || {
             let room = machine.room()?;
-            // On a nearly full disk, delete the older snapshot before updates are refused: it may be full of
-            // removed files.
+            // On a nearly full disk, delete the older snapshot before updates are refused. That snapshot may
+            // be large, because it still has the records of files that were removed since.
             if !room.is_short() && !room.is_low(room.reserve.max(reserve)) {
                 return Ok(room);
             }

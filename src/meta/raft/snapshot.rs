@@ -51,7 +51,7 @@ pub(super) async fn send(
             return Err(store_failed(format!("snapshot {id} is damaged: a new one takes its place")));
         }
     }
-    // The file stays open from the first part to the last: a newer one may replace it meanwhile.
+    // The file stays open from the first part to the last, because a newer snapshot may replace it meanwhile.
     let file = runtime::blocking("open snapshot", move || disk.open(&path)).await.map_err(store_failed)?;
     let file: Arc<dyn DiskFile> = file.into();
     loop {

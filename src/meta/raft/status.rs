@@ -64,7 +64,7 @@ pub struct RaftStatus {
     pub matched: BTreeMap<NodeId, LogIndex>,
     /// Bytes of the log's files.
     pub log_bytes: u64,
-    /// Why it stopped, and what to do.
+    /// Why consensus has stopped on this node, and what to do about it.
     pub failure: Option<String>,
 }
 

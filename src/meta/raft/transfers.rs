@@ -24,10 +24,10 @@ pub(super) struct Transfers(Arc<watch::Sender<Sent>>);
 struct Sent {
     /// Snapshots that are being sent now.
     count: usize,
-    /// Until this time, the receiver of the last snapshot may fetch the entries after it. It gets as much
-    /// time as the transfer took.
+    /// Until this time, the next snapshot waits so that the receiver of the last one can fetch the entries
+    /// that follow it. The receiver gets as much time for that as the transfer took.
     until: Option<Instant>,
-    /// The log is too long to wait for transfers.
+    /// True if the log has grown so large that the next snapshot must not wait for transfers.
     is_hurried: bool,
 }
 
@@ -43,7 +43,8 @@ impl Transfers {
         self.0.send_if_modified(|sent| std::mem::replace(&mut sent.is_hurried, is_hurried) != is_hurried);
     }
 
-    /// Waits until all snapshots have arrived, and their receivers have had time for the entries after them.
+    /// Waits until all snapshots have arrived, and their receivers have had time to fetch the entries that
+    /// follow the snapshots.
     pub(super) async fn over(&self) {
         let mut changes = self.0.subscribe();
         let over = async {

@@ -124,7 +124,7 @@ impl MembersCell {
         self.0.members.subscribe()
     }
 
-    /// Takes the members from the state. Must be called before the applied index is announced.
+    /// Stores the members as of the applied state. Must be called before the applied index is announced.
     fn set(&self, membership: &StoredMembership, removed: &BTreeSet<u64>) {
         let voters = match membership.membership().get_joint_config().as_slice() {
             [voters] if !voters.is_empty() => Some(Arc::new(voters.iter().copied().map(NodeId).collect())),
@@ -245,7 +245,8 @@ mod tests {
         RaftEntryOf::new(LogId::new_term_index(1, index), Payload::Membership(membership))
     }
 
-    /// Removed members stay known. An old server that came back under its id would vote by outdated promises.
+    /// Removed members stay known, so that their ids are refused. Otherwise a removed server could come back
+    /// under its id and vote by outdated promises.
     #[test]
     fn removed_members_stay_known() {
         let cell = MembersCell::default();

@@ -1,9 +1,9 @@
 //! The cache of records in front of sled: the value of a key, or that the key has none.
 //!
-//! `engine` asks it before sled. A record of the usual size lies in the hash table itself. So a hit in a
-//! cache of gigabytes costs two memory accesses that miss the processor's cache: the record's control byte,
-//! and the record. A design with an index, a list and separate values cost five, and a lookup among ten
-//! million inodes took twice as long (decision 0005).
+//! `engine` looks into this cache before it reads sled. A record of the usual size lies in the hash table
+//! itself. So a hit in a cache of gigabytes costs two memory accesses that miss the processor's cache: the
+//! record's control byte, and the record. A design with an index, a list and separate values cost five, and a
+//! lookup among ten million inodes took twice as long (decision 0005).
 //!
 //! Holds: tables and long values together keep within the limit; records that were read since the last sweep
 //! stay when others are dropped. Not here: when a record may be cached (`engine`).
@@ -24,8 +24,8 @@ const HEAP_OVERHEAD: u64 = 32;
 /// Longest value that is stored in the table itself: enough for an inode, or a dentry with a name of
 /// about forty bytes.
 const SHORT_LEN_MAX: usize = 62;
-/// Bytes of one part of the cache, or a little more: a table of 2^14 places, and some long values. Small
-/// enough that callers do not notice when a table is rebuilt.
+/// Bytes of one part of the cache, or a little more: room for a table of 2^14 slots, and some long values. A
+/// part is so small that callers do not notice when its table is rebuilt.
 const PART_BYTES: u64 = 7 << 18;
 /// The minimum number of parts of a cache.
 const PARTS: u64 = 8;
@@ -35,7 +35,7 @@ const SWEEP: u64 = 8;
 /// The cached result of a lookup in sled.
 #[derive(Clone)]
 enum Known {
-    /// Nothing.
+    /// The key has no value.
     Absent,
     /// A short value, stored here: the first `len` bytes.
     Short { len: u8, bytes: [u8; SHORT_LEN_MAX] },
@@ -144,9 +144,10 @@ impl Part {
         if len < self.table.capacity() {
             return self.table.allocation_size() as u64 + heap <= bytes_max;
         }
-        // A hash table would also grow by itself when it is full of tombstones. This table grows only when
-        // the number of records grows. If it cannot grow, it is rebuilt at the same size without tombstones,
-        // if that frees enough slots.
+        // The table is full, of records or of the tombstones that removed records leave. Left to itself, it
+        // would grow in both cases. So rebuild it here, with a size that depends only on the number of
+        // records. If that size exceeds the limit, rebuild the table at its present size, provided that
+        // dropping the tombstones frees enough slots.
         let larger = len + len / 2 + 1;
         if table_bytes(larger) + heap <= bytes_max {
             self.rebuild(larger);
@@ -209,8 +210,8 @@ impl Part {
     }
 }
 
-/// Bytes of a table made for `len` records. The number of places is a power of two, and seven in
-/// eight are used.
+/// Bytes of a table made for `len` records. The number of slots is a power of two, and at most seven in eight
+/// slots are used.
 fn table_bytes(len: usize) -> u64 {
     let places = if len < 8 { 8 } else { (len * 8 / 7).next_power_of_two() };
     places as u64 * PLACE + 16
@@ -241,8 +242,8 @@ impl ReadCache {
         let hash = xxh3_64(key);
         let part = self.part(hash).read();
         let record = part.find(hash, key)?;
-        // Check before storing: other threads read this record too, so its cache line is written only once
-        // between two sweeps.
+        // Set the flag only if it is not set yet. Other threads read this record too, and this way the
+        // processor's cache line is written only once between two sweeps.
         if !record.used.load(Ordering::Relaxed) {
             record.used.store(true, Ordering::Relaxed);
         }
@@ -287,9 +288,9 @@ impl ReadCache {
         self.parts.iter().for_each(|part| *part.write() = Part::default());
     }
 
-    /// The part for this hash. The hash is spread evenly over the 64-bit numbers, and is scaled to the
-    /// number of parts. The table in the part uses the low and the highest bits, so the bits are mixed
-    /// once more first.
+    /// The part for this hash. The hash is spread evenly over the 64-bit numbers, and is scaled to the number
+    /// of parts. The table within a part uses the low and the highest bits of the same hash. So the bits are
+    /// mixed first; otherwise all keys of one part would have similar highest bits.
     #[expect(clippy::cast_possible_truncation, reason = "below the number of parts")]
     fn part(&self, hash: u64) -> &RwLock<Part> {
         let mixed = hash.rotate_left(32).wrapping_mul(0x9e37_79b9_7f4a_7c15);

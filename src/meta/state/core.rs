@@ -42,10 +42,10 @@ pub(super) struct Core {
     pub snapshot_work: Mutex<()>,
     pub applier: Mutex<Memo>,
     pub disk: Mutex<Disk>,
-    /// Signalled, under `disk`, when the cut has moved on or ended.
+    /// Signalled, with the `disk` lock held, when the cut has moved on or ended.
     pub cut_progress: Condvar,
     pub memory: RwLock<Memory>,
-    /// The requests that wait for locks.
+    /// The requests of clients that wait for locks on files.
     pub locks: LockWatch,
     /// The changes since the rewriter last took them; `None` unless this server leads.
     pub changed: Mutex<Option<Changed>>,
@@ -92,8 +92,8 @@ impl Core {
         self.failure.lock().is_none()
     }
 
-    /// Notes that the view is damaged or cannot be written. Nothing more is applied, and the next
-    /// start rebuilds it.
+    /// Notes that the view is damaged or cannot be written. Nothing more is applied, and the next start
+    /// rebuilds the view.
     pub(super) fn damaged(&self, reason: &str) {
         if !self.fail(reason) {
             return;
@@ -286,9 +286,9 @@ impl Core {
 
     /// Verifies a received snapshot, and replaces the state by it.
     ///
-    /// If a crash comes before the rename, the old state stays. After the rename, the newest snapshot is
-    /// newer than the view, so the next open loads it. After the new manifest is written, the new view
-    /// counts, and the old one is removed.
+    /// The steps are safe against a crash. Until the received file is renamed to its final name, the old
+    /// state stays. After the rename, the newest snapshot is newer than the view, so the next open loads that
+    /// snapshot. Once the new manifest is written, the next open uses the new view and removes the old one.
     pub(super) fn install_snapshot(&self, received: &Path) -> Result<SnapshotFile, StoreError> {
         let _work = self.snapshot_work.lock();
         self.usable()?;
@@ -342,8 +342,8 @@ impl Core {
         self.snapshots.room(engine.map_or(0, |engine| engine.disk_bytes()))
     }
 
-    /// Closes sled in order, and notes that in the manifest unless something failed before. The writer
-    /// must have ended.
+    /// Closes sled cleanly, and marks the view as clean in the manifest unless something failed before. The
+    /// writer must have ended.
     pub(super) fn close(&self) -> Result<(), StoreError> {
         let _work = self.snapshot_work.lock();
         let _applier = self.applier.lock();

@@ -1,13 +1,14 @@
-//! A consistent cut of sled, read in chunks while the writer continues to write.
+//! A *cut*: the records of sled as they were at one moment, read in chunks while the writer continues to
+//! write.
 //!
 //! `core` reads the cut, and `writer` keeps it consistent.
 //! Holds: all chunks together are the records of one stamp. Before the writer changes a record that the cut
 //! has not reached, it saves the value as of the cut (its *pre-image*), and a later chunk uses that value.
 //! Reader and writer hold the disk lock for one chunk or one batch at a time.
 //!
-//! Memory: one pre-image for each record changed ahead of the cut, up to a limit. Above the limit, the
-//! writer waits until the cut has moved on. Meanwhile the overlay takes what is applied; when that is full
-//! too, apply waits.
+//! Memory: one pre-image for each record that changed before the cut read it, up to a limit. Above the limit,
+//! the writer waits until the cut has moved on. Meanwhile applied changes collect in the overlay; when the
+//! overlay is full too, apply waits.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -50,8 +51,8 @@ fn size(key: &[u8], value: Option<&Bytes>) -> u64 {
 }
 
 impl Disk {
-    /// Puts aside the values that a batch will change ahead of the cut. False if there is no
-    /// room for them now.
+    /// Saves the pre-images of the records that `batch` changes and that the cut has not read yet. Returns
+    /// false if there is no room for these pre-images now.
     pub(super) fn keep_pre_images(&mut self, batch: &BTreeMap<Key, Merged>, bytes_max: u64) -> bool {
         let Some(cut) = &mut self.cut else { return true };
         if cut.bytes >= bytes_max {

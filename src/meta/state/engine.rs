@@ -55,7 +55,7 @@ type PageChanges<'a> = Vec<(u8, Option<&'a [u8]>)>;
 
 /// One sled database with its cache.
 pub(super) struct SledEngine {
-    // The fields are dropped in this order: the tree is a handle on the database.
+    // The fields are dropped in this order. The tree comes first, because it is a handle on the database.
     tree: sled::Tree,
     db: sled::Db,
     cache: ReadCache,
@@ -114,7 +114,7 @@ impl SledEngine {
     }
 
     /// The value under `key`. Caches the value, or its absence. The caller must have checked that `key` is
-    /// not in the overlay, which guarantees that it is not being written.
+    /// not in the overlay: only then is it certain that the writer is not changing that key.
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ViewError> {
         if let Some(known) = self.cache.get(key) {
             return Ok(known);
@@ -151,8 +151,8 @@ impl SledEngine {
         }
     }
 
-    /// The records between two bounds, in key order. Leaves the cache alone: a long listing
-    /// must not empty it.
+    /// The records between two bounds, in key order. Leaves the cache alone, so that a long listing does not
+    /// push all other records out of the cache.
     pub(super) fn range(&self, from: Bound<&[u8]>, to: Bound<&[u8]>) -> SledRecords<'_> {
         let first = match from {
             Bound::Included(key) | Bound::Excluded(key) => page::first_page(key),
@@ -431,7 +431,8 @@ fn guarded<T>(call: impl FnOnce() -> sled::Result<T>) -> Result<T, String> {
     }
 }
 
-/// A crash while sled opens leaves a half-made page table, which the next open would take for corruption.
+/// Removes the half-made page tables that a crash leaves while sled opens. The next open would take such a
+/// table for corruption.
 fn remove_half_made_tables(dir: &Path) -> std::io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;

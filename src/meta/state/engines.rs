@@ -59,7 +59,7 @@ impl Engine {
         }
     }
 
-    /// The value under `key`, which must not be changed meanwhile.
+    /// The value under `key`. No write may change that key during the call.
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ViewError> {
         match self {
             Self::Sled(engine) => engine.get(key),
@@ -79,7 +79,7 @@ impl Engine {
     pub(super) fn has_room(&self) -> bool {
         match self {
             Self::Sled(engine) => engine.has_room(),
-            // If a write to this disk fails, nothing was written.
+            // A journal needs no reservation, because a write that fails on its disk leaves nothing behind.
             Self::Journal(_) => true,
         }
     }
@@ -113,7 +113,7 @@ impl Engine {
         }
     }
 
-    /// Closes it so that it survives a reboot.
+    /// Closes the view so that it survives a reboot.
     pub(super) fn close(self) -> Result<(), StoreError> {
         match self {
             Self::Sled(engine) => engine.close(),

@@ -16,8 +16,8 @@ use xxhash_rust::xxh3::xxh3_128;
 
 /// Keys that the first layer is made for, unless more are expected. The layer takes 2 MiB.
 const FIRST_KEYS: u64 = 1 << 20;
-/// Maximum number of layers. Each one after the first makes the filter three times as large, so the last is
-/// made for more keys than there can be.
+/// Maximum number of layers. Each layer after the first at least doubles the capacity of the filter, so the
+/// last is made for more keys than there can be.
 const LAYERS_MAX: usize = 24;
 /// Words of a block, which is one line of the processor's cache.
 const BLOCK_WORDS: usize = 8;
@@ -86,9 +86,9 @@ impl Layer {
         let block = self.block(hashed);
         let mut new = false;
         for (word, bit) in hashed.probes() {
-            // Release: a thread that finds this bit also sees everything written before it was set. The
-            // record stays in the overlay until sled has it, so a reader that misses the bit has found
-            // the record there.
+            // Release: a thread that finds this bit also sees everything written before the bit was set. A
+            // reader that comes too early for the bit loses nothing: the record stays in the overlay until
+            // sled has it, and readers look into the overlay first.
             new |= block[word].fetch_or(bit, Ordering::Release) & bit == 0;
         }
         if new {

@@ -32,7 +32,7 @@ type Records = Arc<Vec<(Bytes, Bytes)>>;
 
 /// The state in the file of a frozen copy.
 pub struct Frozen {
-    /// The state that it holds.
+    /// Identifies the state that the file holds.
     pub(super) stamp: Stamp,
     file: Box<dyn DiskFile>,
     packing: Packing,
@@ -75,7 +75,8 @@ impl Frozen {
         self.index.len()
     }
 
-    /// The packed records of a block, verified. None after the last block.
+    /// The records of block `number`, verified, one after the other and not compressed. None if the copy has
+    /// no such block.
     ///
     /// # Errors
     /// The file cannot be read, or has changed since it was made.

@@ -1,4 +1,4 @@
-//! Wakes the callers that wait for a lock when their requests have changed.
+//! Wakes a caller that waits for a lock on a file when the record of its request has changed.
 //!
 //! `core` reports what was applied, `lock_waits` waits.
 //! Holds: a change can be read before any caller is woken. A waiting request has a place among the locks of
@@ -146,7 +146,7 @@ mod tests {
         // Many requests come and go. What is remembered of them does not grow without limit.
         for number in 0..5 * KEPT_MIN as u64 {
             drop(locks.watch(request(7, number), number));
-            // Every other place also changes after its caller has gone.
+            // Every second place also changes after its caller has gone.
             if number % 2 == 0 {
                 locks.changed(&[change(0x10, 7, number)]);
             }

@@ -1,4 +1,5 @@
-//! Small files next to the view: which view counts, whether it may be trusted, and the lock of the directory.
+//! Small files next to the view: the manifest, which says which view is current and whether it may be
+//! trusted, and the lock of the directory.
 //!
 //! `recover` reads the manifest at open. It is replaced when a snapshot is installed, when the state shuts
 //! down, and when damage is found. Holds: it is always replaced as a whole (temporary file, fsync, rename,
@@ -24,9 +25,9 @@ pub(super) struct Manifest {
     pub view: u64,
     /// Boot id of the machine when the view was last opened; empty if unknown.
     pub boot: String,
-    /// The view was closed in order and fsynced, so it survives a reboot.
+    /// True if the view was closed cleanly and fsynced, so that it survives a reboot.
     pub clean: bool,
-    /// Damage was found in it: it must not be used again.
+    /// The damage that was found in the view, if any. A damaged view must not be used again.
     pub bad: Option<String>,
 }
 

@@ -124,8 +124,8 @@ impl View for ApplyView<'_> {
         let mut done: Option<Key> = None;
         loop {
             let start = done.as_ref().map_or(start, |key| Bound::Excluded(key.as_ref()));
-            // The overlay first, then sled: a record that moves in between is then seen twice,
-            // and never missed.
+            // Read the overlay first, then sled. A record that moves into sled between the two reads is then
+            // seen twice, and never missed.
             let chunk: Vec<(Key, Option<Bytes>)> = {
                 let memory = self.core.memory.read();
                 let range = memory.overlay.range(held((start, end)));
@@ -158,8 +158,8 @@ fn bounds<'a>(from: &'a [u8], to: &'a [u8]) -> Option<Bounds<'a>> {
     (from < to).then_some((start, Bound::Excluded(to)))
 }
 
-/// Calls `each` for the records of the overlay and of sled, in key order. If both have a key, the
-/// overlay counts.
+/// Calls `each` for the records of the overlay and of sled, in key order. If both have a key, the value in
+/// the overlay is used.
 fn merge_scan<'a>(
     overlay: impl Iterator<Item = (&'a Key, &'a Option<Bytes>)>,
     engine: &Engine,

@@ -1,5 +1,6 @@
-//! State of a metadata server: an ordered overlay in memory, a bounded cache, sled behind it, snapshots, a
-//! hash. On a disk that is not the system's, a journal takes sled's place.
+//! The state of a metadata server. The newest changes are in an ordered overlay in memory; all other records
+//! are in sled, behind a bounded cache. This module also keeps the snapshots and the state hash. On a disk
+//! that is not the operating system's, such as a simulated one, a journal takes sled's place.
 //!
 //! `raft` applies entries and installs snapshots, `service` reads. Holds: a reader sees one applied position;
 //! sled always holds the state at one log index; every value read from a file is checked before it is used.
@@ -61,9 +62,9 @@ pub struct StateConfig {
     pub dir: PathBuf,
     /// Limit of the read cache, in bytes with overhead.
     pub cache_bytes: u64,
-    /// Limit of what is applied but not yet in sled, in bytes with overhead. Above it, apply waits. One run
-    /// of entries may exceed it. While a snapshot is written, the saved pre-images (`cut`) take at most half
-    /// of this limit in addition.
+    /// Limit of the changes that are applied but not yet in sled, in bytes with overhead. Above the limit,
+    /// apply waits; one run of entries may exceed it. While a snapshot is written, the old values that are
+    /// saved for the snapshot (see `cut`) take at most half of this limit in addition.
     pub overlay_bytes_max: u64,
     /// Limit of sled's own page cache, in bytes. sled's real use of memory exceeds this limit
     /// (benches/view.rs).
@@ -71,8 +72,8 @@ pub struct StateConfig {
     /// Format levels that this program knows. It neither opens nor receives a state of another level, and
     /// applies no command of a later one.
     pub levels: LevelRange,
-    /// Identity of this boot of the machine; None: ask the disk. A view that another boot left
-    /// open is rebuilt.
+    /// Identity of this boot of the machine; None: ask the disk. A view that was opened in another boot and
+    /// never closed is rebuilt.
     pub boot_id: Option<String>,
 }
 
@@ -123,8 +124,9 @@ pub struct StateStatus {
     pub failure: Option<String>,
 }
 
-/// The state of this metadata server. Clones are cheap and share it. If the last one is dropped without
-/// [`State::shutdown`], the log brings back what sled lacks, as after a crash of the process.
+/// The state of this metadata server. Clones are cheap and share it. If the last clone is dropped without
+/// [`State::shutdown`], sled may lack the newest changes. The next start then replays them from the log, as
+/// after a crash of the process.
 #[derive(Clone)]
 pub struct State {
     owner: Arc<StopOnDrop>,
@@ -211,8 +213,8 @@ impl State {
     }
 
     /// Runs `f` on the state at one applied position, under a read lock. So `f` must be short (a lookup, a
-    /// page of a listing) and must not call `read` again: if an apply waits for the lock in between, both
-    /// wait for ever.
+    /// page of a listing) and must not call `read` again: if an apply began to wait for the lock between the
+    /// two calls, the apply and the inner call would both wait for ever.
     pub fn read<R>(&self, f: impl FnOnce(&dyn View) -> R) -> R {
         self.read_at(|_, view| f(view))
     }
@@ -234,7 +236,8 @@ impl State {
         Ok(f(frozen.stamp.position.index, &frozen))
     }
 
-    /// Makes such a copy, to be read block by block. It takes its disk space until it is dropped.
+    /// Makes a copy of the applied state as [`State::frozen`] does, and returns it to be read block by block.
+    /// The copy takes disk space until it is dropped.
     ///
     /// # Errors
     /// As [`State::frozen`].
@@ -359,8 +362,8 @@ impl Machine for State {
     }
 
     fn build_snapshot(&self) -> Result<SnapshotFile, StoreError> {
-        // Every member must be able to read the snapshot, so its packing depends on the level,
-        // which only goes up.
+        // Every member must be able to read the snapshot, so the packing depends on the cluster's format
+        // level. That level only goes up, so the snapshot stays readable.
         let level =
             self.read(namespace::level).map_err(|e| StoreError::new("building a snapshot", e.reason))?;
         let packing = if level.0 >= Level::PACKED { Packing::Lz4 } else { Packing::Plain };

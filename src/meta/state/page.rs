@@ -1,6 +1,6 @@
 //! Stores several records in one entry of sled, a *page*: up to sixteen records with consecutive keys.
 //!
-//! sled takes as long for a record of a few bytes as for one of a kilobyte. Inodes, blocks and remembered
+//! sled takes as long to write an entry of a few bytes as one of a kilobyte. Inodes, blocks and remembered
 //! replies have consecutive numbers, so the records that one batch writes are neighbours:
 //!
 //! ```text
@@ -8,9 +8,9 @@
 //! in sled   02 ..1230 -> [0 len a | 1 len b | 5 len c]
 //! ```
 //!
-//! A page is stored under the key of the first record that it could hold, so pages and single records are in
-//! the order of their records. `engine` reads and writes them. Holds: the numbers in a page go up; a page
-//! without records is not stored. Not here: checksums (`record`), which cover a page as a whole.
+//! A page is stored under the key of the first record that it could hold, so sled keeps pages and single
+//! records in the key order of the records. `engine` reads and writes pages. Holds: the numbers in a page go
+//! up; a page without records is not stored. Not here: checksums (`record`), which cover a page as a whole.
 
 use crate::namespace;
 

@@ -26,7 +26,8 @@ pub(super) fn parts(tree: &Tree, after: &[u8], records: u64) -> sled::Result<Vec
     Ok(begins.zip(ends).collect())
 }
 
-/// The keys at which each kind of records after `after` is cut, in order.
+/// The keys at which the tree is cut, in order. Each kind of record is cut separately. Only keys greater than
+/// `after` are considered.
 fn cuts(tree: &Tree, after: &[u8]) -> sled::Result<Vec<IVec>> {
     let mut cuts = Vec::new();
     let mut from = Bound::Excluded(IVec::from(after));

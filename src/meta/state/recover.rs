@@ -1,7 +1,8 @@
 //! Opening a directory: keeps the view that is there if it can be trusted, or rebuilds it from a snapshot.
 //!
-//! `State::open` calls it. Holds: the engine that it returns has the state of its stamp, and every record of
-//! it was read and summed; any other view is removed. The log replays what follows the stamp.
+//! `State::open` calls this module. Holds: the returned engine has exactly the state that its stamp
+//! describes, and every record was read and summed to prove that; any other view is removed. The entries
+//! after the stamp's position are replayed from the log.
 //!
 //! ```text
 //! manifest good, not marked bad, same boot or closed in order,
@@ -98,8 +99,8 @@ fn keep(config: &StateConfig, number: u64, snapshots: &Snapshots) -> Result<(Eng
     let engine = open_engine(config, number)?;
     let stamp = engine.verify()?;
     let behind = |newest: LogIndex| newest > stamp.position.index;
-    // The whole snapshot is read only if its header claims a later index: the view is given up for a good
-    // snapshot, but not for a damaged one.
+    // Give up the view for a newer snapshot only if that snapshot is undamaged. That check reads the whole
+    // snapshot, so first see whether its header claims a later index at all.
     if snapshots.newest_header()?.is_some_and(|newest| behind(newest.position.index))
         && let Some(newest) = snapshots.newest()?
         && behind(newest.position.index)

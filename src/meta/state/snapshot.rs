@@ -276,7 +276,8 @@ impl SnapshotReader {
     }
 }
 
-/// The payload after the head of block `number`, verified. None if it is the head of the trailer.
+/// Reads and verifies the payload that follows `head`, the head of block `number`. Returns None if `head`
+/// turns out to begin the trailer.
 fn payload(file: &mut impl Read, head: &[u8], number: u32, packing: Packing) -> Result<Option<Bytes>, Fault> {
     let (len, found) = (u32_at(head, 0) as usize, u32_at(head, 4));
     if found != number {
@@ -301,7 +302,7 @@ fn records(payload: &Bytes, number: u32) -> Result<Vec<(Bytes, Bytes)>, Fault> {
     unpack_records(payload).ok_or_else(|| Fault::Damaged(format!("a record does not fit block {number}")))
 }
 
-/// The records of block `number`, which is at `at` in a verified file.
+/// The records of block `number`, which begins at offset `at` of a verified file.
 pub(super) fn block_at(
     file: &dyn DiskFile,
     packing: Packing,
@@ -312,7 +313,8 @@ pub(super) fn block_at(
     records(&payload, u32::try_from(number).unwrap_or(u32::MAX))
 }
 
-/// The same block, verified and unpacked: records one after the other, as a dump packs them.
+/// As [`block_at`], but does not split the block into records. Returns its verified and decompressed bytes:
+/// the records one after the other, as a dump stores them.
 pub(super) fn payload_at(
     file: &dyn DiskFile,
     packing: Packing,
@@ -351,8 +353,8 @@ pub(super) fn verify(disk: &dyn Disk, path: &Path) -> Result<(Stamp, Level), Fau
     Ok((reader.stamp, reader.level))
 }
 
-/// The same bytes with right checksums, as far as their lengths make sense: for a fuzzer, which cannot
-/// guess checksums.
+/// Returns a copy of a snapshot file with corrected checksums, as far as the lengths in the file make sense.
+/// A fuzzer needs this, because it cannot guess checksums.
 pub(super) fn reseal(bytes: &[u8]) -> Vec<u8> {
     let mut out = bytes.to_vec();
     let set = |out: &mut [u8], range: std::ops::Range<usize>, crc: u32| {

@@ -21,11 +21,11 @@ const KEPT: usize = 2;
 /// Bytes kept free for the log while a copy of the state is written. The length of the copy is added to this
 /// number, because the log grows for longer while a larger copy is written.
 const LOG_ROOM: u64 = 16 << 20;
-/// Bytes kept free for the growth of the view while all files are removed, in addition to an eighth of the
-/// view's length.
+/// Bytes kept free because the view grows at first when users remove all files of the filesystem. An eighth
+/// of the view's length is added to this number.
 const VIEW_ROOM: u64 = 32 << 20;
 const SUFFIX: &str = ".snap";
-/// A damaged snapshot keeps its bytes under this suffix, so that people can look for the cause.
+/// A damaged snapshot is renamed with this suffix instead of deleted, so that people can look for the cause.
 const DAMAGED: &str = ".damaged";
 const TEMPORARY: &str = ".tmp";
 
@@ -61,9 +61,9 @@ impl Snapshots {
     /// The free space, the space that the next snapshot needs, and the space that removing all files needs.
     /// The next snapshot is assumed to be about as long as the newest. `view_len`: bytes of the view.
     ///
-    /// Removing files makes the disk fuller at first: the log grows, and the view rewrites what changes.
-    /// Space is freed only when a snapshot without those files lets the log be cut. The files of the view
-    /// keep their length, and the view reuses their space.
+    /// When users remove files, the disk gets fuller at first: the log grows, and the view rewrites what
+    /// changes. Space is freed only when a snapshot without those files lets the log be cut. sled's own files
+    /// do not shrink; sled reuses the space in them.
     pub(super) fn room(&self, view_len: u64) -> Result<Room, StoreError> {
         let failed =
             |e: std::io::Error| StoreError::new(format!("looking for room in {}", self.dir.display()), e);
@@ -162,8 +162,8 @@ impl Snapshots {
         Ok(paths)
     }
 
-    /// The newest snapshot that verifies. Reads it whole for that, unless this process has done so before.
-    /// Damaged ones are put aside.
+    /// The newest snapshot that verifies. Verifying reads the whole file, unless this process has done so
+    /// before. Damaged snapshots are put aside.
     pub(super) fn newest(&self) -> Result<Option<SnapshotFile>, StoreError> {
         for path in self.files()? {
             let known = self.known.lock().clone();

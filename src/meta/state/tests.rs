@@ -217,7 +217,7 @@ fn whatever_happens_to_the_process_the_content_is_that_of_the_log() {
                     assert!(state.status().rebuilt.is_some(), "not closed, and another boot");
                 }
                 2 | 3 => {
-                    // The files as they are while everything runs: as kill -9 leaves them, and torn as well.
+                    // Copy the files while the state runs: like kill -9, but the copy may also be torn.
                     let copy = TempDir::new().unwrap();
                     copy_dir(dir.path(), copy.path());
                     let other = open(copy.path());
@@ -248,7 +248,7 @@ fn a_scan_joins_memory_and_disk_for_readers_and_for_the_applier() {
         model.grow(&mut rng, 3000, 4000);
         model.replay(&state);
         state.build_snapshot().unwrap();
-        // Locked, so that the next changes stay in memory.
+        // Block the writer, so that the next changes stay in memory.
         let disk = state.core().disk.lock();
         model.grow(&mut rng, 2000, 4000);
         model.replay(&state);
@@ -607,7 +607,7 @@ fn a_crash_at_any_step_of_an_install_leaves_the_old_or_the_new_state() {
         engine.write(whole[..whole.len() / 2].iter().map(|(k, v)| (&k[..], Some(v))), None).unwrap();
     };
 
-    // While parts arrive, and before the rename: the old state comes back, and the parts are gone.
+    // A crash before the received file is renamed: the old state comes back, and the partial file is gone.
     let (dir, state) = follower(&|dir| {
         fs::write(dir.join("snapshots/incoming-x.tmp"), b"half").unwrap();
     });

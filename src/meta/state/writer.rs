@@ -79,7 +79,7 @@ struct Waiting {
     pushed: u64,
     /// Sets up to this number are in sled.
     written: u64,
-    /// A caller waits for this set, so neither it nor any earlier one is held back.
+    /// Number of the newest set that a caller waits for. Sets up to this number are not held back.
     wanted: u64,
     /// The writer must end: at once, or, if `drain` is set, after it has written the queued sets.
     stop: bool,
@@ -385,7 +385,7 @@ pub(super) fn run(core: &Arc<Core>) {
 /// is not written.
 fn wait_for_disk(core: &Core) -> bool {
     let has_room = || {
-        // The memory is not locked while the disk is asked.
+        // Release the `memory` lock before asking the disk for room.
         let engine = core.memory.read().engine.clone();
         engine.is_none_or(|engine| engine.has_room())
     };
@@ -401,8 +401,8 @@ fn wait_for_disk(core: &Core) -> bool {
     false
 }
 
-/// The writer as a task: runs until it is stopped, until the view fails, or until the state is gone, which it
-/// does not keep alive. If it is dropped, the log keeps what it has not written.
+/// The writer as a task: runs until it is stopped, until the view fails, or until the state is dropped. The
+/// task does not keep the state alive. If the task is dropped, the log still has the unwritten changes.
 pub(super) async fn run_as_task(core: Weak<Core>, woken: Arc<Notify>) {
     loop {
         let due = {
@@ -425,7 +425,7 @@ pub(super) async fn run_as_task(core: Weak<Core>, woken: Arc<Notify>) {
     }
 }
 
-/// Writes one batch. False if that failed: then no other may follow.
+/// Writes one batch. Returns false if the write failed: then no further batch may be written.
 fn step(core: &Core) -> bool {
     if let Err(e) = write_batch(core) {
         core.damaged(&e.to_string());
@@ -449,7 +449,8 @@ pub(super) fn wait_for_room(core: &Core) -> Result<bool, Ended> {
     Ok(waited)
 }
 
-/// Waits until all sets pushed before the call are in sled, or writes them.
+/// Waits until all sets pushed before the call are in sled. If the writer is a task, writes them instead of
+/// waiting.
 pub(super) fn wait_until_written(core: &Core) -> Result<(), Ended> {
     if core.queue.woken.is_none() {
         return core.queue.wait_until_written();

@@ -58,7 +58,7 @@ impl World {
         self.report();
     }
 
-    /// Returns the last plan, which has no steps.
+    /// Carries out plans until nothing is left to do. Returns the last plan, which has no steps.
     fn move_all(&mut self) -> Plan {
         for _ in 0..1000 {
             let stayers =
@@ -202,7 +202,7 @@ fn the_most_endangered_group_is_repaired_first() {
     assert_eq!(plan(&world.map, &world.facts).moves, []);
 }
 
-/// An empty server is the best place for every group, but one server alone would repair slowly.
+/// The emptiest server would be the first choice for every group, but a repair through one server is slow.
 #[test]
 fn a_repair_uses_all_servers_with_room_to_spare_and_a_drain_only_the_emptiest() {
     for (is_lost, percent, fetchers) in [(true, 50, 3), (true, 95, 1), (false, 50, 1)] {

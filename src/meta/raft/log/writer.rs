@@ -6,7 +6,7 @@
 //! the writer is a task, which sleeps for the disk's latency before each batch.
 //!
 //! Holds: a segment is synced before the next one begins; a new segment gets its final name only when its
-//! header and first state record are on disk; nothing is written after the writer's task is dropped.
+//! header and first record of marks are on disk; nothing is written after the writer's task is dropped.
 //!
 //! The writer treats a full disk like a disk that hangs: callers wait for their result until there is room.
 //! Records that were already reported as written stay durable.

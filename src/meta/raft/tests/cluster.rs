@@ -136,8 +136,8 @@ impl Cluster {
         .await
     }
 
-    /// Proposes to the leader until the command is acknowledged. False if it may or may not
-    /// have been applied.
+    /// Proposes `command` to the leader, and tries again as long as it was certainly not applied. Returns
+    /// true when the command is acknowledged, and false if its outcome is unknown.
     pub(super) async fn propose(&self, command: &str) -> bool {
         let deadline = runtime::now() + DEADLINE;
         loop {

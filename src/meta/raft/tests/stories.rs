@@ -389,7 +389,8 @@ async fn a_removed_leader_changes_no_members() {
     while !cluster.propose("before").await {}
     let leader = cluster.leader().await;
     let consensus = cluster.consensus(leader);
-    // If a busy machine has caused an election, this node is not the leader, and must refuse as well.
+    // Ignore the result. If a busy machine has caused an election, this node no longer leads, and must refuse
+    // the next change for that reason.
     drop(consensus.change_members(Change::Remove(NodeId(leader))).await);
     let refused = consensus.change_members(Change::AddLearner(NodeId(9), cluster.address(leader))).await;
     assert!(!matches!(refused, Ok(()) | Err(ConsensusError::Stopped { .. })), "{refused:?}");

@@ -75,7 +75,7 @@ async fn story(disk: &Arc<MemoryDisk>, owed: &mut Owed) -> io::Result<()> {
     owed.append(&log, entries(0..1)).await?;
     owed.append(&log, entries(1..14)).await?;
     log.update(|hard| hard.committed = Some(EntryId { term: 1, index: 5 }), None)?;
-    // From here on, the entries that are cut off may be missing.
+    // From here on, the log no longer owes the entries that the truncation below cuts off.
     owed.entries.split_off(&11);
     log.truncate_after(Some(EntryId { term: 1, index: 10 }))?;
     owed.vote(&log, 2).await?;
