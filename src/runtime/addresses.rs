@@ -1,4 +1,4 @@
-//! Chooses among the addresses of a name: the first that answers.
+//! Chooses among the addresses of a host name: the first address that answers is used.
 //!
 //! An address may never answer (a firewall, a dead route) while the next one answers at once. So the
 //! addresses are tried in parallel, each with a head start over the next one (RFC 8305).
@@ -11,7 +11,8 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
-/// Head start over the next address, as recommended by RFC 8305. Within a cluster, every answer comes sooner.
+/// The head start of each address over the next one, as recommended by RFC 8305. Within a cluster, a
+/// reachable address answers in less than this time.
 const HEAD_START: Duration = Duration::from_millis(250);
 
 /// Connects to the first of `addresses` that answers. The addresses are in order of preference. The caller

@@ -34,7 +34,8 @@ const HUGE: usize = 2 << 20;
 /// Offset within a memory page at which a block is received if it is going to be stored. The block's file
 /// begins with a head of this length, so the pages of the file line up with the pages of memory.
 pub const HEAD_ROOM: usize = 512;
-/// Lengths are rounded up to a multiple of this, so that a kept buffer fits the next request.
+/// The lengths of large buffers are rounded up to a multiple of this, so that a kept buffer fits the next
+/// request.
 const STEP: usize = 256 << 10;
 /// Maximum number of bytes that come with a block: its head and padding on disk, or the message around it on
 /// the wire.

@@ -32,9 +32,9 @@ pub struct Failures(Mutex<State>);
 #[derive(Debug, Default)]
 struct State {
     row: Option<Row>,
-    /// Limits how often a new reason is logged, like a token bucket. Each logged reason moves this moment on
-    /// by [`CHANGE_PERIOD`]. While the moment is [`CHANGES_MAX`] periods ahead of now, no new reason is
-    /// logged.
+    /// A moment that limits how often a new reason is logged, like a token bucket. Each logged reason moves
+    /// the moment later by [`CHANGE_PERIOD`]. While the moment is at least [`CHANGES_MAX`] periods ahead of
+    /// now, no new reason is logged.
     paid_until: Option<Instant>,
 }
 
@@ -51,7 +51,8 @@ struct Row {
 }
 
 impl State {
-    /// Takes one new reason from the allowance; false if the allowance is used up.
+    /// Counts one new reason against the limit of `paid_until`. False if the limit is reached, so that the
+    /// reason may not be logged.
     fn pay(&mut self, now: Instant) -> bool {
         let paid = self.paid_until.map_or(now, |until| until.max(now));
         let is_free = paid < now + CHANGE_PERIOD * CHANGES_MAX;

@@ -1,8 +1,9 @@
 //! Makes threads give their free memory back to the system.
 //!
-//! mimalloc gives each thread its own pages for each class of length, up to 4 MiB a page. A thread lets go of
-//! empty pages only after thousands of allocations, and a thread that waits for a disk makes few.
-//! So the threads of `blocking`, of a data directory and of the program's runtime call [`trim_heap`].
+//! mimalloc gives each thread its own pages for each size class of allocations, up to 4 MiB a page. A thread
+//! lets go of empty pages only after thousands of allocations, and a thread that waits for a disk makes few
+//! allocations. So the threads of `blocking`, of a data directory and of the program's runtime call
+//! [`trim_heap`].
 //! Not here: the buffers of whole blocks (`buffers`).
 
 use std::cell::Cell;
@@ -16,8 +17,8 @@ use mimalloc as _;
 const TRIM_PERIOD: Duration = Duration::from_secs(1);
 
 #[allow(unsafe_code, reason = "the crate `mimalloc` does not offer this function")]
-// SAFETY: `mimalloc.h` declares it so. It changes no allocation, and any thread may call it, even one that
-// has never used mimalloc.
+// SAFETY: `mimalloc.h` declares the function with this signature. The function changes no allocation, and any
+// thread may call it, even one that has never used mimalloc.
 unsafe extern "C" {
     safe fn mi_collect(force: bool);
 }
@@ -27,8 +28,9 @@ thread_local! {
     static TRIMMED: Cell<Instant> = Cell::new(Instant::now());
 }
 
-/// Lets mimalloc release the empty pages of the calling thread, if that is due. A page may need up to 16 such
-/// trims. A thread calls this between two jobs.
+/// Lets mimalloc release the empty pages of the calling thread, unless the thread's last trim was less than
+/// `TRIM_PERIOD` ago. It may take up to 16 trims until an empty page is released. A thread calls this between
+/// two jobs.
 pub fn trim_heap() {
     let now = Instant::now();
     if now.duration_since(TRIMMED.get()) >= TRIM_PERIOD {

@@ -25,9 +25,9 @@ pub struct Rounds<T> {
 }
 
 struct RoundState<T> {
-    /// A caller is asking only for itself, or is about to.
+    /// True while a caller runs a round alone in its own task, or is about to.
     alone: bool,
-    /// Number of tasks that ask for several callers.
+    /// Number of tasks that run shared rounds.
     running: usize,
     /// Callers that the next round will answer.
     next: Vec<oneshot::Sender<T>>,
@@ -113,8 +113,8 @@ impl<T> Drop for Alone<'_, T> {
 
 /// Runs rounds until no caller waits.
 async fn run<T: Clone, F: Fn() -> R, R: Future<Output = T>>(rounds: Rounds<T>, ask: F) {
-    // If a round panics, its callers ask for themselves. So do the callers of the next round, unless another
-    // task serves them.
+    // If a round panics, each of its callers runs `ask` in its own task. So do the callers that wait for the
+    // next round, unless another task is still running rounds and answers them.
     let mut running = Running { rounds: &rounds, armed: true };
     loop {
         // Yield so that concurrent callers can join this round.

@@ -1,6 +1,6 @@
 //! Tasks: each has a name, an owner that awaits its end, and a stop signal.
 //!
-//! A role of the server owns one [`Tasks`]; the owner of a single task holds a [`Task`].
+//! Each part of a server owns one [`Tasks`]; the owner of a single task holds a [`Task`].
 //! Holds: a panic is logged with the name of its task and ends only that task; after [`Tasks::stop`] no task
 //! of the group runs any more.
 

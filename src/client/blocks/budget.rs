@@ -21,8 +21,8 @@ pub(in crate::client) fn units(bytes: usize) -> usize {
     bytes.max(BLOCK_LEN_MAX as usize).div_ceil(UNIT).min(Semaphore::MAX_PERMITS)
 }
 
-/// Budget for the bytes of a block, returned when dropped. `None` would mean that the semaphore is closed,
-/// which never happens.
+/// A share of the budget for the bytes of one block. Dropping the permit frees that share. `None` would mean
+/// that the semaphore is closed, which never happens.
 pub(in crate::client) type Permit = Option<OwnedSemaphorePermit>;
 
 /// Waits until the budget has room for `len` bytes (at most a block).

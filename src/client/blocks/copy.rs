@@ -1,6 +1,7 @@
 //! Copies ranges of files into one new block, for the rewriter of the metadata leader.
 //!
-//! Holds: the block is returned only when it has all its replicas or shards. Not here: the swap.
+//! Holds: the block is returned only when all its replicas or shards are stored. Not here: swapping the new
+//! block into the files.
 
 use std::ops::Range;
 

@@ -30,7 +30,7 @@ const AVOID: Duration = Duration::from_secs(5);
 /// The maximum duration of a call that transfers a block: enough for 4 MiB at about 10 kbit/s. The caller
 /// gives up much earlier if no bytes move.
 pub(super) const MOVING_MAX: Duration = Duration::from_secs(3600);
-/// On a slow link bytes move at least this often. After a longer gap the transfer has stopped.
+/// The longest pause in a transfer that is merely slow. After a longer pause the transfer counts as stopped.
 pub(super) const MOVING_GAP: Duration = Duration::from_millis(500);
 /// How long a server may work on a request that it has received.
 const HEARD_MAX: Duration = Duration::from_secs(10);
@@ -47,11 +47,11 @@ struct Record {
     /// Moving averages of the time that an exchange takes.
     put: Option<Duration>,
     get: Option<Duration>,
-    /// Moving average of the bytes that a get returned; 0 before the first.
+    /// Moving average of the number of bytes that a get returned; 0 before the first get.
     get_len: u32,
     avoid_until: Option<Instant>,
-    /// Set when the server had no room. Until this time other servers get the new blocks; reads still use
-    /// this server.
+    /// Until this time new blocks go to other servers, because this server had no room. Reads still use this
+    /// server.
     full_until: Option<Instant>,
 }
 
@@ -136,11 +136,12 @@ impl DataServer {
             Work::Put => &mut record.put,
             Work::Get => &mut record.get,
         };
-        // The new value counts one eighth: a series of slow answers changes the average, a single one hardly.
+        // The new time has a weight of one eighth: a series of slow answers changes the average, but a single
+        // one hardly does.
         *average = Some(average.map_or(time, |old| old.mul_f32(0.875) + time.mul_f32(0.125)));
     }
 
-    /// The usual time of such an exchange; none before the first.
+    /// The usual time of an exchange of the kind `work`; `None` before the first such exchange.
     pub(super) fn usual(&self, work: Work) -> Option<Duration> {
         let record = self.record.lock();
         match work {
@@ -156,8 +157,8 @@ impl DataServer {
         record.get_len = if record.get_len == 0 { len } else { (record.get_len * 7 + len) / 8 };
     }
 
-    /// The usual time for a get of `len` bytes, if known. It grows in proportion when `len` is above the
-    /// average.
+    /// The usual time for a get of `len` bytes, if known. If `len` is above the average length of a get, the
+    /// time is scaled up in proportion.
     pub(super) fn usual_for(&self, len: u32) -> Option<Duration> {
         let record = self.record.lock();
         let usual_len = record.get_len.max(1);
@@ -207,9 +208,9 @@ impl Awaited {
         Self { server, len, due }
     }
 
-    /// True if the bytes are late because the network is slow, not the server. On a slow link some reply is
-    /// always arriving, and each reply queues after the earlier ones. But if later replies have overtaken
-    /// this one, the server is the cause.
+    /// True if the awaited bytes are late because the network is slow, and not because the server is. On a
+    /// slow link some reply is always arriving, and each reply queues after the earlier ones. But if replies
+    /// to later requests have overtaken the awaited reply, the server is the cause.
     pub(super) fn is_coming(&self) -> bool {
         let channel = &self.server.channel;
         channel.is_receiving(MOVING_GAP) && channel.received_len() < self.due
@@ -233,9 +234,10 @@ pub(super) struct Leaving {
 /// The progress of a block's upload when [`Leaving::is_coming`] was last called.
 #[derive(Debug, Default)]
 struct Way {
-    /// The block has left this machine once the socket has taken this many bytes. The number covers all bytes
-    /// that were queued at the first call of `is_coming`, and no later ones. Otherwise repeated sends to a
-    /// hanging server would make the earlier blocks look as if they were still moving.
+    /// The total number of bytes that the socket must have taken before the block has left this machine. The
+    /// number covers all bytes that were queued at the first call of `is_coming`, and no later ones.
+    /// Otherwise repeated sends to a hanging server would make the earlier blocks look as if they were still
+    /// moving.
     due: Option<u64>,
     /// True if the block had not left this machine at the last call of `is_coming`.
     is_here: bool,
@@ -247,7 +249,8 @@ impl Leaving {
         Self { server, began: runtime::now(), way: Way::default() }
     }
 
-    /// True if the block is late because the network is slow, not the server. Call this after each `pause`.
+    /// True if the block is late because the network is slow, and not because the server is. Call this after
+    /// each wait for the answer; `pause` is the length of that wait.
     pub(super) fn is_coming(&mut self, pause: Duration) -> bool {
         // Ignore the first quarter of a pause after the send: even a server that hangs accepts the first
         // bytes.
@@ -264,8 +267,8 @@ impl Leaving {
 }
 
 impl Way {
-    /// True if the block is still on its way. `pushed` and `taken` count the bytes that were queued and that
-    /// the socket has taken; `moves` is true if the socket took bytes lately.
+    /// True if the block is still on its way. `pushed` counts the bytes that were queued for sending, and
+    /// `taken` counts the bytes that the socket has taken; `moves` is true if the socket took bytes lately.
     fn look(&mut self, pushed: u64, taken: u64, moves: bool) -> bool {
         let is_first = self.due.is_none();
         let is_here = taken < *self.due.get_or_insert(pushed);
@@ -284,7 +287,7 @@ pub(in crate::client) struct DataServers {
     tokens: Arc<Tokens>,
     home: Handle,
     open: Mutex<HashMap<NodeId, Arc<DataServer>>>,
-    /// Makes the results of [`DataServers::draw`] differ between clients.
+    /// A random value that makes the results of [`DataServers::draw`] differ between clients.
     seed: u64,
 }
 
@@ -294,8 +297,9 @@ impl DataServers {
         Self { label, key, tokens, home, open: Mutex::new(HashMap::new()), seed: runtime::random_u64() }
     }
 
-    /// A random number below 1024 that stays the same for a block and a server. So this client reads all
-    /// parts of a block from the same replica, whose server has the block's checksums in memory by then.
+    /// A random number below 1024 that is always the same for a given block and server. Replicas are ranked
+    /// with this number, so this client reads all parts of a block from the same server, which has the
+    /// block's checksums in memory after the first read.
     pub(super) fn draw(&self, block: BlockId, node: NodeId) -> u64 {
         let words = [block.session.0, block.index, node.0].map(u64::to_le_bytes);
         xxhash_rust::xxh3::xxh3_64_with_seed(words.as_flattened(), self.seed) % 1024
@@ -337,7 +341,8 @@ impl DataServers {
 
     /// True while blocks are being transferred over a slow network, from or to any server.
     pub(in crate::client) fn is_moving(&self) -> bool {
-        // A socket accepts bytes in larger portions than it delivers them, so the gap may be longer.
+        // A socket accepts bytes in larger portions than it delivers them, so sending is allowed a longer gap
+        // than receiving.
         let sends = |s: &DataServer| s.channel.is_sending(MOVING_GAP * 3);
         self.open.lock().values().any(|s| sends(s) || s.channel.is_receiving(MOVING_GAP))
     }
@@ -352,8 +357,9 @@ impl DataServers {
 mod tests {
     use super::*;
 
-    /// A block counts as moving only until it has left, and for one more pause. Later blocks to the same
-    /// server say nothing about it: a server with a hanging disk goes on accepting bytes.
+    /// A block counts as moving only until it has left this machine, and for one more pause. Later blocks
+    /// that move to the same server do not extend that time: a server with a hanging disk goes on accepting
+    /// bytes.
     #[test]
     fn a_block_counts_as_moving_until_one_pause_after_it_left() {
         let mut way = Way::default();

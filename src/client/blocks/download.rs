@@ -48,9 +48,9 @@ fn hedge_after(usual: Option<Duration>) -> Duration {
     usual.map_or(HEDGE_UNKNOWN, |usual| (usual * 4).clamp(HEDGE_MIN, HEDGE_MAX))
 }
 
-/// How long to wait before another replica is asked although bytes are arriving. `usual` is the time that the
-/// other replica needs for the same length, so the wait is long if the link is slow to all servers. If
-/// `usual` is unknown, assume a slow link.
+/// How long to wait before a second replica is asked while bytes are still arriving from the first. `usual`
+/// is the time that the second replica needs for the same length, so the wait is long if the link is slow to
+/// all servers. If `usual` is unknown, the link is assumed to be slow.
 fn overtake_after(usual: Option<Duration>) -> Duration {
     usual.map_or(ATTEMPT_TIMEOUT, |usual| (usual * 4).max(HEDGE_MAX))
 }
@@ -72,8 +72,8 @@ fn rank(state: NodeState, avoided: bool, usual: Option<Duration>, draw: u64) -> 
 
 impl Core {
     fn replicas(&self, map: &ClusterMap, block: &BlockRef, offset: u32) -> Vec<Arc<DataServer>> {
-        // Any member can answer for a coded block. The keeper of the wanted shard is preferred, because it
-        // needs no other server.
+        // Any member of the group can answer for a coded block. The keeper of the wanted shard is preferred,
+        // because the keeper can answer without asking other servers.
         let shard = block.shards().nth((offset / block.piece_len()) as usize);
         let keeper = shard.and_then(|shard| map.keeper(&shard)).map(|keeper| keeper.node);
         let mut ranked: Vec<_> = map
@@ -167,9 +167,9 @@ impl Core {
         };
         let mut running = FuturesUnordered::new();
         let mut silent: Vec<Awaited> = Vec::new();
-        // `pause` is the time until the next progress check, `patience` the time until the read fails.
-        // Patience shrinks by one pause at each check, not by the clock. So a process that was suspended
-        // reads the answers that have arrived meanwhile, instead of timing out.
+        // `pause` is the time until the next progress check, and `patience` is the time until the read fails.
+        // Each check subtracts one pause from `patience`, however much time has really passed. So a process
+        // that was suspended reads the answers that have arrived meanwhile, instead of timing out.
         let (mut pause, mut patience) = (Duration::ZERO, Duration::ZERO);
         // Time since the last replica was asked.
         let mut waited = Duration::ZERO;

@@ -36,7 +36,7 @@ pub(in crate::client) enum Source {
     Block(BlockRef, u32),
 }
 
-/// A part of a read. Unless it is zeros, it is at most one block long.
+/// A part of a read. A piece is at most one block long, unless its source is [`Source::Zeros`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::client) struct Piece {
     pub(in crate::client) offset: u64,
@@ -129,8 +129,9 @@ impl Core {
         }
     }
 
-    /// Reads a piece of a plan. If its block is gone, asks again what the file holds there; the bytes are
-    /// then newer than the rest of the plan. Fewer bytes than planned mean that the file now ends there.
+    /// Reads a piece of a plan. If the piece's block is gone, asks again what the file holds in that range;
+    /// the returned bytes are then newer than the rest of the plan. If fewer bytes than planned are returned,
+    /// the file now ends after them.
     ///
     /// # Errors
     /// [`ClientError::BlockLost`] when the file still refers to a block that no server returned before
@@ -176,7 +177,7 @@ impl Core {
                 Err(unread) => unread,
             };
             // A slow transfer has broken off and used up the time, so renew the deadline for another attempt.
-            // Renew it only once: a link that breaks during every block is useless.
+            // Renew the deadline only once: a link that breaks during every block is useless.
             if unread.is_slow && !is_renewed {
                 is_renewed = true;
                 deadline = deadline.max(self.deadline());
@@ -285,7 +286,8 @@ impl Core {
 pub(in crate::client) enum Planned {
     /// The bytes of the piece.
     Bytes(Bytes),
-    /// The block of the piece is gone; the page shows what the file holds there now.
+    /// The block of the piece is gone. Holds the first page of a new plan for the piece's range, and the id
+    /// of the block that is gone.
     Changed(PlanPage, BlockId),
 }
 

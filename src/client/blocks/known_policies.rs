@@ -11,7 +11,8 @@ use parking_lot::Mutex;
 use crate::runtime::{self, Instant};
 use crate::types::{Epoch, InodeId, Policy, PolicyOf};
 
-/// A file may be moved while it is written, so its policy is kept only this long.
+/// How long the policy of one inode is valid. The time is short because a file may be moved to another
+/// directory while it is written.
 const TTL: Duration = Duration::from_secs(5);
 /// Maximum number of policies of single inodes.
 const KEPT_MAX: usize = 4096;
@@ -47,7 +48,8 @@ impl KnownPolicies {
         known.uniform.map(|(of, policy)| (policy, of == epoch)).or_else(single)
     }
 
-    /// Keeps an answer. `epoch` is the newest epoch that the client knew before it asked.
+    /// Stores the answer `policy` for `inode`. `epoch` is the newest epoch that the client knew before it
+    /// asked.
     pub(super) fn learn(&self, inode: InodeId, epoch: Epoch, policy: PolicyOf) {
         let mut known = self.known.lock();
         known.uniform = policy.is_uniform.then_some((epoch, policy.effective()));

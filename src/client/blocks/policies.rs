@@ -1,7 +1,8 @@
 //! Stores new blocks as the policy of their file says.
 //!
-//! Holds: while no directory has a policy, a client asks once for each epoch of the map. A block may be
-//! stored in a different class than its policy names; the rewriter converts it later.
+//! Holds: while no directory has a policy, a client asks for the policy only once for each epoch of the map.
+//! A block may be stored in a different storage class than its file's policy names; the rewriter converts the
+//! block later.
 
 use std::time::Duration;
 
@@ -17,7 +18,8 @@ use crate::types::{BlockRef, INLINE_LEN_MAX, InodeId, Layout, Policy, PolicyOf, 
 use crate::wire::RpcError;
 use crate::wire::message::{MetaReply, MetaRequest};
 
-/// Longest wait for a policy if an older one is known: uploads go on while the metadata servers are away.
+/// Longest wait for the current policy if the client knows an outdated one. After that the client uses the
+/// outdated policy, so that uploads go on while the metadata servers are away.
 const REFRESH_MAX: Duration = Duration::from_secs(1);
 /// The pause between two attempts while too few servers are up to meet the write rule.
 const AGAIN_PAUSE: Duration = Duration::from_millis(100);
@@ -34,7 +36,7 @@ impl Client {
     /// The policy of a file or directory.
     ///
     /// # Errors
-    /// When no server answers, or the servers are older than policies.
+    /// When no server answers, or the servers run a program too old to know policies.
     pub async fn policy(&self, inode: InodeId) -> Result<PolicyOf, ClientError> {
         self.core.ask_policy(inode, self.core.deadline()).await
     }
@@ -60,7 +62,7 @@ impl Core {
         };
         let policy = match Box::pin(self.ask_policy(inode, deadline)).await {
             Ok(policy) => policy,
-            // The server is older than policies, so the cluster has none.
+            // The server runs a program too old to know policies, so the cluster has none.
             Err(ClientError::Rpc { last, .. }) if matches!(*last, RpcError::Refused { .. }) => {
                 PolicyOf { is_uniform: true, ..PolicyOf::default() }
             }

@@ -34,9 +34,9 @@ pub(in crate::client) struct SectorCache {
 impl SectorCache {
     /// Keeps at most `len_max` bytes.
     pub(in crate::client) fn new(len_max: usize) -> Self {
-        // By default, `quick_cache` gives new entries only 3 % of the room. A tree of small files would be
-        // evicted before its second reading, and would never displace the data that an earlier program has
-        // read.
+        // By default, `quick_cache` gives new entries only 3 % of the room. With so little room, a tree of
+        // small files would be evicted before its second reading, and would never displace the data that an
+        // earlier program has read.
         let options = OptionsBuilder::new()
             .estimated_items_capacity((len_max / SECTOR_LEN as usize).max(16))
             .weight_capacity(len_max as u64)
@@ -54,7 +54,7 @@ impl SectorCache {
         found
     }
 
-    /// True if the cache has all sectors for `len` bytes of a block from `from` on.
+    /// True if the cache has all sectors that cover `len` bytes of a block, starting at the offset `from`.
     pub(in crate::client) fn has(&self, block: BlockId, from: u32, len: u32) -> bool {
         let mut sectors = from / SECTOR_LEN..(from + len).div_ceil(SECTOR_LEN);
         sectors.all(|index| self.kept.contains_key(&(block, SECTOR_LEN, index)))

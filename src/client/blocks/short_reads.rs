@@ -1,8 +1,9 @@
-//! Further connections to a data server, for short reads: one for each runtime that asks.
+//! Further connections to a data server, for short reads: one for each async runtime that sends such reads.
 //!
 //! The thread that waits for the bytes also reads the socket, so no other thread of the client is woken
-//! (decision 0014). `data_servers` uses these connections only for servers on this machine. So only the
-//! clients of one machine have them, and none crosses a slow link.
+//! (decision 0014). `data_servers` uses these connections only for servers on this machine. So a server has
+//! such connections only from the clients on its own machine, and none of these connections crosses a slow
+//! link.
 
 use parking_lot::Mutex;
 

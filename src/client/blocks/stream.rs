@@ -14,8 +14,8 @@ use crate::runtime::Buffer;
 
 /// A source of bytes.
 pub trait BlockReader: Send {
-    /// Reads into `room` from position `from` until it is full or the source ends. Returns the buffer and the
-    /// position up to which it is filled.
+    /// Reads into `room`, starting at its index `from`, until `room` is full or the source ends. Returns the
+    /// buffer and the index up to which it is filled.
     ///
     /// # Errors
     /// When reading fails.

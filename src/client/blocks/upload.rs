@@ -48,8 +48,8 @@ const NO_GROUP_PAUSE: Duration = Duration::from_millis(100);
 pub(in crate::client) struct BlockIds(Arc<Mutex<HashMap<GroupId, BlockId>>>);
 
 impl BlockIds {
-    /// The id for `group`. An id of an earlier session is replaced, because its blocks ended with that
-    /// session.
+    /// The block id for `group`. An id from an earlier session is replaced by a new one, because unpublished
+    /// blocks are lost when their session ends.
     fn id(&self, group: GroupId, session: &Session) -> BlockId {
         let mut ids = self.0.lock();
         let id = ids.entry(group).or_insert_with(|| session.next_block());
@@ -64,7 +64,7 @@ impl BlockIds {
 struct Target {
     group: GroupId,
     servers: Vec<Arc<DataServer>>,
-    /// Members that failed lately: asked only when the others fail or take long.
+    /// Members that failed lately. They get the block only if the other members fail or take long.
     spare: Vec<Arc<DataServer>>,
 }
 
@@ -100,8 +100,8 @@ fn is_full(map: &ClusterMap, demand: Demand, len: u64, full: &[NodeId]) -> bool 
 }
 
 impl Core {
-    /// Makes `bytes` (from 1 byte to a full block) durable as a new block. `ids` are those of earlier
-    /// attempts with the same bytes.
+    /// Makes `bytes` (from 1 byte to a full block) durable as a new block. `ids` holds the block ids of
+    /// earlier attempts with the same bytes.
     ///
     /// # Errors
     /// ENOSPC when groups accept blocks but none has room for this one; [`ClientError::NotDurable`] when no
@@ -138,7 +138,8 @@ impl Core {
         let mut last = String::from("no group may take blocks");
         let mut failed_count = 0;
         let mut is_renewed = false;
-        // Servers that said they are full. The map shows only what they last reported.
+        // Servers that have answered that they are full. The map may not show that yet: it has only the space
+        // that each server last reported.
         let mut full: Vec<NodeId> = Vec::new();
         loop {
             if session.is_gone() {
@@ -156,7 +157,7 @@ impl Core {
                 }
                 last = attempt.last_error.unwrap_or(last);
                 // A slow transfer has broken off and used up the time, so renew the deadline for another
-                // attempt. Renew it only once: a link that breaks during every block is useless.
+                // attempt. Renew the deadline only once: a link that breaks during every block is useless.
                 if attempt.is_slow && !is_renewed {
                     is_renewed = true;
                     deadline = deadline.max(self.deadline());
@@ -304,7 +305,8 @@ async fn store(
         match result {
             Ok(Answer { reply: DataReply::Stored, .. }) => {
                 server.took(Work::Put, began.elapsed());
-                // Only end the series of failures: `took` has already logged that the server answers again.
+                // End the series of failures without a log line: `took` has already logged that the server
+                // answers again.
                 server.refusals.ended();
                 attempt.durable_count += 1;
                 if attempt.durable_count == durable_min {

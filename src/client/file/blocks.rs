@@ -32,7 +32,7 @@ impl File {
         }
     }
 
-    /// Updates the client's total with the dirty bytes of this file.
+    /// Brings the client's total of dirty bytes up to date with the dirty bytes of this file.
     pub(super) fn count(&self, state: &mut State) {
         self.core().count_dirty(state.counted, state.dirty.len());
         state.counted = state.dirty.len();
@@ -59,8 +59,8 @@ impl File {
     ) -> Task<Result<BlockRef, ClientError>> {
         let core = self.core().clone();
         let (session, inode) = (self.session(), self.inode());
-        // Programs often read the files that they have just written. Full blocks are not kept, because a
-        // large file would displace everything else.
+        // Keep a short block in the cache, because programs often read the files that they have just written.
+        // Full blocks are not kept, because a large file would displace everything else.
         let keeps = core.owner.is_on() && bytes.len() < self.full_len();
         // Run the upload in the client's runtime: it may outlive the caller's thread, and it would slow down
         // a thread that answers other calls.
@@ -76,14 +76,14 @@ impl File {
         })
     }
 
-    /// Waits for the oldest blocks while too many are not durable. Failed blocks count too: a program that
-    /// ignores errors would otherwise fill the memory.
+    /// Waits for the uploads of the oldest blocks while too many blocks of this file are not durable. Failed
+    /// blocks count too: a program that ignores errors would otherwise fill the memory.
     pub(in crate::client) async fn wait_for_oldest_blocks(
         &self,
         state: &mut State,
     ) -> Result<(), ClientError> {
-        // When the failed blocks of all files exceed `dirty_max`, each file may keep only one block.
-        // Otherwise these files together would fill the memory.
+        // When the failed blocks of all files exceed `dirty_max`, each file may keep only one block that is
+        // not durable. Otherwise the files together would fill the memory.
         let is_crowded = self.core().failed.len() > self.core().options.dirty_max;
         let max = if is_crowded { 1 } else { self.core().options.blocks_in_flight.max(1) };
         while state.pending.iter().filter(|p| p.is_to_be_stored()).count() >= max {
@@ -131,7 +131,7 @@ impl Client {
     pub async fn trim(&self, files: &[File]) {
         let mut kept = 0;
         for file in files {
-            // A write or flush is running, which frees the memory itself.
+            // Skip a file whose state is locked: a write or flush is running, and frees the memory itself.
             let Ok(mut state) = file.0.state.try_lock() else { continue };
             for pending in &mut state.pending {
                 kept += pending.stored_len();

@@ -1,4 +1,5 @@
-//! Opens files by inode or by (parent, name): for a mount, which also creates, holds and seeks in them.
+//! Opens files by inode or by (parent, name), as a mount does. Also creates files, holds inodes, and seeks in
+//! files.
 //!
 //! Holds: a handle is taken before the query that checks the permissions, so that an inode which is unlinked
 //! meanwhile continues to exist; opening an existing file is a query, not an update (unless it truncates the
@@ -69,7 +70,7 @@ impl OpenOptions {
 }
 
 impl Client {
-    /// Takes a handle, then sends `query`, whose reply is the attributes.
+    /// Takes a handle on `inode`, then sends `query`. Returns the handle and the attributes from the reply.
     async fn hold_and(&self, inode: InodeId, query: Query) -> Result<(Handle, Attr), ClientError> {
         let session = self.core.session(self.core.deadline()).await?;
         let handle = session.hold(inode);
@@ -78,8 +79,8 @@ impl Client {
             other => return Err(ClientError::Protocol(format!("{:?} to an open", other))),
         };
         if attr.nlink == 0 && handle.is_late() {
-            // The inode is an orphan, and this session may already have told the cluster that it does not
-            // hold it. So the cluster may free the inode at any moment.
+            // The inode is an orphan, and this session may already have reported the inode as not held. So
+            // the cluster may free the inode at any moment.
             return Err(FsError::Stale.into());
         }
         Ok((handle, attr))
@@ -96,8 +97,8 @@ impl Client {
         Ok(Held { attr, _handle: handle })
     }
 
-    /// Opens a regular file by inode, if the access that `options` need is permitted. Only truncating takes
-    /// an update.
+    /// Opens a regular file by inode, if the access that `options` need is permitted. Sends an update only if
+    /// the file is to be truncated.
     ///
     /// # Errors
     /// Those of `open(2)`. `create` and `create_new` have no effect here.
@@ -147,9 +148,10 @@ impl Client {
         }
     }
 
-    /// Creates a regular file and opens it in one update, whatever its mode permits. Use this when the name
-    /// probably does not exist. If the file exists, the call checks its permissions, opens it, and truncates
-    /// it if `options` say so; with `options.create_new` the call fails instead.
+    /// Creates a regular file and opens it in one update, even if the new file's mode would not permit the
+    /// open. Use this when the name probably does not exist. If the file exists, the call checks the file's
+    /// permissions, opens it, and truncates it if `options` say so; with `options.create_new` the call fails
+    /// instead.
     ///
     /// # Errors
     /// Those of `open(2)` with `O_CREAT`.
@@ -177,8 +179,8 @@ impl Client {
         Ok(Opened { file, attr, created })
     }
 
-    /// Creates an inode, and holds it before the cluster can ask whether this client holds it. The returned
-    /// flag is false if the inode existed already.
+    /// Creates an inode and takes a handle on it, before this client can report the new inode as not held.
+    /// The returned flag is false if the inode existed already.
     pub(super) async fn make_held(&self, make: Update) -> Result<(Attr, bool, Handle), ClientError> {
         let deadline = self.core.deadline();
         loop {
@@ -192,7 +194,7 @@ impl Client {
                     return Ok((attr, created, handle));
                 }
                 Ok(other) => return Err(ClientError::Protocol(format!("{other:?} to a create"))),
-                // The update had no effect and goes into the next session, as any other update does.
+                // The update had no effect, so it is sent again in the next session, like any other update.
                 Err(ClientError::SessionExpired { applied: Applied::No, .. }) => {}
                 Err(e) => return Err(e),
             }
@@ -211,9 +213,10 @@ impl Client {
         Ok((attr, file))
     }
 
-    /// Creates a regular file without a name and opens it, whatever its mode permits (`open(2)` with
-    /// `O_TMPFILE`). It is deleted when this client closes it, unless [`Client::link_at`] gives it a name
-    /// first. With `options.create_new` (`O_EXCL`) it cannot get a name.
+    /// Creates a regular file without a name and opens it, even if its mode would not permit the open
+    /// (`open(2)` with `O_TMPFILE`). The file is deleted when this client closes it, unless
+    /// [`Client::link_at`] gives it a name first. With `options.create_new` (`O_EXCL`) the file cannot get a
+    /// name.
     ///
     /// # Errors
     /// [`ClientError::Fs`]: EACCES, ENOTDIR, ENOENT.
@@ -242,7 +245,8 @@ impl Client {
     /// [`File::seek`] flushes first.
     ///
     /// # Errors
-    /// [`ClientError::Fs`]: ENXIO after the end of the file, and for data if only a hole follows.
+    /// [`ClientError::Fs`]: ENXIO if `offset` is at or beyond the end of the file, or if data is sought and
+    /// only a hole follows.
     pub async fn seek_at(&self, inode: InodeId, offset: u64, what: SeekFor) -> Result<u64, ClientError> {
         self.seek_in(inode, offset, what, 1).await
     }

@@ -85,7 +85,8 @@ impl File {
         })
     }
 
-    /// Flushes, then sends an update of this file with the rights of `cred`, in order with all others.
+    /// Flushes, then sends an update of this file with the rights of `cred`, in order with all other updates
+    /// of the file.
     pub(in super::super) async fn send_as(
         &self,
         cred: &Cred,

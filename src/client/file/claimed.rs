@@ -1,9 +1,10 @@
 //! Writes that every other client sees at once, although they are not published yet.
 //!
-//! The mount writes this way. Before its first write, the file is claimed; a client that finds the claim
-//! makes the writer publish first. Holds: such a write returns only while the file has a claim whose session
-//! is certainly alive, or after the write is published. A claim begins and ends only while the state of the
-//! file is locked. (Decision 0028.) Not here: the table of claims, and messages about them (`claims`).
+//! The mount writes this way. The writer claims the file before its first write; another client that finds
+//! the claim makes the writer publish first. Holds: such a write returns only while the file has a claim
+//! whose session is certainly alive, or after the write is published. A claim begins and ends only while the
+//! mutex of the file's state is held. (Decision 0028.) Not here: the table of claims, and messages about them
+//! (`claims`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +35,8 @@ const UNCLAIMED_WRITES: u32 = 32;
 /// A claim without unpublished writes ends this long after the last write. Until then, a program that writes
 /// and syncs in turns needs no new claim.
 const IDLE_MIN: Duration = Duration::from_secs(2);
-/// Longest wait of a write for the answer to an overdue keep-alive: longer than an election.
+/// How long a write waits at most for the answer to an overdue keep-alive. The time is longer than an
+/// election takes.
 const DOUBT_MAX: Duration = Duration::from_secs(2);
 /// Pause between two checks whether the keep-alive has been answered.
 const DOUBT_PAUSE: Duration = Duration::from_millis(10);
@@ -124,16 +126,17 @@ impl File {
         state.version = Some(attr.version);
         self.saw(&attr);
         // A slow write has probably waited while a busy writer kept its claim for a `TURN`. This file gets an
-        // equally long turn only with a claim, so after a slow write `unclaimed_writes` stays 0.
+        // equally long turn only with a claim. So after a slow write `unclaimed_writes` stays 0, which makes
+        // the next write claim the file.
         if began.elapsed() < TURN / 2 {
             state.unclaimed_writes = left - 1;
         }
         Ok(())
     }
 
-    /// Waits until the client knows whether its session lives. A process that was stopped may have lost its
+    /// Waits until the client knows whether its session lives. A process that was suspended may have lost its
     /// session and its connections. A publish would then have an unknown outcome, so the client could not
-    /// repeat it.
+    /// repeat the publish.
     async fn wait_while_session_is_in_doubt(&self) {
         let (session, began) = (self.session(), runtime::now());
         while !session.is_gone() && !session.surely_lives() && began.elapsed() < DOUBT_MAX {
@@ -161,7 +164,7 @@ impl File {
             };
             match claimed {
                 Ok(_) => state.claim.insert(claim).grant(session, inode),
-                // The next round moves the file to a new session, or fails.
+                // The next round of the loop moves the file to a new session, or fails.
                 Err(ClientError::SessionExpired { .. }) => {}
                 Err(e) if e.is_unknown_to_servers() => core.claims.pause(),
                 Err(e) => return Err(e),
@@ -182,7 +185,7 @@ impl File {
         };
         match self.flush_locked(&mut state).await {
             Ok(()) => {}
-            // No metadata server answers. The recall comes again.
+            // No metadata server answers, so keep the claim. The leader will recall it again.
             Err(
                 e @ (ClientError::Rpc { .. } | ClientError::Unsettled { .. } | ClientError::GivenUp { .. }),
             ) if !e.is_about_key() => {
@@ -220,7 +223,7 @@ mod tests {
     use crate::client::OpenOptions;
     use crate::client::testing::{Fake, Fault};
 
-    /// The server keeps the first write until the second one is done.
+    /// The fake server delays the first write until the second one is done.
     #[tokio::test]
     async fn an_unclaimed_write_of_a_killed_caller_does_not_overwrite_a_later_one() {
         const KEPT_MS: u64 = 300;

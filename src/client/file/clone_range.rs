@@ -10,8 +10,9 @@ use super::super::{ClientError, File};
 
 impl File {
     /// Flushes both files, then gives a range of this file the contents of a range of `from`. Returns the
-    /// attributes and the number of bytes. `len` 0 means up to the end of `from`. A range with very many
-    /// extents is cloned in several updates from its beginning; if one fails, the earlier ones remain.
+    /// attributes and the number of bytes cloned. A `len` of 0 means up to the end of `from`. A range with
+    /// very many extents is cloned from front to back in several updates; if one update fails, the earlier
+    /// ones stay in effect.
     ///
     /// # Errors
     /// Those of [`File::flush`]; [`FsError::Invalid`] when this file is not open for writing or `from` not

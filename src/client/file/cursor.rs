@@ -23,7 +23,7 @@ use super::super::ClientError;
 use super::reader::Reader;
 use super::{File, SIZE_MAX, Told};
 
-/// The first read after a seek fetches a sector: a data server reads that much anyway.
+/// The length of the first read after a seek: one sector, because a data server reads that much anyway.
 const READ_MIN: usize = SECTOR_LEN as usize;
 /// Maximum number of bytes of one read or write. The cursor holds them in addition to the client's bounded
 /// memory.
@@ -63,8 +63,9 @@ pub struct FileCursor {
 struct Call<T>(Option<Task<Result<T, ClientError>>>);
 
 impl<T: Send + 'static> Call<T> {
-    /// Polls the call in progress, or begins one. A call that has to wait becomes a task: it may hold the
-    /// file's lock and the client's memory, so it must go on even if nobody polls the cursor.
+    /// Polls the call in progress, or begins one. A call that has to wait becomes a task: the call may hold
+    /// the mutex of the file's state and a part of the client's memory budget, so it must go on even if
+    /// nobody polls the cursor.
     fn poll<F>(
         &mut self,
         cx: &mut Context<'_>,
@@ -270,7 +271,7 @@ impl AsyncWrite for FileCursor {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // A flush in progress covers all writes, because a write waits for it.
+        // A flush in progress covers all writes, because no write is accepted while a flush runs.
         ready!(self.poll_accepted(cx))?;
         self.poll_flushed(cx)
     }

@@ -37,7 +37,7 @@ impl File {
         let make = MakeUnnamed { parent, mode: 0, umask: 0, linkable: false };
         let (_, unnamed) = client.make_unnamed_shared(make).await?;
         if unnamed.session().id() != self.session().id() {
-            // The blocks ended with their session.
+            // The session that stored the blocks has ended, so they are reclaimed anyway.
             return Ok(());
         }
         let mut state = unnamed.0.state.lock().await;

@@ -13,7 +13,8 @@ use super::unpublished::State;
 use crate::types::{Attr, Extent, ExtentSource, INLINE_LEN_MAX, Publish, Update, UpdateReply, UpdateResult};
 
 impl File {
-    /// Logs an update. `publishes` is true if the update publishes earlier writes of this file.
+    /// Puts an update into the owner's log; `None` if the log does not take it. `publishes` is true if the
+    /// update publishes earlier writes of this file.
     pub(super) fn log(&self, state: &mut State, update: &Update, publishes: bool) -> Option<UpdateResult> {
         if !self.core().owner.is_on() {
             return None;
@@ -29,7 +30,8 @@ impl File {
         Some(result)
     }
 
-    /// Hands the dirty bytes to the log, if they would need a block of their own.
+    /// Hands the dirty bytes to the owner's log to be packed, if they would otherwise need a block of their
+    /// own.
     pub(super) async fn pack_dirty(&self, state: &mut State) {
         if state.pending.is_empty() && self.may_pack(state.dirty.len()).await {
             let pieces = state.dirty.pieces(0, u64::MAX);
@@ -40,7 +42,8 @@ impl File {
         }
     }
 
-    /// Hands appended bytes to the log, if they would need a block of their own.
+    /// Hands appended bytes to the owner's log to be packed, if they would otherwise need a block of their
+    /// own.
     pub(super) async fn pack_appended(&self, state: &mut State, data: &[u8]) -> Option<Attr> {
         let pieces = self.may_pack(data.len()).await.then(|| vec![(0, Bytes::copy_from_slice(data))])?;
         self.pack(state, pieces, true)
@@ -60,7 +63,8 @@ impl File {
         let publish = Publish { inode: self.inode(), extents, grow_to: None, append, mtime: state.mtime };
         match self.log(state, &Update::Publish(publish), !append)? {
             Ok(UpdateReply::Attr(attr)) => Some(attr),
-            // The caller now sends the update as usual, and gets the same error.
+            // The log has refused the update. The caller now sends the update as usual, and gets the same
+            // error from the cluster.
             _ => None,
         }
     }

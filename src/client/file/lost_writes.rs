@@ -33,8 +33,8 @@ impl Losses {
         self.last = Some(session);
     }
 
-    /// Records a loss of bytes. `is_told` says that an opener already got an error for them, because they
-    /// could not be stored.
+    /// Records a loss of bytes. `is_told` says that an opener already got an error for these bytes earlier,
+    /// when they could not be stored.
     fn add_told(&mut self, session: SessionId, is_told: bool) {
         let all_told = self.told == self.count;
         self.add(session);
@@ -54,7 +54,7 @@ impl Losses {
 #[derive(Debug)]
 pub struct Told {
     count: AtomicU64,
-    /// Losses before this opener opened the file. Its close does not report them.
+    /// How many losses happened before this opener opened the file. The opener's close does not report them.
     before: u64,
     /// How many losses of written-back changes this opener already knows about.
     mark: super::super::SyncMark,
@@ -77,8 +77,9 @@ impl Told {
 pub struct Untold(SessionId);
 
 impl File {
-    /// How often locks on this file were lost with a session. A lock holder compares this number: if it has
-    /// grown, another client may hold the lock, and the writes that relied on it must not be published.
+    /// How often locks on this file were lost with a session. A lock holder compares this number with the
+    /// number from when it took its lock. If the number has grown, another client may hold the lock, and the
+    /// writes that relied on the lock must not be published.
     #[must_use]
     pub fn locks_lost(&self) -> u64 {
         self.0.losses.lock().locks
@@ -148,8 +149,8 @@ impl File {
     pub async fn give_up(&self, is_closed: impl Fn() -> bool) {
         let blocks = {
             let mut state = self.0.state.lock().await;
-            // Taking the state lock may have waited for a long flush. If a program opened the file meanwhile,
-            // the bytes belong to that opener too.
+            // A long flush may have held the mutex of the state until now. If a program opened the file
+            // meanwhile, the bytes belong to that opener too.
             if !is_closed() {
                 return;
             }
@@ -170,8 +171,8 @@ impl File {
         self.give_back(blocks).await;
     }
 
-    /// The last loss that was not reported to any opener. After the last close it is kept for the next
-    /// opener.
+    /// The last loss that was not reported to any opener. After the last close, the caller keeps this loss
+    /// for the next opener.
     #[must_use]
     pub fn untold(&self) -> Option<Untold> {
         let losses = self.0.losses.lock();
@@ -192,8 +193,8 @@ impl File {
     }
 
     async fn flush_and_tell(&self, told: &Told, counts: bool) -> Result<(), ClientError> {
-        // A temporary error of the flush is returned first. It does not count as the report of an earlier
-        // loss.
+        // A temporary error of the flush is returned before any earlier loss. That error does not count as
+        // the report of the loss.
         if let Err(error) = self.flush().await {
             if counts {
                 self.0.overlay.lock().was_told();

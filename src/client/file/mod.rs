@@ -1,6 +1,6 @@
 //! An open file: reads see its own writes at once, and writes are collected into blocks.
 //!
-//! [`Client::open`] makes one. A write passes through three places; reads look at the newest first:
+//! [`Client::open`] makes one. A write passes through three stages; a read prefers the newest bytes:
 //!
 //! ```text
 //! write_at ──> dirty (up to one block) ──> pending (uploading, then durable) ──> published (namespace)
@@ -91,13 +91,13 @@ struct Inner {
     /// True if the file has several openers and outlives the session in which it was opened. The openers
     /// learn of losses later, when they flush.
     shared: bool,
-    /// The length of a full block, from the file's policy when a write last fetched it.
+    /// The length of a full block, as the file's policy gave it when a write last fetched the policy.
     block_len: AtomicUsize,
     state: Mutex<State>,
     overlay: Lock<Overlay>,
     losses: Lock<Losses>,
     sync_mark: super::SyncMark,
-    /// Marks the write-back losses that happened before the file was opened.
+    /// Records how many losses of written-back changes had happened before the file was opened.
     opened_mark: super::SyncMark,
     own_changes: Lock<Option<OwnChanges>>,
     /// How many updates were sent. Changes only while `state` is locked.
@@ -168,7 +168,7 @@ impl Client {
         Ok(self.shared_file(session.hold(inode), None))
     }
 
-    /// Like [`Client::share`], with an existing handle. `version` is given for a new file.
+    /// Like [`Client::share`], with an existing handle. `version` is `Some` if the file was just created.
     pub(super) fn shared_file(&self, handle: Handle, version: Option<Version>) -> File {
         self.new_file(handle, OpenOptions { create: false, ..OpenOptions::writing() }, true, version)
     }
@@ -205,8 +205,8 @@ impl File {
         self.0.inode
     }
 
-    /// True if this client may have told the cluster that it does not hold the inode. If the inode is an
-    /// orphan, it may then be freed at any moment.
+    /// True if this client may have reported the inode as not held before it opened this file. In that case
+    /// the inode, if it is an orphan, may be freed at any moment.
     #[must_use]
     pub fn is_late(&self) -> bool {
         self.0.late
@@ -238,11 +238,11 @@ impl File {
         Ok(attr)
     }
 
-    /// Records the version in attributes that the cluster returned. If the answer to a later update is lost
+    /// Records the version from `attr`, which the cluster returned. If the answer to a later update is lost
     /// with its session, this version tells whether the update took effect.
     pub fn saw(&self, attr: &Attr) {
         OwnChanges::saw(&mut self.0.own_changes.lock(), attr.version);
-        // If the state is locked, a write or flush is running, and it learns the version by itself.
+        // If the state is locked, a write or flush is running, and that call learns the version by itself.
         if let Ok(mut state) = self.0.state.try_lock() {
             state.version = state.version.max(Some(attr.version));
         }
@@ -328,9 +328,9 @@ impl File {
         self.alive(state).await
     }
 
-    /// Makes sure that the file has a live session. Fails if the last session ended with locks on this file;
-    /// a caller that held one of these locks keeps getting the error. Call this right before each change: a
-    /// lock may be lost while the caller waits for the state or flushes.
+    /// Makes sure that the file has a live session. Fails if the last session ended while it held file locks
+    /// on this file; a caller that held one of these locks keeps getting the error. Call this right before
+    /// each change: a file lock may be lost while the caller flushes or waits for the mutex of the state.
     async fn alive(&self, state: &mut State) -> Result<(), ClientError> {
         let session = self.session();
         if !session.is_gone() {
@@ -357,9 +357,9 @@ impl File {
         self.keeps_lock()
     }
 
-    /// Call this after locking the file. If the file's session has ended, the file moves to the new session,
-    /// which holds the lock. ([`File::flush_and_report`] and [`File::locks_lost`] report the bytes and locks
-    /// that were lost with the old session.)
+    /// Moves the file to the current session if the file's own session has ended. Call this after taking a
+    /// file lock, because the current session holds that lock. ([`File::flush_and_report`] and
+    /// [`File::locks_lost`] report the bytes and locks that were lost with the old session.)
     pub async fn renew(&self) {
         if self.session().is_gone() {
             let mut state = self.0.state.lock().await;
@@ -374,7 +374,7 @@ impl File {
     ///
     /// # Errors
     /// When earlier blocks of this file cannot be made durable: their bytes are kept for the next flush, and
-    /// the file accepts no more.
+    /// the file accepts no further writes until they are stored.
     pub async fn write_at(&self, offset: u64, data: Bytes) -> Result<(), ClientError> {
         let cred = self.0.client.cred.clone();
         self.write_at_as(&cred, offset, data).await
@@ -436,7 +436,8 @@ impl File {
 
     /// Like [`File::flush`], in the background: an error is only logged, and the next flush tries again.
     pub async fn flush_behind(&self) {
-        // Shared by all files: they fail for the same reason, and each is flushed again.
+        // All files share this record of failures: their flushes fail for the same reason, and each file is
+        // flushed again.
         static FAILURES: Failures = Failures::new();
         if let Err(error) = self.flush().await
             && let Some(failures) = FAILURES.failed(&error)
@@ -486,14 +487,14 @@ impl File {
         Ok(())
     }
 
-    /// All writes are published: the attributes come from the cluster again.
+    /// Records that all writes are published, so that the attributes come from the cluster alone again.
     fn published(&self, state: &mut State) {
         state.writer = None;
         *self.0.overlay.lock() = Overlay::default();
     }
 
-    /// Waits for the answer to an earlier update. If that update failed, its caller has got the error, and
-    /// its bytes are still pending or lost.
+    /// Waits for the answer to an earlier update. A failure of that update is not returned: the update's own
+    /// caller has already got an error, and the bytes are either still pending or lost.
     async fn settle_earlier(&self, state: &mut State) -> Result<(), ClientError> {
         match self.settle(state).await {
             Ok(_) => Ok(()),
@@ -516,8 +517,8 @@ impl File {
         let publish = Publish { inode: self.inode(), extents, grow_to: None, append, mtime: state.mtime };
         let published = self.update(state, Update::Publish(publish), pending_count).await;
         if matches!(&published, Err(e) if e.fs() == Some(FsError::Stale)) {
-            // Drop the bytes. If they were kept, every flush would store them again, together with later
-            // writes.
+            // The file no longer exists, so drop the bytes. If they were kept, every flush would store them
+            // again, together with later writes.
             state.is_freed = true;
             let lost = self.forget(state);
             self.note_loss(lost, self.session().id());
@@ -548,7 +549,8 @@ impl File {
         }
     }
 
-    /// True if a shared file may send the update again: its session was over, and the update had no effect.
+    /// True if the update that failed with `error` may be sent again in a new session: the file is shared,
+    /// its session was over, and the update had no effect.
     fn may_begin_anew(&self, error: &ClientError) -> bool {
         self.0.shared && matches!(error, ClientError::SessionExpired { applied: Applied::No, .. })
     }

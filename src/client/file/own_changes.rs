@@ -49,8 +49,8 @@ impl File {
     /// True if all changes from version `since` to version `now` are writes made through this file.
     #[must_use]
     pub fn has_changed_alone(&self, since: Version, now: Version) -> bool {
-        // After a loss of written-back changes, versions prove nothing: the cluster gives the same version
-        // numbers to changes of other clients.
+        // After a loss of written-back changes, versions prove nothing: the cluster gives the version numbers
+        // of the lost changes to changes of other clients.
         !self.core().has_lost_since(&self.0.opened_mark)
             && (since == now || self.0.own_changes.lock().is_some_and(|own| own.covers(since, now)))
     }

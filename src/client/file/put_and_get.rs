@@ -28,7 +28,7 @@ use super::super::names::by_path::Spot;
 use super::super::{Client, ClientError};
 use super::unpublished::PUBLISH_EXTENTS_MAX;
 
-/// A hole is written to the target in pieces of these zeros.
+/// Zeros with which `get` writes a hole to its target, this many at a time.
 const ZEROS: &[u8] = &[0; 64 << 10];
 
 /// How [`Client::put`] makes the file.
@@ -134,7 +134,7 @@ impl Client {
     }
 
     /// Makes all bytes of `reader` durable as blocks, or keeps them in memory if they are few. The blocks
-    /// follow the policy of `place`.
+    /// follow the policy of the inode `place`, which is the file or its directory.
     async fn upload_all(
         &self,
         mut reader: impl BlockReader,
@@ -148,8 +148,8 @@ impl Client {
         let session = core.session(core.deadline()).await?;
         let policy = core.policy_of(place).await?;
         let block_len = core.block_len(policy).max(small_len);
-        // The uploads, each with the number of its block. They are awaited in any order: waiting for a slow
-        // oldest one would leave the servers idle.
+        // The uploads, each with the number of its block. They are awaited in any order: if the oldest upload
+        // is slow, waiting for it would leave the servers idle.
         let mut running = FuturesUnordered::new();
         let mut blocks: Vec<Option<BlockRef>> = Vec::new();
         let mut begun = &small[..];
@@ -227,8 +227,8 @@ impl Client {
                     return self.setattr_at(attr.inode, set, true).await;
                 }
                 if !created {
-                    // Opening an existing file for writing needs the permission, and a publish does not check
-                    // it.
+                    // The file exists already. Check the permission to write here, as an open would, because
+                    // a publish does not check it.
                     self.access(attr.inode, Access::WRITE).await?;
                 }
                 (attr, created.then_some(spot))

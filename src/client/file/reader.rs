@@ -81,9 +81,9 @@ struct Ahead {
 
 impl Ahead {
     /// Records a read and returns the offset up to which to plan: the end of the read, or further for a
-    /// sequential reader. Read-ahead ends at a multiple of `block_len`. If it ended within a block, another
-    /// request would fetch the rest, perhaps from another data server, which would read the whole block
-    /// again.
+    /// sequential reader. Read-ahead ends at a multiple of `block_len`. If it ended within a block, a later
+    /// request would fetch the rest of that block, perhaps from another data server, which would read the
+    /// whole block again.
     fn note(&mut self, offset: u64, end: u64, block_len: u64) -> u64 {
         let near = offset >= self.next.saturating_sub(DISORDER) && offset <= self.next + DISORDER;
         let in_order = offset == self.next || (self.in_order > 1 && near);
@@ -109,7 +109,8 @@ impl Ahead {
         (self.next + self.window).next_multiple_of(block_len.max(1)).min(SIZE_MAX)
     }
 
-    /// Drops the read-ahead data of an idle reader. If it continues, its window starts small again.
+    /// Drops the read-ahead data of an idle reader. If the reader continues later, its window starts small
+    /// again.
     fn rest(&mut self, now: Instant) {
         let is_idle = self.read_at.is_none_or(|at| now.saturating_duration_since(at) >= IDLE_MIN);
         if self.reading == 0 && is_idle && !self.chunks.is_empty() {
@@ -118,7 +119,8 @@ impl Ahead {
         }
     }
 
-    /// The bytes of a piece of a block, if they are being fetched ahead, and where the piece begins in them.
+    /// Finds the part that is being fetched ahead and contains `len` bytes of `block` at the offset `from`.
+    /// Returns the task that fetches the part, and the offset of the wanted bytes within the part.
     fn find(&self, block: &BlockRef, from: u32, len: u32) -> Option<(Shared<Task<Option<Bytes>>>, usize)> {
         let found = self.chunks.iter().find(|c| {
             c.block.id == block.id
@@ -236,7 +238,8 @@ impl Reader {
             match self.fetch_all(pieces, self.unit(size, end - offset)).await? {
                 Ok(fetched) => {
                     if end >= size {
-                        // Nothing follows the end of the file, and other readers need the memory.
+                        // The read has reached the end of the file, so drop the read-ahead data: other
+                        // readers need the memory.
                         self.ahead.lock().chunks.clear();
                     }
                     return Ok((size, fetched));
@@ -248,8 +251,8 @@ impl Reader {
         }
     }
 
-    /// The unit in which a read of `len` bytes fetches from a file of `size` bytes. Whole sectors pay off if
-    /// the reader is sequential, or if the cache will soon have the whole file.
+    /// The unit, a sector or a page, in which a read of `len` bytes fetches from a file of `size` bytes.
+    /// Whole sectors pay off if the reader is sequential, or if the cache will soon have the whole file.
     fn unit(&self, size: u64, len: u64) -> u32 {
         let fits = index(size) <= self.file.core().options.cache_max;
         if fits || len > BY_PAGES_MAX || self.ahead.lock().in_order > 0 { SECTOR_LEN } else { PAGE_LEN }
@@ -360,8 +363,8 @@ impl Reader {
 
     async fn read_planned(&self, piece: Piece) -> Result<Result<Vec<Bytes>, BlockId>, ClientError> {
         let core = self.file.core();
-        // Take a new deadline: over a slow link, the failed attempt may have used up the time of a whole
-        // call.
+        // Take a new deadline: over a slow link, an earlier attempt to read this piece (ahead, or through the
+        // cache) may have failed and used up the time of a whole call.
         let deadline = core.deadline();
         Ok(match Box::pin(core.read_planned(&Cred::root(), self.file.inode(), piece, deadline)).await? {
             Planned::Bytes(bytes) => Ok(vec![bytes]),

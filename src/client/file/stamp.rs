@@ -10,9 +10,9 @@ use super::super::ClientError;
 use super::File;
 
 impl File {
-    /// Flushes with `mtime` as the modification time and returns the attributes. Returns `None` if there was
-    /// nothing to publish or it was lost; the caller must then set the time itself. Only for root: the owner
-    /// of the file is not checked.
+    /// Flushes with `mtime` as the modification time and returns the attributes. Returns `None` if there were
+    /// no writes to publish or the writes were lost; the caller must then set the time itself. Call this only
+    /// on behalf of root, because it does not check who owns the file.
     ///
     /// # Errors
     /// Those of [`File::flush`]. The bytes are kept for the next flush; so is the time, unless more is

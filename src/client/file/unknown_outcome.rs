@@ -15,7 +15,7 @@ use super::super::metadata::session::Session;
 
 impl Core {
     /// Like [`Core::update_for_sure`], for an update of `inode`. `before` is a version that the file had
-    /// earlier, if known: if the file still has it, the update had no effect.
+    /// earlier, if known: if the file still has that version, the update had no effect.
     pub(super) async fn update_file(
         &self,
         session: &Arc<Session>,
@@ -75,8 +75,8 @@ mod tests {
         out
     }
 
-    /// A publish of unknown outcome is not repeated in the next session if the file has changed: it could
-    /// overwrite what another client has written since.
+    /// A publish of unknown outcome is not repeated in the next session if the file has changed: the repeated
+    /// publish could overwrite what another client has written since.
     #[tokio::test]
     async fn a_publish_of_unknown_outcome_is_not_repeated_if_the_file_has_changed() {
         let fake = Fake::start(1, 0).await;
@@ -107,7 +107,7 @@ mod tests {
         let file = client.share(inode).await.unwrap();
         file.write_at(0, "one".into()).await.unwrap();
         file.flush().await.unwrap();
-        // The fake's format level has no claims.
+        // Make the claim by hand, because the fake's format level has no claims.
         let mut claim = file.core().claims.begin().unwrap();
         claim.grant(file.session(), inode);
         file.0.state.lock().await.claim = Some(claim);
@@ -145,7 +145,7 @@ mod tests {
         assert_eq!(contents(&client).await, b"onetwo");
     }
 
-    /// The same holds for the first publish, compared with the version at which the file was opened.
+    /// The first publish of a file is repeated too, if the file still has the version at which it was opened.
     #[tokio::test]
     async fn the_first_publish_is_repeated_if_the_file_has_not_changed_since_the_open() {
         let fake = Fake::start(1, 0).await;

@@ -19,7 +19,7 @@ use super::write_buffer::Dirty;
 
 /// Maximum number of extents in one publish: some tens of KiB in the log.
 pub(super) const PUBLISH_EXTENTS_MAX: usize = 1000;
-/// Maximum number of inline bytes in one publish: half of the longest request.
+/// Maximum number of inline bytes in one publish: half of the maximum length of a request.
 const PUBLISH_LEN_MAX: usize = 512 << 10;
 
 /// Bytes that are being uploaded, or are durable but not published yet.
@@ -41,8 +41,8 @@ pub(super) enum PendingState {
     Durable(BlockRef),
 }
 
-/// An update of this file that has no answer yet. The next update waits for it: if the older one were applied
-/// last, it would overwrite the newer one.
+/// An update of this file that has no answer yet. The next update waits for that answer: if the older update
+/// were applied last, it would overwrite the newer one.
 #[derive(Debug)]
 pub(super) struct Outstanding {
     /// How many of the oldest pending parts this update publishes.
@@ -59,14 +59,15 @@ pub(in crate::client) struct State {
     pub(super) writer: Option<Cred>,
     /// The modification time that the next publish sets. `None`: the time of the command.
     pub(super) mtime: Option<Timestamp>,
-    /// The oldest first.
+    /// The pending parts, the oldest first.
     pub(super) pending: VecDeque<Pending>,
     pub(super) outstanding: Option<Outstanding>,
     /// The newest version of the file that the cluster has returned.
     pub(super) version: Option<Version>,
     /// The cluster has answered that the file no longer exists.
     pub(super) is_freed: bool,
-    /// While the file has a claim, other clients make this client publish before they use the file.
+    /// The claim on the file. While there is one, other clients make this client publish before they use the
+    /// file.
     pub(super) claim: Option<super::super::claims::HeldClaim>,
     /// How many more small writes are published at once, without a claim.
     pub(super) unclaimed_writes: u32,
@@ -87,7 +88,8 @@ impl State {
         self.dirty.len() == 0 && self.pending.is_empty()
     }
 
-    /// Drops what was written from `size` on. Returns the stored blocks that now hold no part of the file.
+    /// Drops the unpublished bytes from the offset `size` on. Returns the stored blocks that now hold no part
+    /// of the file.
     pub(super) fn cut(&mut self, size: u64) -> Vec<BlockRef> {
         self.dirty.cut(size);
         for pending in &mut self.pending {
@@ -111,8 +113,9 @@ impl State {
         }
     }
 
-    /// Called when the session is gone, together with its unpublished blocks. Bytes still in memory are
-    /// marked for another upload. Returns how many bytes were lost. No update may be in flight.
+    /// Gives up the blocks that were stored but not published, because they are gone with their session.
+    /// Bytes still in memory are marked for another upload. Returns how many bytes were lost. No update may
+    /// be in flight.
     pub(super) fn leave_session(&mut self, failed: &FailedLen) -> u64 {
         assert!(self.outstanding.is_none(), "an update in flight may have published these bytes already");
         let mut lost = 0;

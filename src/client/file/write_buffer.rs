@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use bytes::{Bytes, BytesMut};
 
 /// Maximum number of parts in one block, and of runs in the buffer: each part becomes an extent, and one
-/// publish carries at most 1,000.
+/// publish carries at most 1,000 extents.
 pub(super) const PARTS_MAX: usize = 1000;
 
-/// The runs, by their first byte.
+/// The dirty bytes as runs of consecutive bytes, ordered by the file offset at which each run begins.
 #[derive(Debug, Default)]
 pub(super) struct Dirty {
     runs: BTreeMap<u64, BytesMut>,
@@ -98,7 +98,8 @@ impl Dirty {
         for (&first, run) in self.runs.range(..to).rev() {
             let last = first + run.len() as u64;
             if last <= from {
-                // Runs do not overlap, so all earlier ones end before this one.
+                // This run ends before the wanted range begins. Runs do not overlap, so all earlier runs do
+                // too.
                 break;
             }
             let index = |n: u64| usize::try_from(n - first).unwrap_or(usize::MAX);

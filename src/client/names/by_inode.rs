@@ -1,4 +1,4 @@
-//! The namespace by inode: one method for each query and update. The mount calls them, and `by_path`.
+//! The namespace by inode: one method for each query and update. The mount and `by_path` call these methods.
 //!
 //! Holds: each method sends one request (`readdir_page` one for each page; truncating a file with very many
 //! extents takes more). The type [`Name`] guarantees valid names; the cluster checks permissions, with the
@@ -38,7 +38,7 @@ pub(super) fn wrong<T>(reply: &QueryReply) -> Result<T, ClientError> {
     Err(ClientError::Protocol(text))
 }
 
-/// The question for one inode.
+/// The query for the attributes of one inode.
 const fn here(inode: InodeId) -> Query {
     Query::Here { start: inode, names: Vec::new() }
 }
@@ -82,8 +82,8 @@ impl Client {
     ///
     /// # Errors
     /// EPERM unless the caller is root; EINVAL for more than [`SetLabel::LEN_MAX`] bytes or control
-    /// characters; EOPNOTSUPP while the cluster works at an older format level, with the members that keep it
-    /// there.
+    /// characters; EOPNOTSUPP while the cluster works at an older format level. That error names the members
+    /// that keep the cluster at the older level.
     pub async fn set_label(&self, label: &str) -> Result<(), ClientError> {
         match self.change(Update::SetLabel(SetLabel { label: label.to_owned() })).await? {
             UpdateReply::Done => Ok(()),
@@ -315,8 +315,8 @@ impl Client {
         self.change_attr(Update::Range(change)).await
     }
 
-    /// A page of a directory, starting after the cookie `after`; true if it is the last. `limit` is clamped
-    /// to [`Query::READDIR_MAX`].
+    /// A page of a directory, starting after the cookie `after`, and a flag that is true for the last page.
+    /// `limit` is clamped to [`Query::READDIR_MAX`].
     ///
     /// # Errors
     /// [`ClientError::Fs`] with the errors of `getdents(2)`.
@@ -345,7 +345,8 @@ impl Client {
         offset: u64,
         len: u64,
     ) -> Result<ExtentPage, ClientError> {
-        /// More than a reader usually needs at a time; 1,000 extents are some tens of KiB.
+        /// The number of extents in a page: more than a reader usually needs at a time. 1,000 extents are
+        /// some tens of KiB.
         const PAGE: u32 = 1000;
         match self.ask(Query::Extents { inode, offset, len, limit: PAGE }).await? {
             QueryReply::Extents { attr, extents, end } => Ok(ExtentPage { attr, extents, end }),
@@ -424,12 +425,13 @@ impl Client {
         }
     }
 
-    /// The inodes of `names`, each looked up in the one before, beginning in `start`. The answer ends before
-    /// the first name that does not exist; it is an error only if that is the first name of all. Also returns
-    /// the log index up to which the answer shows every update, if it is known.
+    /// The inodes of `names`. The first name is looked up in the directory `start`, and each further name in
+    /// the inode that was found before it. The answer ends before the first name that does not exist; a
+    /// missing name is an error only if it is the first of `names`. Also returns the log index up to which
+    /// the answer shows every update, if that index is known.
     ///
-    /// With `since`, the answer only needs to show the updates up to this index, which costs less. A caller
-    /// that continues from an earlier answer passes the index of that answer.
+    /// If `since` is given, the answer only needs to show the updates up to the log index `since`, which
+    /// costs less. A caller that continues from an earlier answer passes the index of that answer.
     ///
     /// # Errors
     /// Those of [`Client::lookup`] for the first name.
@@ -446,9 +448,9 @@ impl Client {
         }
     }
 
-    /// An inode, followed by the inodes of `names` as in [`Client::steps_at`]. A name that does not exist is
-    /// no error: the answer ends before it. Also returns the log index up to which the answer shows every
-    /// update, if it is known.
+    /// The inode `start`, followed by the inodes of `names` as in [`Client::steps_at`]. A name that does not
+    /// exist is no error: the answer ends before that name. Also returns the log index up to which the answer
+    /// shows every update, if that index is known.
     ///
     /// # Errors
     /// Those of [`Client::getattr`].

@@ -2,8 +2,8 @@
 //!
 //! Paths are bytes with `/` between names. They begin at the root, with or without a leading `/`. Holds:
 //! symlinks are followed as the kernel does: always within a path, at its end if the call says so, and at
-//! most [`SYMLINKS_MAX`] in one path; `..` is the parent of the directory that was reached, not of the text
-//! before it. Errors name the path.
+//! most [`SYMLINKS_MAX`] in one path; `..` leads to the parent of the directory that was reached, and does
+//! not simply cancel the name before it in the path. Errors name the path.
 
 use std::collections::VecDeque;
 use std::os::unix::ffi::OsStrExt;
@@ -157,7 +157,7 @@ impl Client {
             b"" | b"." | b".." => return Err(FsError::Invalid.into()),
             name => Name::new(name)?,
         };
-        // The slash stays in, because the path before the name must lead to a directory.
+        // The path before the name keeps its final slash, because that path must lead to a directory.
         let parent = if trimmed[..cut].iter().all(|&b| b == b'/') {
             ROOT_INODE
         } else {

@@ -16,11 +16,11 @@ use crate::types::{Attr, Cookie, DirEntry, FileKind, FsError, InodeId, Name, Unl
 use super::super::error::At;
 use super::super::{Client, ClientError};
 
-/// Entries in a page: some hundred KiB with attributes.
+/// The number of entries in a page. With attributes, they take a few hundred KiB.
 const PAGE: u32 = 1024;
 /// Directories that [`Client::remove_tree`] empties at the same time.
 const DIRS_IN_FLIGHT: usize = 16;
-/// Steps in flight in each of these directories. A step removes many names in one update.
+/// Steps in flight in each directory that is being emptied. A step removes many names in one update.
 const STEPS_IN_FLIGHT: usize = 4;
 /// Unlinks in flight for one step. Names that the step's update did not remove get an unlink each.
 const REMOVALS_IN_FLIGHT: usize = 16;
@@ -101,10 +101,10 @@ struct Doomed {
     depth: usize,
 }
 
-/// What the parts of one removal share.
+/// The state that all steps of one tree's removal share.
 struct Removal<F> {
     on_removed: F,
-    /// The cluster works below format level 3, so each name takes an update.
+    /// True if the cluster works below format level 3, so that each name needs an update of its own.
     is_one_by_one: AtomicBool,
 }
 
@@ -142,8 +142,8 @@ impl Client {
         Ok(self.readdir_at(attr.inode, with_attrs))
     }
 
-    /// Removes `path`; a directory with everything in it. Symlinks are removed, not followed. If something
-    /// cannot be removed, it stays and the rest is removed. One update removes up to 256 names.
+    /// Removes `path`; if it is a directory, also everything in it. Symlinks are removed, not followed. If
+    /// something cannot be removed, it stays and the rest is removed. One update removes up to 256 names.
     ///
     /// # Errors
     /// The first error.
@@ -151,7 +151,7 @@ impl Client {
         self.remove_tree_with(path, || {}).await
     }
 
-    /// Like [`Client::remove_tree`]; calls `on_removed` for each name of a tree that it has removed.
+    /// Like [`Client::remove_tree`], but calls `on_removed` each time it has removed a name of the tree.
     ///
     /// # Errors
     /// The first error.
@@ -278,7 +278,8 @@ impl Client {
         outcome
     }
 
-    /// Returns how many of the names were removed, counted from the first.
+    /// Tries to remove the names of `step` in one update. Returns how many of the names were removed, counted
+    /// from the first.
     async fn unlink_many(&self, step: &[Unlink], is_one_by_one: &AtomicBool) -> Result<usize, ClientError> {
         if step.len() == 1 || is_one_by_one.load(Ordering::Relaxed) {
             return Ok(0);

@@ -1,5 +1,5 @@
-//! Answers with a lease. Until the lease ends, the leader delays updates by other clients that would make the
-//! answer wrong.
+//! Queries whose answer comes with a lease. Until the lease ends, the leader delays updates by other clients
+//! that would make the answer wrong.
 //!
 //! Programs that use the library ask for such a lease to cache an answer; the mount uses `client/records`
 //! instead. The leader is asked once. If the leader is unknown, does not answer or runs an older program, the
@@ -92,8 +92,9 @@ impl Core {
 }
 
 impl Client {
-    /// A page of a directory, like [`Client::readdir_page`], with a [`Seen`] for each entry; true if it is
-    /// the last page. The answer stays true for up to `span`, unless this client changes it.
+    /// A page of a directory, like [`Client::readdir_page`], with a [`Seen`] for each entry, and a flag that
+    /// is true for the last page. The answer stays true for up to `span`, unless this client changes the
+    /// directory or its entries.
     ///
     /// # Errors
     /// Those of [`Client::readdir_page`].

@@ -1,9 +1,9 @@
 //! File locks across all clients: take a lock, wait for it, stop waiting, release it.
 //!
 //! The namespace keeps all locks, with a queue of waiting requests. A waiting client asks whether its request
-//! was granted, if need be one server after the other. Holds: a call that is dropped or interrupted leaves no
-//! lock behind that no caller knows of. Its place in the queue is cancelled, and a lock granted meanwhile is
-//! released, unless its owner holds it through another call (`metadata/lockers`).
+//! was granted, and asks one server after the other if need be. Holds: a call that is dropped or interrupted
+//! never leaves an unknown lock behind. The call's request is taken out of the queue, and a lock granted
+//! meanwhile is released, unless the lock's owner holds it through another call (`metadata/lockers`).
 //! Not here: which locks conflict (`namespace`). Locks end with their session.
 
 use std::future::Future;
@@ -24,8 +24,8 @@ use super::super::metadata::lockers::Asked;
 use super::super::metadata::session::Session;
 use super::super::{Client, ClientError};
 
-/// Shortest time between two queries for a waiting lock. The server delays its answer until the lock is
-/// granted, so most locks need one query.
+/// Shortest time between two queries whether a waiting request was granted. The server delays its answer
+/// until the lock is granted, so most requests need one query.
 const ASK_PAUSE: Duration = Duration::from_millis(20);
 /// Pause after a query that no server answered.
 const FAILED_PAUSE: Duration = Duration::from_millis(500);
@@ -156,7 +156,8 @@ impl Request {
     }
 }
 
-/// The caller's side of a request. If it is dropped before the answer was taken, a granted lock is released.
+/// The caller's side of a request. If the waiter is dropped before the caller has taken the answer, a granted
+/// lock is released.
 struct Waiter {
     request: Arc<Request>,
     answer: oneshot::Receiver<Answer>,
@@ -172,7 +173,8 @@ impl Waiter {
         // The task ends with the answer, with the session, or soon after the waiter is dropped.
         runtime::spawn("client-lock", async move {
             let answer = running.run(interrupted).await;
-            // Drop a refused request before the waiter gets the answer.
+            // If the request was refused, drop it before the waiter gets the answer, so that the client no
+            // longer counts it among the owner's requests.
             let granted = answer.is_ok().then_some(running);
             if let (Err(Ok(())), Some(request)) = (told.send(answer), granted) {
                 request.give_back().await;
@@ -280,8 +282,8 @@ impl Client {
         }
     }
 
-    /// Releases all locks of an owner on a file, because a process or an open file has closed it. Sends no
-    /// update if the owner never locked the file.
+    /// Releases all locks of an owner on a file. Call this when the owner, a process or an open file
+    /// description, has closed the file. Sends no update if the owner never locked the file.
     ///
     /// # Errors
     /// When no server answers. The locks end with the session at the latest.
@@ -325,7 +327,7 @@ impl Client {
         }
     }
 
-    /// The first lock that conflicts with this one (`F_GETLK`); `None` if it could be taken.
+    /// The first held lock that conflicts with `lock` (`F_GETLK`); `None` if `lock` could be taken.
     ///
     /// # Errors
     /// ESTALE when the file is gone.
@@ -357,7 +359,7 @@ mod tests {
         client.create_at(ROOT_INODE, Name::new("a").unwrap(), 0o644, true).await.unwrap().0.inode
     }
 
-    /// Polls until `client` sees `held`.
+    /// Polls until `client` sees the file as locked (if `held`) or as unlocked.
     async fn sees(client: &Client, inode: InodeId, held: bool) {
         let stranger = Lock { owner: LockOwner { id: 99, ..BOB }, ..write(inode, false) };
         while client.test_lock(stranger).await.unwrap().is_some() != held {

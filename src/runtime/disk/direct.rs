@@ -1,17 +1,17 @@
 //! Direct I/O: writes and reads of large files that bypass the page cache.
 //!
 //! `real` writes the files of large blocks through this module. A block is written once and read much later,
-//! if ever. In the page cache it would cost a copy and a page for each 4 KiB, evict data that is being read,
-//! and be written back all at once by the fsync.
+//! if ever. In the page cache a block would cost one copy and one page of memory for each 4 KiB, evict data
+//! that is being read, and be written back all at once by the fsync.
 //! Holds: the file gets the same bytes at the same offsets whether or not the filesystem supports direct
 //! writes; if it does not, they go through the cache.
 //! Not here: durability; the caller still syncs the file.
 //!
 //! The kernel requires file offsets, lengths and memory addresses in multiples of the device's sector. A page
-//! of the file may consist of two pieces of memory, but then takes three times as long (decision 0012). `net`
-//! therefore receives blocks so that the pages of their files line up with pages of memory. Such blocks are
-//! written without a copy, except for the first and the last page. Everything else is first copied to an
-//! aligned buffer, the stage. Each thread that needs a stage keeps one for as long as it lives. The store
+//! of the file may come from two pieces of memory, but writing it then takes three times as long (decision
+//! 0012). `net` therefore receives blocks so that the pages of their files line up with pages of memory. Such
+//! blocks are written without a copy, except for the first and the last page. Everything else is first copied
+//! to an aligned buffer, the stage. Each thread that needs a stage keeps one until the thread ends. The store
 //! limits the number of its threads, and they end after some idle seconds.
 
 use std::cell::RefCell;
@@ -105,7 +105,7 @@ pub(super) fn read(file: &File, room: &mut [u8], offset: u64) -> io::Result<Opti
     read
 }
 
-/// The first `len` bytes of `memory` from an aligned address on; `memory` grows as needed.
+/// Returns `len` bytes of `memory` that begin at its first aligned address; `memory` grows as needed.
 pub(super) fn aligned(memory: &mut Vec<u8>, len: usize) -> &mut [u8] {
     if memory.len() < len + ALIGN {
         memory.resize(len + ALIGN, 0);
@@ -124,8 +124,8 @@ fn write_in_place(file: &File, parts: &[&[u8]], memory: &mut Vec<u8>) -> io::Res
     if !total.is_multiple_of(ALIGN) || copied_len > STAGE_LEN {
         return Ok(false);
     }
-    // Between two runs that are written in place, the copied bytes fill whole pages. So each copy begins on a
-    // page too.
+    // Between two runs that are written in place, the copied bytes fill whole pages. So each copied run
+    // begins at a page boundary too.
     let mut rest = aligned(memory, copied_len);
     let mut slices = Vec::with_capacity(runs.len());
     for run in &runs {
@@ -178,7 +178,7 @@ fn set_direct(file: &File, direct: bool) -> bool {
     rustix::fs::fcntl_setfl(file, flags).is_ok() && direct
 }
 
-/// A file that is being written, and how far.
+/// A file that is being written, and the offset that the writing has reached.
 struct Out<'a> {
     file: &'a File,
     offset: u64,
@@ -247,8 +247,8 @@ mod tests {
         }
     }
 
-    /// A head and a block that `net` has received go out in one call; only the first and the last page are
-    /// copied.
+    /// A block that `net` has received is written together with the head of its file in one call; only the
+    /// first and the last page are copied.
     #[test]
     fn a_block_after_its_head_is_written_without_a_copy() {
         let dir = tempfile::tempdir().unwrap();

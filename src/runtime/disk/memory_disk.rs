@@ -49,11 +49,11 @@ pub(super) struct State {
     pub(super) next_file: u64,
     pub(super) total: u64,
     pub(super) locks: BTreeMap<PathBuf, Weak<()>>,
-    /// Number of calls so far. The next two fields plan errors of later calls.
+    /// Number of calls so far. `fail_call` and `fail_below` hold the errors that are planned for later calls.
     pub(super) calls: u64,
     pub(super) fail_call: Option<(u64, Errno)>,
     pub(super) fail_below: Vec<(PathBuf, Errno)>,
-    /// From this call on every call fails, until [`MemoryDisk::crash`].
+    /// The number of the first call that fails. All later calls fail too, until [`MemoryDisk::crash`].
     pub(super) crash_call: Option<u64>,
     pub(super) crashed: bool,
     pub(super) renames: u64,
@@ -66,7 +66,8 @@ pub(super) struct State {
     pub(super) boots: u64,
     pub(super) lives: u64,
     pub(super) no_threads: bool,
-    /// The shortest and longest time that a write with its sync takes, and the seed for the next one.
+    /// The shortest and longest time that a write with its sync takes, and the seed from which the next such
+    /// time is drawn.
     pub(super) latency: Option<(RangeInclusive<Duration>, u64)>,
 }
 
@@ -98,7 +99,7 @@ pub(super) struct File {
     durable: Vec<u8>,
     /// The changes that lead from `durable` to `live`.
     pending: Vec<Write>,
-    /// Each open file holds a clone.
+    /// Tells whether the file is open: each open file holds a clone of this `Arc`.
     pub(super) open: Arc<()>,
 }
 
@@ -124,7 +125,7 @@ impl Write {
     }
 
     /// Applies the part of this change that survives a crash: all, nothing, or some of its sectors. If the
-    /// file grew but a sector of the write is lost, that part has random bytes.
+    /// file grew but a sector of the write is lost, the new bytes in that sector are random.
     fn tear(&self, bytes: &mut Vec<u8>, seed: &mut u64) {
         let Self::At(at, written) = self else {
             if draw(seed) & 1 == 1 {
@@ -315,8 +316,8 @@ impl MemoryDisk {
         }
     }
 
-    /// Loses the unsynced changes that `keeps` does not keep, and starts again. All locks are free and all
-    /// planned faults are gone. Files that are still open give errors.
+    /// Loses the unsynced changes that `keeps` does not keep, as a crash and a restart would. Afterwards all
+    /// locks are free and all planned faults are gone. Files that are still open give errors.
     pub fn crash(&self, keeps: CrashKeeps) {
         let mut state = self.state.lock();
         state.lives += 1;

@@ -115,7 +115,7 @@ pub enum Way {
     Direct,
 }
 
-/// Held while a directory is in use. Dropping it releases the lock.
+/// A lock that is held while a directory is in use. Dropping it releases the lock.
 pub trait DiskLock: Send + Sync + fmt::Debug {}
 
 /// Space of the filesystem under a directory.
@@ -236,18 +236,18 @@ pub trait Disk: Send + Sync + fmt::Debug + 'static {
     /// Any I/O error.
     fn canonical(&self, path: &Path) -> io::Result<PathBuf>;
 
-    /// Takes the lock file at `path` and makes that file if it is missing.
+    /// Locks the file at `path`, and makes that file first if it is missing.
     ///
     /// # Errors
-    /// `WouldBlock` if another holder has it; else any I/O error.
+    /// `WouldBlock` if another holder has the lock; else any I/O error.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>>;
 
-    /// Identifies the current boot of the machine. Data written during this boot is still there, synced or
-    /// not. Empty if unknown.
+    /// Identifies the current boot of the machine; empty if unknown. As long as the id stays the same, all
+    /// data written under that id is still there, synced or not.
     fn boot_id(&self) -> String;
 
-    /// True if users of this disk may start threads for it. If false, tasks and the callers themselves do all
-    /// work, in an order that is the same in every run.
+    /// True if users of this disk may start threads for it. If false, all work is done in async tasks or
+    /// directly in the calling code, in an order that is the same in every run.
     fn has_threads(&self) -> bool {
         true
     }

@@ -78,8 +78,8 @@ impl DiskFile for RealFile {
             return Ok(read);
         }
         if room.len() >= READ_AHEAD_MIN {
-            // The kernel's own read-ahead covers only a thirtieth of a block at a time. This is advice: a
-            // failure does no harm.
+            // Ask for the whole range, because the kernel's own read-ahead covers only a thirtieth of a block
+            // at a time. `fadvise` is only advice, so a failure does no harm.
             let len = NonZeroU64::new(room.len() as u64);
             if let Err(error) = rustix::fs::fadvise(&self.file, offset, len, Advice::WillNeed) {
                 tracing::debug!(%error, "cannot ask the kernel to read ahead");

@@ -1,6 +1,6 @@
 //! A file that is read or written from its start to its end.
 //!
-//! Snapshots wrap it in a buffer.
+//! The code for snapshots wraps the stream in a buffered reader or writer.
 //! Holds: the stream has its own position, so the file may be read elsewhere at the same time.
 
 use std::io::{self, Read, Write};

@@ -5,10 +5,11 @@
 //! cache, and does not wait for other data to be written back. Holds: if the system does not support such
 //! writes, nothing is written and the caller is told so. Not here: making space in the file.
 //!
-//! A disk takes whole sectors. The bytes between the start of the first 4 KiB block and the write are
-//! remembered from the previous write, or read from the file. The bytes between the write and the end of its
-//! last block become zeros. Old bytes in a rewritten block are rewritten unchanged, so they survive a power
-//! cut that leaves any mixture of old and new sectors.
+//! A disk takes only whole sectors, so each write is padded to whole blocks; in this file a block is an
+//! aligned 4 KiB. The bytes between the start of the first block and the write are remembered from the
+//! previous write, or read from the file. The bytes between the write and the end of its last block become
+//! zeros. Old bytes in a rewritten block are rewritten unchanged, so they survive a power cut that leaves any
+//! mixture of old and new sectors.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -34,7 +35,7 @@ pub(super) enum Through {
     Unable,
 }
 
-/// The open file and the memory for its blocks.
+/// The file, opened for direct writes, and the memory in which its 4 KiB blocks are put together.
 #[derive(Debug)]
 pub(super) struct Blocks {
     file: File,
@@ -46,7 +47,7 @@ pub(super) struct Blocks {
 
 impl Through {
     /// Durably writes `bytes` at `offset` of `file`. False: nothing was written, because the system does not
-    /// support it or `bytes` are too long.
+    /// support such writes or `bytes` are too long.
     ///
     /// # Errors
     /// Any I/O error; part of the bytes may have been written.
@@ -71,7 +72,8 @@ impl Through {
         Ok(written)
     }
 
-    /// To be called when the file was changed in another way: forgets the last block.
+    /// Forgets the remembered bytes of the last block. Call this when the file was changed by anything other
+    /// than [`Through::write`].
     pub(super) fn forget(&mut self) {
         if let Self::Open(blocks) = self {
             blocks.last.clear();

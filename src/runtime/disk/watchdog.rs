@@ -2,9 +2,9 @@
 //!
 //! A filesystem may stop answering, for example a mount whose program hangs. Nothing can stop a thread that
 //! is in a call to such a filesystem. A process with such a thread does not end, not even by SIGKILL, and
-//! keeps its sockets (decision 0024). So the server leaves its periodic check to another process. The check
-//! asks for the free space, and thereby shows whether the directory answers at all. That process also holds
-//! the lock file, because even closing a file waits for its filesystem.
+//! keeps its sockets (decision 0024). So the server leaves its periodic check of the directory to the
+//! watchdog process. The check asks for the free space, and thereby shows whether the directory answers at
+//! all. The watchdog process also holds the lock file, because even closing a file waits for its filesystem.
 //!
 //! [`Watchdog`] is the server's side, [`watch`] is everything that the process does. They exchange lines:
 //!
@@ -43,8 +43,8 @@ const LOCK_TRIES: u32 = 60;
 /// Pause between two reads of the process's output, while the server waits for the first check or for the
 /// answer to `lock`.
 const HEAR_PERIOD: Duration = Duration::from_millis(2);
-/// How long to wait for the end of a killed process. A process in a call that hangs ends later, and nothing
-/// waits for it.
+/// How long to wait for the end of a killed process. A process that hangs in a call ends only later; the
+/// server does not wait for that.
 const END_MAX: Duration = Duration::from_secs(1);
 
 /// The result of the watchdog's last check.
@@ -56,7 +56,7 @@ pub struct Seen {
     pub number: u64,
 }
 
-/// The server's side of the process. Dropping it ends the process.
+/// The server's side of the watchdog process. Dropping this value ends the process.
 #[derive(Debug)]
 pub struct Watchdog {
     dir: PathBuf,
@@ -270,8 +270,8 @@ impl Drop for Watchdog {
 pub fn watch(dir: &Path, lock: &Path) -> io::Result<()> {
     let (asked, asks) = channel();
     std::thread::Builder::new().name("server".to_owned()).spawn(move || {
-        // Standard input ends with the server. The other thread may be in a call that never returns, so this
-        // thread ends the whole process.
+        // Standard input ends when the server ends. The main thread may be in a call that never returns, so
+        // this thread ends the whole process.
         for _line in io::stdin().lock().bytes().map_while(Result::ok).filter(|byte| *byte == b'\n') {
             if asked.send(()).is_err() {
                 break;
