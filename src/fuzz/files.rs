@@ -25,7 +25,7 @@ impl Scratch {
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        // If the removal fails, the rest stays in the system's temporary directory.
+        // If the removal fails, the remaining files stay in the system's temporary directory.
         drop(std::fs::remove_dir_all(&self.0));
     }
 }

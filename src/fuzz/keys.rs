@@ -1,4 +1,4 @@
-//! Key files, the certificates in them, handshakes, and the tokens of HTTP.
+//! Decoders of key files, of the certificates in them, of handshakes, and of login tokens.
 
 use std::sync::LazyLock;
 

@@ -1,5 +1,5 @@
-//! Requests with tokens, and the tokens of replies. Holds: a token from the input passes verification only if
-//! it equals one that was really signed.
+//! Decoders of requests with tokens, and of the tokens in replies. Holds: a token from the input passes
+//! verification only if it equals one that was really signed.
 
 use super::wire::{again, encoded};
 use crate::types::{BlockId, GroupId, InodeId, KeySerial, Scope, SessionId, Signing, SigningKey, Token};

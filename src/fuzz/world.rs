@@ -1,4 +1,4 @@
-//! Applies decoded bytes from clients, the log and the view to a namespace.
+//! Decodes requests of clients, entries of the log and records of the view, and uses them on a namespace.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;

@@ -7,7 +7,8 @@ use serde::Serialize;
 
 use crate::wire::status::StatusError;
 
-/// Error codes of this folder, from 2901: the end of the range for failed exchanges (2xxx).
+/// The error codes of the HTTP server. They count up from 2901, within the range for connections and HTTP
+/// (2xxx).
 pub(super) mod code {
     pub(in crate::http) const NO_SUCH_PAGE: u16 = 2901;
     pub(in crate::http) const METHOD: u16 = 2902;

@@ -26,8 +26,8 @@ use crate::wire::status::{
     Activity, ClusterStatus, Files, History, PathStatus, ServerStatus, StatusError, StatusSource, Usage,
 };
 
-/// Requests handled at the same time. More than the processors, because a cluster status may wait for other
-/// servers.
+/// Maximum number of requests that are handled at the same time. It exceeds the number of processors, because
+/// a request for the cluster's status may wait for other servers.
 const IN_FLIGHT_MAX: usize = 32;
 /// How long a request may wait for its turn before the answer is 503 (busy).
 const TURN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -67,7 +67,7 @@ pub(super) fn router(
         .route("/lookup", get(lookup))
         .route("/files", get(files))
         .route("/usage", get(usage))
-        // The routes above show names of files, so they are guarded. Those below are open.
+        // The routes above show names of files, so they may need a login token. The routes below need none.
         .route_layer(axum::middleware::from_fn_with_state(key, login::guard))
         .route("/", get(status_page))
         .route("/healthz", get(healthz))
@@ -126,7 +126,7 @@ async fn turn(app: &App, request: Request, next: Next) -> Response {
     })
 }
 
-/// Lets the pages of the cluster's other servers read the answer.
+/// Lets the status pages of the cluster's other servers read the answer across origins.
 async fn share(app: &App, request: Request, next: Next) -> Response {
     let origin = request.headers().get(header::ORIGIN).cloned();
     let mut response = next.run(request).await;
@@ -138,8 +138,8 @@ async fn share(app: &App, request: Request, next: Next) -> Response {
     response
 }
 
-/// The path as a metric label. Unknown paths become "other", so that clients cannot create any number of time
-/// series.
+/// The path as a metric label. Unknown paths become "other", so that clients cannot create time series
+/// without limit.
 fn known_path(path: &str) -> &'static str {
     const KNOWN: &[&str] = &[
         "/",
@@ -306,7 +306,8 @@ fn bad_query(route: &str, what: &str) -> Response {
     responses((status = 200, body = String, content_type = "text/plain")))]
 async fn prometheus(State(app): Shared) -> Response {
     let server = app.source.server().await;
-    // A data server would only repeat the figures of a metadata server, and would have to wait for one.
+    // Only a metadata server adds the figures of the cluster. A data server would have to wait for a metadata
+    // server, only to repeat its figures.
     let cluster = if server.meta.is_some() { app.source.cluster().await.ok() } else { None };
     let body = metrics::render(app.metrics.as_ref(), &server, cluster.as_ref());
     text(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", body)
@@ -332,8 +333,8 @@ async fn status_page(State(app): Shared) -> Response {
 
 fn html(markup: maud::Markup) -> Response {
     let mut response = text(StatusCode::OK, "text/html; charset=utf-8", markup.into_string());
-    // The page loads nothing from elsewhere. It may connect to any address, because it learns of the other
-    // servers only after it has been loaded.
+    // The page loads nothing from elsewhere. The policy lets the page connect to any address, because the
+    // page learns of the other servers only after it has been loaded.
     let policy = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; connect-src 'self' http: https:; \
                   img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
     response.headers_mut().insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(policy));

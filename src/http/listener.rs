@@ -2,8 +2,8 @@
 //!
 //! Holds: at most [`CONNECTION_COUNT_MAX`] connections, none older than [`CONNECTION_LIFE`]. A client that
 //! opens many connections and sends nothing can delay other HTTP clients for that time at most. A server with
-//! a key also speaks TLS on the same port. When such a server is full, it closes the oldest connection of the
-//! address that has the most connections.
+//! a key also speaks TLS on the same port. When such a server has reached the limit of connections, it closes
+//! the oldest connection of the address that has the most connections.
 
 use std::io;
 use std::net::SocketAddr;
@@ -27,10 +27,11 @@ use tokio_util::either::Either;
 use crate::net::{Key, Lobby, TLS_FIRST_BYTE};
 use crate::runtime::{self, Failures};
 
-/// Connections at the same time. Browsers open up to six each, Prometheus one: enough for 40 browsers.
+/// Maximum number of connections at the same time. A browser opens up to six and Prometheus one, so this is
+/// enough for 40 browsers.
 const CONNECTION_COUNT_MAX: usize = 256;
-/// A connection serves one request (the server answers `Connection: close`), so this limits the whole
-/// request.
+/// Longest time that a connection stays open. A connection serves one request (the server answers
+/// `Connection: close`), so this time limits the whole request.
 const CONNECTION_LIFE: Duration = Duration::from_secs(30);
 /// Pause after accept fails, for instance for lack of descriptors: long enough not to spin, short enough not
 /// to be noticed.
@@ -115,7 +116,7 @@ impl Connected<IncomingStream<'_, Bounded>> for Privacy {
 
 type Stream = Either<TcpStream, TlsStream<TcpStream>>;
 
-/// Begins TLS if the client does, and the server has a key.
+/// Uses TLS on the connection if the server has a key and the client begins a TLS handshake.
 async fn open(stream: TcpStream, key: Option<Key>, privacy: Privacy) -> io::Result<Stream> {
     let Some(key) = key else { return Ok(Either::Left(stream)) };
     let mut first = [0];
@@ -130,7 +131,8 @@ async fn open(stream: TcpStream, key: Option<Key>, privacy: Privacy) -> io::Resu
 
 /// A connection that fails after [`CONNECTION_LIFE`].
 pub(super) struct Connection {
-    /// The handshake runs in the task of the connection, so that it delays no other connection.
+    /// The stream, or the handshake that will yield it. The handshake runs in the task of the connection, so
+    /// that it delays no other connection.
     stream: MaybeDone<BoxFuture<'static, io::Result<Stream>>>,
     privacy: Privacy,
     end: BoxFuture<'static, ()>,

@@ -1,4 +1,4 @@
-//! On a server that requires keys, asks for a token before a route shows names of files.
+//! On a server that requires keys, asks for a login token before a route shows names of files.
 //!
 //! Holds: a token is accepted only over TLS or from this machine, so nobody gets used to sending it in clear
 //! text.

@@ -230,7 +230,7 @@ impl Out {
         self.part(name, "", labels, value);
     }
 
-    /// A value of one of the series of a histogram, whose name ends in `suffix`.
+    /// Writes a value of one series of a histogram. The name of the series is `name` followed by `suffix`.
     fn part(
         &mut self,
         name: &'static str,

@@ -35,7 +35,8 @@ pub struct HttpOptions {
     pub listen: String,
     /// Whether `/files` and `/usage` answer.
     pub lists_files: bool,
-    /// The key of the server. With it the port also speaks TLS, and names of files need a login.
+    /// The key of the server. With a key, the port also speaks TLS, and the routes that show names of files
+    /// need a login token.
     pub key: Option<Key>,
 }
 

@@ -2,8 +2,8 @@
 //!
 //! A status page asks another server when its own server dies, so pages of the cluster's servers may read
 //! across origins. Holds: no other page may read the answers. A foreign page cannot get around that by
-//! letting its own host name resolve to this server: files are listed only under IP addresses and names that
-//! the cluster knows.
+//! letting its own host name resolve to this server: the server lists files only if the request's `Host`
+//! header is an IP address, or a host name that the cluster knows.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -22,7 +22,7 @@ pub(super) struct Origins(Mutex<(Option<Instant>, Known)>);
 
 #[derive(Clone, Default)]
 struct Known {
-    /// Host and port of each page.
+    /// Host and port of each server's status page.
     pages: Vec<(String, u16)>,
     /// Hosts in the addresses of all servers.
     hosts: Vec<String>,
@@ -36,8 +36,9 @@ impl Origins {
         self.known(source).await.pages.contains(&page)
     }
 
-    /// True if `host`, the value of a `Host` header, is an IP address or a name that the cluster knows. An
-    /// attacker can own neither.
+    /// True if `host`, the value of a `Host` header, is either an IP address or a host name that the cluster
+    /// knows. An attacker can make a host name of their own resolve to this server, but controls neither of
+    /// these.
     pub(super) async fn has_host(&self, source: &dyn StatusSource, host: &str) -> bool {
         let (host, _) = host_and_port(host);
         host.parse::<IpAddr>().is_ok() || self.known(source).await.hosts.contains(&host)

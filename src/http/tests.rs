@@ -168,8 +168,8 @@ async fn every_endpoint_answers() {
     assert!(get(&address, "/healthz", WAIT).await.is_err());
 }
 
-/// Words in the status never change, because programs compare them. `golden_status_keys` does the same for
-/// the keys.
+/// The words that the status uses as values never change, because programs compare them. `golden_status_keys`
+/// checks the same for the JSON keys.
 #[test]
 fn words_of_a_status_never_change() {
     let source = "src/wire/status.rs";
@@ -253,8 +253,8 @@ async fn only_get_is_accepted_and_garbage_does_no_harm() {
         let address = address.clone();
         async move {
             let mut stream = tokio::net::TcpStream::connect(&address).await.unwrap();
-            // The server may close the connection before it has read everything; the test only needs it to
-            // keep serving.
+            // The server may close the connection before it has read everything; the test only needs the
+            // server to keep serving.
             let _ = stream.write_all(&request).await;
             let mut answer = Vec::new();
             let _ = stream.read_to_end(&mut answer).await;

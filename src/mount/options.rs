@@ -23,8 +23,8 @@ pub struct MountOptions {
     /// Memory for the client's buffers, in bytes. The buffers of the io_uring transport do not count against
     /// this limit.
     pub memory_max: usize,
-    /// Use all 63 bits for positions in a directory. File servers need that, because they continue a listing
-    /// in another open directory.
+    /// Use all 63 bits for positions in a directory. File servers need that, because they may close a
+    /// directory, open it again, and continue the listing from a position of the earlier open.
     pub long_cookies: bool,
     /// Which reads set access times.
     pub atime: super::fs::Atime,

@@ -22,7 +22,7 @@ pub(super) async fn warning(client: &Client) -> Option<String> {
     let up = map.data.values().filter(|server| server.state == NodeState::Up);
     let answers = futures::future::join_all(up.map(|server| async move {
         match client.ask_data(server.node, &DataRequest::Status, ANSWER_TIMEOUT).await {
-            // A slow or busy server was reached.
+            // A server that is slow or busy counts as reachable.
             Ok(_) | Err(RpcError::TimedOut { .. } | RpcError::Busy { .. }) => None,
             Err(error) => Some(format!("\n  {}: {error}", server.name)),
         }

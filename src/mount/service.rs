@@ -49,7 +49,8 @@ pub enum StartError {
 #[derive(Debug)]
 pub struct Service {
     behind: Behind,
-    /// The client of a mount that has joined another one, until [`Service::close_spare_client`].
+    /// If this mount has joined another mount, its own client, which is no longer needed.
+    /// [`Service::close_spare_client`] closes it.
     spare: Option<Client>,
     warnings: Vec<String>,
 }
@@ -117,7 +118,7 @@ impl Service {
         let options = &MountOptions { write_back: Some(write_back), atime, ..options.clone() };
         let unreached = super::reach::warning(client).await;
         let may_share = !options.separate && rustix::process::geteuid().is_root();
-        // Hold the turn until other mounts can find this one.
+        // Keep other mounts from starting until they can find this one.
         let _turn = if may_share { Turn::wait().await } else { None };
         let others = Others::find(client, options).await;
         let (joined, mut warnings) = others.join(dir, options).await;
@@ -178,7 +179,7 @@ impl Service {
         if table::all_of(&number).iter().all(|entry| entry.dir == dir) {
             return false;
         }
-        // It may be unmounted already, or hidden by another mount.
+        // The directory may be unmounted already, or hidden by another mount.
         if table::at(dir).is_some_and(|entry| entry.device == number)
             && let Err(error) = sharing::let_go(dir.to_owned()).await
         {
@@ -240,7 +241,7 @@ impl Server {
         Self::serve(client, dir, options, root, Path::new("/")).await
     }
 
-    /// Serves the directory `root` of the cluster, and mounts `subdir` of it.
+    /// Serves the directory `root` of the cluster, and mounts `subdir`, a path below `root`.
     async fn serve(
         client: &Client,
         dir: &Path,
@@ -330,7 +331,7 @@ impl Server {
 
     async fn stop(self) -> Result<(), MountError> {
         let unmounted = self.mount.unmount().await;
-        // This task flushes everything when it is stopped.
+        // One of these tasks flushes all remaining writes when it is stopped.
         self.tasks.stop().await;
         let client = self.fs.client().clone();
         drop(self.fs);

@@ -45,7 +45,8 @@ const TURN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pause between two attempts to lock the file that lets only one mount start at a time ([`Turn`]).
 const TURN_PERIOD: Duration = Duration::from_millis(20);
 
-/// While this lock exists, root cannot start another mount on this machine.
+/// A mount's turn to start: a lock on a file. While the lock is held, other mounts that root starts on this
+/// machine wait.
 #[derive(Debug)]
 pub(super) struct Turn(#[expect(dead_code, reason = "holds the lock")] File);
 
@@ -98,7 +99,7 @@ impl DeviceSocket {
         loop {
             let accepted = tokio::select! {
                 () = stop.stopped() => return,
-                // A connection that is dropped here is closed.
+                // If the stop signal wins, a connection that is being accepted is closed.
                 accepted = self.0.accept() => accepted,
             };
             let sent = accepted.and_then(|stream| {
@@ -146,8 +147,8 @@ pub(super) fn settings(options: &MountOptions) -> BTreeMap<String, String> {
 /// The setting that names a bound key.
 pub(super) const KEY: &str = "key";
 
-/// The serial of a client's key, if the key is bound. The key matters because a mount that joins another
-/// mount gets the rights of that mount.
+/// The serial of a client's key, if the key is bound (limited to a directory, to reading, or to some users).
+/// The key matters because a mount that joins another mount gets the rights of that mount.
 pub(super) fn bound_key(client: &Client) -> Option<String> {
     client.key().map(|key| key.info()).filter(|key| key.is_bound()).map(|key| key.serial.to_string())
 }
@@ -182,8 +183,8 @@ impl Others {
         Self(found.filter(|other| other.is_of(cluster, options)).collect())
     }
 
-    /// Mounts one of these filesystems on `dir`, if possible. Also returns a warning for each other
-    /// filesystem that shows the same files.
+    /// Mounts one of these filesystems on `dir`, if possible. Also returns a warning for each filesystem that
+    /// was not joined and shows the same files.
     pub(super) async fn join(&self, dir: &Path, options: &MountOptions) -> (Option<Joined>, Vec<String>) {
         let (mut joined, mut warnings) = (None, Vec::new());
         for other in &self.0 {
@@ -324,7 +325,7 @@ impl Joined {
     }
 
     /// The entry of this mount in the table of mounts, if it is still mounted, and whether another mount
-    /// hides it.
+    /// hides this one.
     fn place(&self) -> Option<(MountEntry, bool)> {
         let table = mounts()?;
         let own = table.iter().find(|e| e.id == self.entry.id && e.device == self.entry.device)?;
@@ -358,7 +359,7 @@ impl Joined {
     /// When the directory cannot be unmounted, or when the program that served it had already ended.
     pub(super) async fn stop(self) -> Result<(), MountError> {
         let Some((own, false)) = self.place() else { return Ok(()) };
-        // The program never sends anything more, so a read returns only if it has ended.
+        // The program never sends anything more, so a read would block unless the program has ended.
         self.program
             .set_nonblocking(true)
             .map_err(|e| MountError::system("watch the program of the mount", e))?;

@@ -76,9 +76,9 @@ pub struct MountStatus {
     pub io_len_max: u32,
     /// Requests without an answer yet.
     pub in_flight: u64,
-    /// Signals to processes that were waiting for a request.
+    /// Signals to processes that were waiting for the answer to a request.
     pub interrupts: u64,
-    /// Requests to wait for a lock that were refused because too many were waiting.
+    /// Requests that wanted to wait for a lock, and were refused because too many requests were waiting.
     pub lock_waits_refused: u64,
     /// Open files.
     pub open_files: u64,
@@ -123,7 +123,7 @@ pub struct MountStatus {
     /// Changes that returned before they were durable.
     #[serde(default)]
     pub logged_changes: u64,
-    /// Batches of such changes that are durable.
+    /// Durable batches of the changes that `logged_changes` counts.
     #[serde(default)]
     pub batches: u64,
     /// Changes that are not durable yet.
@@ -143,12 +143,13 @@ pub struct MountStatus {
     pub ops: Vec<OpStatus>,
 }
 
-/// The directory for the sockets of a user's mounts. Other users look there too.
+/// The directory for the sockets of a user's mounts. Other users also look there for the sockets of that
+/// user.
 fn runtime_dir(owner: u32) -> PathBuf {
     if owner == 0 {
         return PathBuf::from(ROOT_SOCKETS);
     }
-    // Created at login, on systems that have it.
+    // Some systems create this directory when the user logs in.
     let of_user = PathBuf::from(format!("/run/user/{owner}"));
     if of_user.is_dir() {
         of_user.join("pohmelfs")
@@ -168,8 +169,8 @@ pub fn socket_of(mounted: &MountEntry) -> PathBuf {
 pub struct StatusSocket(UnixSocket);
 
 impl StatusSocket {
-    /// Listens for a mount. Replaces a socket that an earlier mount left there: the device number now belongs
-    /// to this one.
+    /// Opens the status socket of a mount. Replaces a socket that an earlier mount left at the same path: the
+    /// device number now belongs to the new mount.
     ///
     /// # Errors
     /// When the runtime directory cannot be created or written.
@@ -183,11 +184,11 @@ impl StatusSocket {
         loop {
             let accepted = tokio::select! {
                 () = stop.stopped() => return,
-                // A connection that is dropped here is closed.
+                // If the stop signal wins, a connection that is being accepted is closed.
                 accepted = self.0.accept() => accepted,
             };
             let Ok(mut stream) = accepted else {
-                // Most likely there are no free descriptors; some will be closed.
+                // Most likely no descriptor is free. Wait until some have been closed.
                 runtime::sleep(Duration::from_millis(100)).await;
                 continue;
             };

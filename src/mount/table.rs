@@ -32,7 +32,7 @@ fn it_or_its_target(
 ) -> Option<MountEntry> {
     let (table, path) = (mounts()?, absolute(path)?);
     if innermost(&table, &path).is_some() {
-        // Reading a symlink inside the mount would access the mount.
+        // The path lies in a mount. Do not read it as a symlink: that would access the mount.
         return look(&table, &path);
     }
     let target = path.parent()?.join(std::fs::read_link(&path).ok()?);

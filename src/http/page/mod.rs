@@ -6,9 +6,9 @@ use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 use crate::wire::status::ServerStatus;
 
-/// Styles of both pages.
+/// Styles of the live page and of the page that shows the OpenAPI document.
 pub(super) const STYLE: &str = include_str!("style.css");
-/// Each script uses only those before it.
+/// All scripts of the page, joined. Each script uses only the scripts before it.
 const SCRIPT: &str = concat!(
     include_str!("elements.js"),
     include_str!("servers.js"),
@@ -61,7 +61,7 @@ pub(super) fn render(server: &ServerStatus) -> Markup {
     }
 }
 
-/// The address after `#` chooses one of these sections.
+/// The sections of the page. The part of the URL after `#` chooses which one is shown.
 fn views() -> Markup {
     html! {
         section #view-overview {

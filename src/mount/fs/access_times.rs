@@ -6,8 +6,8 @@
 //!              └─────> the cluster, once a second, in batches
 //! ```
 //!
-//! Holds: no read waits for the cluster, and the table is bounded. A time that a program sets on this mount
-//! is not overwritten by an earlier read.
+//! Holds: no read waits for the cluster, and the table is bounded. If a program sets an access time on this
+//! mount, the report of an earlier read does not overwrite that time.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,7 +26,7 @@ const PERIOD: Duration = Duration::from_secs(1);
 const AGE_MAX: i64 = 86_400 * Timestamp::NANOS;
 /// Maximum number of inodes in the table. While the table is full, reads of other inodes set no access time.
 const INODES_MAX: usize = 1 << 16;
-/// Pause after a cluster below [`Level::ACCESS_TIMES`] has refused a report.
+/// Pause after the cluster has refused a report because its format level is below [`Level::ACCESS_TIMES`].
 const REFUSED_PAUSE: Duration = Duration::from_secs(60);
 /// How long the last report may delay the end of a mount.
 const LAST_PATIENCE: Duration = Duration::from_secs(1);
@@ -34,10 +34,10 @@ const LAST_PATIENCE: Duration = Duration::from_secs(1);
 /// Which reads set access times.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Atime {
-    /// Those of files, symlinks and directories.
+    /// Reads of files, symlinks and directories.
     #[default]
     All,
-    /// Those of files and symlinks.
+    /// Reads of files and symlinks.
     NoDirs,
     /// None.
     Off,
@@ -107,7 +107,8 @@ impl AccessTimes {
         }
     }
 
-    /// Begins a period. Returns the inodes whose reads are not reported yet.
+    /// Begins a period: forgets the reads that were reported in the last one. Returns the inodes whose reads
+    /// are not reported yet.
     fn unsent(&self) -> Vec<InodeId> {
         let mut table = self.table.lock();
         table.retain(|_, noted| !noted.is_sent);
@@ -185,8 +186,9 @@ impl MountFs {
         accesses.is_refused.store(false, Ordering::Relaxed);
     }
 
-    /// Sends the reads that are not reported yet. Reporting a read of an owned inode would release the inode,
-    /// so such a read waits until the mount has released the inode anyway, or until the mount ends.
+    /// Sends the reads that are not reported yet. If the mount owns an inode (write-back), reporting a read
+    /// would release that inode. So the report of such a read waits until the mount has released the inode
+    /// anyway, or until the mount ends.
     async fn report(&self, is_last: bool) -> Result<(), ClientError> {
         let (accesses, client) = (&self.shared.accesses, &self.shared.client);
         let mut inodes = accesses.unsent();

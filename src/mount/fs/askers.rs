@@ -27,7 +27,7 @@ struct State {
     running: usize,
     /// The thread that got the last answer, and when.
     last: Option<(u32, Instant)>,
-    /// The time of the last answer to any other thread.
+    /// The time of the latest answer to any thread other than the one in `last`.
     other: Option<Instant>,
 }
 

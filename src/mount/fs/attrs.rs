@@ -21,8 +21,8 @@ const STATFS_UNIT_MIN: u64 = 4096;
 /// The largest count that fits a 32-bit program without large-file support; with a larger count, its
 /// `statfs(2)` fails.
 const COUNT_32_MAX: u64 = u32::MAX as u64;
-/// The number of free inodes that is reported if the metadata servers name no limit. There are more free ids,
-/// but programs must be able to add to this number without overflow.
+/// The number of free inodes that is reported if the metadata servers name no limit. More inode numbers than
+/// this are free, but programs must be able to add to this number without overflow.
 const FILES_FREE: u64 = 1 << 48;
 
 /// The capabilities of a program (`setcap(8)`).
@@ -63,7 +63,7 @@ fn only_mtime(set: &SetAttr) -> Option<Timestamp> {
 
 /// Credentials for a change that only the owner of an inode may make.
 ///
-/// The kernel has checked the caller against the owner that it knows, so the change is sent in the name of
+/// The kernel has checked the caller against the owner in its cache, so the change is sent in the name of
 /// that owner. If the inode has another owner by now, the cluster refuses the change. The mount then sends it
 /// once more with the caller's own rights, as far as the mount can see them.
 struct ForOwner<'c> {
@@ -94,11 +94,11 @@ impl MountFs {
             return Ok(self.attr_answer(&file.attr().await.map_err(|e| errno(&e))?));
         }
         let (attr, ttl) = self.shared.client.shown_at(inode).await.map_err(|e| errno(&e))?;
-        // A program may have opened the file meanwhile, so `ttl_of` checks again.
+        // A program may have opened the file meanwhile, so `ttl_of` checks again whether the file is open.
         Ok(Answer::Attr { ttl: self.ttl_of(&attr, ttl), attr: self.attr_out(&attr) })
     }
 
-    /// Notes the owner of an inode, as the mount is about to report it to the kernel.
+    /// Notes which owner of an inode the mount is about to report to the kernel.
     pub(super) fn tell_owner(&self, owner: Owner) {
         self.shared.known.tell(owner);
         self.shared.inodes.tell_owner(owner);
@@ -112,7 +112,7 @@ impl MountFs {
     }
 
     /// Credentials for a change that only the owner of `inode` may make. `gid` is the new group, if the
-    /// change sets one: the owner then counts as a member.
+    /// change sets one: the owner then counts as a member of that group.
     fn for_owner<'c>(&self, caller: &'c Caller, inode: InodeId, gid: Option<u32>) -> ForOwner<'c> {
         let owner = self.told_owner(inode).filter(|_| self.acting.is_none());
         let is_owner = owner.is_some();
@@ -217,7 +217,7 @@ impl MountFs {
         Ok(Answer::Statfs(statfs_of(&totals, files_free)))
     }
 
-    /// The open file of an inode, if it has unpublished writes. Publishing them removes the file's
+    /// The open file of an inode, if it has unpublished writes. Publishing these writes removes the file's
     /// capabilities (`security.capability`); until then the cluster still has that attribute.
     fn unpublished(&self, inode: InodeId) -> Option<File> {
         self.shared.inodes.get(inode).filter(|file| !file.overlay().is_empty())

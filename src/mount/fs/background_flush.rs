@@ -13,8 +13,8 @@ use crate::runtime::{self, StopSignal};
 
 /// Longest pause between two checks.
 const LOOK_PERIOD: Duration = Duration::from_secs(1);
-/// Maximum number of files flushed at a time. While data servers are away, a flush takes as long as a call
-/// may; the other files do not wait for it.
+/// Maximum number of files flushed at a time. While data servers are away, a flush can last for the whole
+/// timeout of a call. Flushes run side by side, so that the other files do not wait for such a flush.
 const AT_A_TIME: usize = 64;
 
 impl MountFs {
@@ -35,7 +35,8 @@ impl MountFs {
                     next_look = runtime::now() + period;
                     self.shared.files.all().iter().for_each(|open| open.reader.rest());
                     self.shared.client.trim(&self.shared.inodes.unpublished()).await;
-                    // Finish the files of the last check first; otherwise some would never be flushed.
+                    // First flush all files that the previous check found; otherwise some would never be
+                    // flushed.
                     if due.is_empty() {
                         due = self.due();
                     }

@@ -2,9 +2,10 @@
 //!
 //! The kernel checks what the process may do before it sends a request (decision 0023). So the mount asks the
 //! cluster as root, and needs the caller only as the owner of new files. A cluster below format level 3 also
-//! checks whether the caller may make a file. For that the mount reads the supplementary groups from `/proc`.
-//! It reads them each time, because a process may change them between two calls, as a file server does for
-//! each of its users. With a key that is bound to users, the mount asks with the caller's own rights instead.
+//! checks whether the caller may make a file. For that check, the mount reads the caller's supplementary
+//! groups from `/proc`. It reads them each time, because a process may change them between two calls, as a
+//! file server does for each of its users. With a key that is bound to users, the mount asks with the
+//! caller's own rights instead.
 
 use std::time::Duration;
 
@@ -15,7 +16,8 @@ use crate::types::Cred;
 /// Pause between two checks whether a process that got a signal is being killed.
 const LOOK_PERIOD: Duration = Duration::from_millis(50);
 
-/// The pause between two such checks if the kernel has reported no signal for the process.
+/// Pause between two checks whether a process is being killed, while the kernel has reported no signal for
+/// the process.
 const UNHEARD_PERIOD: Duration = Duration::from_secs(2);
 
 /// A user id and group id that cannot exist, because `chown(2)` reads this number as "unchanged".
@@ -43,9 +45,9 @@ pub(super) fn maker(caller: &Caller) -> Cred {
     Cred::vouched(uid, gid, groups)
 }
 
-/// Credentials for writing to a file with the permission bits `mode`. They decide whether the file keeps
-/// setuid and setgid. Supplementary groups matter only for a file that has setgid and that its group cannot
-/// execute.
+/// Credentials for writing to a file with the permission bits `mode`. The credentials decide whether the file
+/// keeps setuid and setgid. Supplementary groups matter only if the file has setgid and lacks the execute bit
+/// for its group.
 pub(super) fn writer(caller: &Caller, mode: u32) -> Cred {
     const SETGID: u32 = 0o2000;
     const GROUP_RUNS: u32 = 0o010;
@@ -79,8 +81,8 @@ fn may_administer(status: &str) -> bool {
 fn groups(caller: &Caller) -> Vec<u32> {
     let status = status(caller.pid).unwrap_or_default();
     let mut groups = parse_groups(&status).unwrap_or_default();
-    // Put the group that the kernel sent first, so that a long list cannot push it out: a new file may get
-    // that group.
+    // The group that the kernel sent goes to the front, so that it stays when a long list is truncated: a new
+    // file may get that group.
     groups.splice(0..0, caller.groups.iter().copied());
     // The caller's own group is already in `gid`.
     groups.retain(|g| *g != caller.gid);
@@ -129,8 +131,8 @@ pub(super) fn may_be_kernel(pid: u32) -> bool {
     pid == 0 || std::fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| line.is_empty())
 }
 
-/// Returns when the process is being killed, or when `is_over` is true. It polls, because the kernel reports
-/// only the first signal, and a later one may be fatal.
+/// Returns when the process is being killed, or when `is_over` is true. This function polls, because the
+/// kernel reports only the first signal, and a later one may be fatal.
 pub(super) async fn dying(pid: u32, is_over: impl Fn() -> bool) {
     while !is_dying(pid) && !is_over() {
         runtime::sleep(LOOK_PERIOD).await;

@@ -31,7 +31,8 @@ impl MountFs {
     pub(super) fn attr_out(&self, attr: &Attr) -> KernelAttr {
         self.tell_owner(Owner::of(attr));
         // Programs that copy sparse files treat a file without blocks as one hole. Bytes written through a
-        // mapping may not have reached the mount yet, so such a file shows at least one page.
+        // mapping may not have reached the mount yet, so a file that may have such bytes shows at least one
+        // page as used.
         let is_empty = attr.kind == FileKind::File && attr.used == 0 && attr.size > 0;
         let used = if is_empty && self.shared.inodes.may_be_dirty(attr.inode) { PAGE_LEN } else { attr.used };
         KernelAttr {

@@ -46,8 +46,8 @@ fn lacking(offset: u64, len: u64, size: u64, used: u64) -> u64 {
     behind.max(len.saturating_sub(used))
 }
 
-/// The rights with which a caller writes through an open file. They decide whether the file keeps its setuid
-/// bit.
+/// The rights with which a caller writes through an open file. These rights decide whether the file keeps its
+/// setuid bit.
 fn writer(open: &OpenFile, caller: &Caller) -> Cred {
     if caller.uid == open.cred.uid { open.cred.clone() } else { caller::bare_cred(caller) }
 }
@@ -129,8 +129,8 @@ impl MountFs {
         changed.map(|_| Answer::Done).map_err(|e| errno(&e))
     }
 
-    /// Refuses a range that does not fit now. No space is reserved: other files may take it before the range
-    /// is written.
+    /// Refuses a range that does not fit into the space that is free now. No space is reserved: other files
+    /// may take the space before the range is written.
     async fn has_room(&self, open: &OpenFile, offset: u64, len: u64) -> Result<(), Errno> {
         let attr = open.file.attr().await.map_err(|e| errno(&e))?;
         let totals = self.shared.client.statfs().await.map_err(|e| errno(&e))?;
@@ -153,7 +153,7 @@ impl MountFs {
         }
         let (target, cred) = (to.to_change()?, writer(&to, &caller));
         loop {
-            // Includes this mount's unpublished writes; they are published before the clone.
+            // The attributes include this mount's unpublished writes, which are published before the clone.
             let source = from.file.attr().await.map_err(|e| errno(&e))?;
             self.note_read(&source);
             let part = len.min(source.size.saturating_sub(from_offset));
@@ -165,8 +165,8 @@ impl MountFs {
             match cloned {
                 Ok((_, copied)) => return Ok(Answer::Copied(copied)),
                 Err(e) if e.fs() == Some(FsError::Invalid) => {
-                    // The source may have been truncated after its size was read. Any other cause is an error
-                    // of the caller.
+                    // The source may have been truncated after its size was read. If so, try again. Otherwise
+                    // the caller has given an invalid range.
                     let now = from.file.attr().await.map_err(|e| errno(&e))?.size;
                     if now >= from_offset + part {
                         return Err(Errno::INVAL);

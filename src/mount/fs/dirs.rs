@@ -39,7 +39,7 @@ pub(super) struct OpenDir {
 #[derive(Debug)]
 struct Reader {
     places: Places,
-    /// The last place that the reader was given.
+    /// The last place (see `places`) that the reader was given.
     at: u64,
     ahead: Ahead,
 }
@@ -63,8 +63,8 @@ struct Page {
 
 impl Page {
     /// Makes a page from entries in order. Unless the directory ends here (`end`), the last entry only
-    /// supplies the cookie for `next`, and is fetched again with the next page. A single entry stays in the
-    /// page, and `next` is then unknown.
+    /// supplies the cookie for `next`, and is fetched again with the next page. If there is only one entry,
+    /// it stays in the page, and `next` is unknown.
     fn new(mut lines: VecDeque<Line>, end: bool) -> Self {
         let next = match () {
             () if end || lines.is_empty() => Next::End,
@@ -83,16 +83,17 @@ impl Page {
 /// Entries that were fetched and not read yet.
 #[derive(Debug, Default)]
 struct Ahead {
-    /// The entries follow this cookie.
+    /// The cookie after which the unread entries begin.
     after: u64,
     page: Option<Page>,
     /// The next page, on its way, and the cookie that it follows.
     next: Option<(u64, Task<Result<Page, ClientError>>)>,
 }
 
-/// True for a reader that gets a place from this open directory and continues from that place in another open
-/// directory. The kernel's NFS server does so, because it opens the directory anew for each page. The mount
-/// recognizes such a reader by an open without `O_DIRECTORY`, which the C library and most programs set.
+/// True for a reader that gets a place from one open of a directory, and continues from that place in a later
+/// open of the same directory. The kernel's NFS server does so, because it opens the directory anew for each
+/// page. The mount recognizes such a reader by an open that may come from a kernel thread and lacks
+/// `O_DIRECTORY`, a flag that the C library and most programs set.
 fn goes_on_elsewhere(caller: &Caller, flags: u32) -> bool {
     flags & flag::DIRECTORY == 0 && caller::may_be_kernel(caller.pid)
 }
@@ -247,8 +248,8 @@ impl MountFs {
     /// page has no room.
     fn push(&self, page: &mut DirPage, dir: InodeId, line: &Line, place: u64) -> bool {
         let name = line.name.as_bytes();
-        // If an entry has no attributes, the kernel asks for them later. That is needed if other clients are
-        // changing the attributes, or if the file is open on this mount, where writes change them.
+        // Leave the attributes out if other clients are changing them, or if the file is open on this mount,
+        // where writes change them. The kernel then asks for the attributes later.
         let is_told = page.is_plus() && self.shared.inodes.get(line.inode).is_none();
         let told = || self.shared.client.shown_child_from_here(dir, &line.name);
         match is_told.then(told).flatten() {

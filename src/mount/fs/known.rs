@@ -1,13 +1,13 @@
 //! The owner of each inode, as the mount last reported it to the kernel.
 //!
 //! The kernel lets only the owner change the mode, the times and the access list of an inode. When a program
-//! does that through a descriptor, the kernel checks the owner that it has cached, but another mount may have
-//! changed the owner since. So `attrs` sends such a change in the name of the cached owner, and the cluster
-//! refuses it if the owner has changed.
+//! makes such a change through a descriptor, the kernel checks the caller against the owner in its cache, but
+//! another mount may have changed the owner since. So `attrs` sends such a change in the name of the cached
+//! owner, and the cluster refuses it if the owner has changed.
 //!
 //! Holds: memory is bounded. The owner of an open file is kept with the file (`open_files`). Other inodes
-//! share the slots here. If an inode has lost its slot to another one, its change is sent with the caller's
-//! own rights, as far as the mount can see them.
+//! share the slots here. If another inode has taken the slot of an inode, a change of the displaced inode is
+//! sent with the caller's own rights, as far as the mount can see them.
 
 use parking_lot::Mutex;
 

@@ -17,7 +17,7 @@
 //! Holds: for a file without pages in the kernel, all this costs only the check of a flag. The kernel
 //! completes a drop only after pending reads, write-backs and truncates of that file are answered. So the
 //! handlers of these requests never wait for a drop, and a handler that waits for a drop holds no lock that
-//! they need.
+//! those handlers need.
 //! Not here: a write(2) into a mapped page (`mapped_writes`).
 
 use std::collections::BTreeSet;
@@ -31,15 +31,15 @@ use super::MountFs;
 use super::open_files::OpenFile;
 use crate::types::{LockOwner, Version};
 
-/// The mount's knowledge of the pages of one file in the kernel's cache. It is created at the first open of
-/// the file.
+/// What the mount knows about the pages of one file in the kernel's cache. This value is created at the first
+/// open of the file.
 #[derive(Debug, Default)]
 pub(super) struct Pages {
     /// The kernel has read at least one page.
     any: AtomicBool,
     /// A program has opened the file for reading and writing, which a writable shared mapping needs.
     writable: AtomicBool,
-    /// No page is older than this version of the file.
+    /// The oldest version of the file that a page in the kernel may show.
     since: Mutex<Option<Version>>,
     /// Lock owners that have locked the file for writing. Some may have unlocked it since.
     writers: Mutex<BTreeSet<LockOwner>>,

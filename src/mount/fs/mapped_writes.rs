@@ -7,8 +7,8 @@
 //! store of B    ──────────────── kernel reads the page without A ──> later writes it back: A is lost
 //! ```
 //!
-//! So the mount drops the page again before it answers the write. Until then, pages that the kernel writes
-//! back do not change the range of the write.
+//! So the mount drops the page again before it answers the write. Until that answer, the mount skips the
+//! range of the write when it stores pages that the kernel writes back.
 //! Holds: when write(2) returns, the kernel has no page of its range that lacks the written bytes.
 
 use std::ops::Range;
@@ -22,8 +22,8 @@ use super::mapped::Pages;
 use crate::runtime;
 
 /// Longest time that a write waits for the kernel to drop the cached pages of its range. The wait is limited
-/// because dropping them may need a request that the kernel cannot queue while many asynchronous writes are
-/// waiting.
+/// because dropping the pages may need a request that the kernel cannot queue while many asynchronous writes
+/// are waiting.
 const DROP_PATIENCE: Duration = Duration::from_secs(5);
 
 /// A write(2) in progress.
@@ -82,8 +82,8 @@ impl MountFs {
         }
         let _writing = Writing::begin(pages, range);
         if pages.any() {
-            // Wait for written-back pages that are being stored right now. Their write began before this
-            // range was registered, so it does not skip the range.
+            // Wait for written-back pages that are being stored right now. The request that stores them began
+            // before this range was registered, so that request does not skip the range.
             drop(pages.storing.lock().await);
         }
         let written = self.write(caller, handle, offset, data, flags, false).await?;

@@ -7,9 +7,9 @@
 //!
 //! Holds: a query about names and attributes gets the answer that the cluster would give, mostly from records
 //! that the client keeps under leases. The kernel keeps such an answer for some milliseconds, during which no
-//! other mount changes it. A write that has returned is seen by every reader, on this mount and on all
-//! others. Every operation ends by its deadline, except a wait for a lock. An operation that moves bytes of
-//! files gets a new deadline as long as bytes move.
+//! other mount can make the answer outdated. A write that has returned is seen by every reader, on this mount
+//! and on all others. Every operation ends by its deadline, except a wait for a lock. An operation that moves
+//! bytes of files gets a new deadline as long as bytes move.
 //! Not here: permissions. The kernel checks them before it sends a request (decision 0023).
 
 mod access_times;
@@ -54,14 +54,16 @@ use self::open_files::{Handles, OpenFile, OpenInodes};
 /// How long the kernel may keep names and attributes without a lease: not at all.
 const TTL: Duration = Duration::ZERO;
 
-/// Added to the timeout of the client's calls, so that an operation of several calls also ends in time.
+/// How much longer than one call of the client a whole operation may take. The operation has this deadline of
+/// its own, so that it ends in time even if it makes several calls.
 const DEADLINE_SLACK: Duration = Duration::from_secs(1);
 
-/// Pause between two checks whether bytes of files move. On a slow link they move all the time.
+/// Pause between two checks whether bytes are moving to or from data servers. On a slow link, bytes move all
+/// the time.
 const MOVING_PERIOD: Duration = Duration::from_secs(1);
 
-/// A read of up to this many bytes stays in the thread that received it: waking another one would cost more
-/// than the read.
+/// A read of up to this many bytes stays in the thread that received it: waking another thread would cost
+/// more than the read.
 const BRIEF_READ_MAX: u32 = 16 << 10;
 
 /// How the filesystem behaves.
@@ -77,8 +79,9 @@ pub struct FsOptions {
     pub signal_grace: Duration,
     /// Age at which written bytes are sent to the cluster.
     pub flush_age: Duration,
-    /// If true, places in a directory are numbers of 63 bits that mean the same in every open directory. If
-    /// false, only the kernel's NFS server gets such numbers; all other readers get numbers of 31 bits.
+    /// If true, positions in a directory are numbers of 63 bits that stay valid from one open of the
+    /// directory to the next. If false, only the kernel's NFS server gets such numbers; all other readers get
+    /// numbers of 31 bits.
     pub long_cookies: bool,
     /// Which reads set access times.
     pub atime: Atime,
@@ -98,7 +101,7 @@ struct Shared {
     client: Client,
     /// True if the key is bound to users. The cluster then does not rely on the checks of the kernel.
     maps_users: bool,
-    /// The runtime of tasks that outlive their request.
+    /// The runtime for tasks that outlive their request.
     home: Handle,
     options: FsOptions,
     inodes: OpenInodes,
@@ -282,8 +285,8 @@ impl MountFs {
     }
 
     /// Makes the kernel forget the attributes of directories in which a request has changed a name, if the
-    /// kernel may have cached them. The kernel also forgets them by itself, but without this notification it
-    /// would accept an older answer that was still in flight to another thread.
+    /// kernel may have cached them. The kernel also forgets these attributes by itself, but without this
+    /// notification it would accept an older answer that was still in flight to another thread.
     fn forget_dirs(&self, dirs: Vec<u64>) {
         let kept = dirs.into_iter().filter(|number| self.shared.client.is_shown(self.inode(*number)));
         self.shared.notifier.send_all(kept.map(|inode| Notification::Inode { inode, pages: None }));
@@ -347,8 +350,8 @@ impl MountFs {
         let mut out_of_time = pin!(self.out_of_time(moves_bytes));
         let acting = self.acting_for(&request);
         let mut running = acting.as_ref().unwrap_or(self).dispatch(request);
-        // A dropped operation may have an update on its way; the client makes sure that it takes effect at
-        // most once.
+        // A dropped operation may have an update on its way; the client makes sure that the update takes
+        // effect at most once.
         tokio::select! {
             biased;
             answer = &mut running => return answer,
@@ -427,8 +430,8 @@ impl Filesystem for MountFs {
     }
 
     fn forget(&self, _inode: u64, _count: u64) {
-        // Nothing to do: inode numbers are never reused, and the mount keeps no state for inodes that the
-        // kernel knows.
+        // Nothing to do: inode numbers are never reused, and the mount does not track which inodes the kernel
+        // knows.
     }
 }
 

@@ -99,9 +99,9 @@ impl OpenFile {
         *self.locked.lock() = None;
     }
 
-    /// False once a lock that was taken through this opener is lost. Its writes then fail, because they could
-    /// overwrite those of the next lock holder. As with NFS, this lasts until the program locks again or
-    /// closes the file.
+    /// False once a lock that was taken through this opener is lost. The opener's writes then fail, because
+    /// they could overwrite those of the next lock holder. As with NFS, they fail until the program locks
+    /// again or closes the file.
     pub(super) fn keeps_locks(&self) -> bool {
         self.locked.lock().is_none_or(|lost| lost == self.file.locks_lost())
     }
@@ -127,7 +127,7 @@ struct Slot {
 #[derive(Debug, Default)]
 pub(super) struct OpenInodes {
     slots: Mutex<HashMap<InodeId, Slot>>,
-    /// Losses of closed files that were not reported to any program.
+    /// For closed files, the losses of written bytes that were not reported to any program.
     untold: Mutex<BTreeMap<InodeId, Untold>>,
 }
 
@@ -166,7 +166,7 @@ impl OpenInodes {
         slot.file.clone()
     }
 
-    /// Remembers the lost bytes of a closed file for the next opener.
+    /// Remembers that a closed file has lost written bytes, so that the next opener can be told.
     fn closed(&self, file: &File) {
         let Some(loss) = file.untold() else { return };
         let mut untold = self.untold.lock();
@@ -198,8 +198,8 @@ impl OpenInodes {
         None
     }
 
-    /// Keeps the file after its last close, because bytes are still to be stored: new openers share it until
-    /// the caller calls [`Self::forget_if_closed`]. False if the file is gone already.
+    /// Keeps the file after its last close, because bytes are still to be stored: new openers share this
+    /// `File` until the caller calls [`Self::forget_if_closed`]. False if the file is gone already.
     pub(super) fn keep(&self, inode: InodeId) -> bool {
         let mut inodes = self.slots.lock();
         let Some(slot) = inodes.get_mut(&inode) else { return false };
@@ -238,7 +238,7 @@ impl OpenInodes {
         inodes.get(&inode).map(|slot| (slot.owed.clone(), slot.endings.clone())).unwrap_or_default()
     }
 
-    /// Notes the owner of an open inode, as the mount has reported it or is about to report it to the kernel.
+    /// Notes which owner of an open inode the mount has reported, or is about to report, to the kernel.
     pub(super) fn tell_owner(&self, owner: Owner) {
         if let Some(slot) = self.slots.lock().get_mut(&owner.inode()) {
             slot.owner.get_or_insert(owner).tell(owner);
@@ -314,8 +314,8 @@ mod tests {
         assert!(inodes.get(inode).is_none());
     }
 
-    /// An inode keeps its shared file while bytes are stored late, after a failed close. Otherwise they could
-    /// overwrite what the next opener writes.
+    /// An inode keeps its shared file while bytes are stored late, after a failed close. Otherwise these
+    /// bytes could overwrite what the next opener writes.
     #[tokio::test]
     async fn a_file_is_the_same_while_something_of_it_is_stored_late() {
         let fake = Fake::start(1, 0).await;

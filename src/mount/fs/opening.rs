@@ -69,7 +69,7 @@ fn wanted(flags: u32) -> Access {
     if flags & flag::TRUNCATE != 0 { access.and(Access::WRITE) } else { access }
 }
 
-/// A new opener of a file. If this value is dropped before the open succeeds, it closes the file again.
+/// A new opener of a file. Dropping this value before the open succeeds closes the file again.
 struct Opening<'a> {
     fs: &'a MountFs,
     file: File,
@@ -89,7 +89,7 @@ impl Opening<'_> {
         self.done = true;
         let file = self.file.clone();
         let shared = &self.fs.shared;
-        // The kernel learned the owner before it opened the file.
+        // The mount told the kernel the file's owner before this open. Keep that owner with the open file.
         if let Some(owner) = shared.known.owner(file.inode()) {
             shared.inodes.tell_owner(owner);
         }
@@ -191,8 +191,8 @@ impl MountFs {
     }
 
     /// Opens a file that another mount created after the kernel had found no such name. The kernel has
-    /// checked no permission for it. If the caller owns the file, its mode decides. Otherwise the answer is
-    /// ESTALE, which makes the kernel look the name up again and check the permissions.
+    /// checked no permission for that file. If the caller owns the file, the file's mode decides. Otherwise
+    /// the answer is ESTALE, which makes the kernel look the name up again and check the permissions.
     async fn open_made(&self, caller: &Caller, made: &Attr, flags: u32) -> Result<(Opening<'_>, u64), Errno> {
         if made.uid != caller.uid || made.kind != FileKind::File {
             return Err(Errno::STALE);
@@ -254,7 +254,7 @@ impl MountFs {
     pub(super) async fn release(&self, handle: u64, flock_owner: Option<u64>) -> Result<Answer, Errno> {
         let Some(open) = self.shared.files.remove(handle) else { return Ok(Answer::Done) };
         let inode = open.file.inode();
-        // Forget the owners first, because the kernel may reuse their numbers from now on.
+        // Forget the lock owners first, because the kernel may reuse their numbers from now on.
         let numbers = std::mem::take(&mut *open.lockers.lock());
         let mut unlocks: Vec<Unlock> =
             numbers.into_iter().flat_map(|number| self.shared.owners.closed(number, inode, handle)).collect();
@@ -313,7 +313,8 @@ impl MountFs {
                 // The request may have been given up.
                 let _ = told.send(closed);
             });
-            // The close of an owned file only adds to the log, and need not wake another thread.
+            // Poll once on this thread. If the mount owns the file (write-back), the close only adds to the
+            // owner's log, and need not wake another thread.
             if (&mut closing).now_or_never().is_none() {
                 runtime::spawn("mount-flush", closing).detach();
             }

@@ -11,9 +11,9 @@
 //! NOTED_FIRST + n     after the n-th cookie that was noted
 //! ```
 //!
-//! Nearly every name is the last one of its group, so the group's number is enough. Only the cookies of the
-//! other names are noted in a table: some 500 in a directory of a million names, and one name in 200 in a
-//! directory of ten million.
+//! A group consists of the cookies with the same upper 30 bits. Nearly every name is the last one of its
+//! group, so the group's number is enough. Only the cookies of the other names are noted in a table: some 500
+//! in a directory of a million names, and one name in 200 in a directory of ten million.
 //!
 //! Holds: a reader that continues from a number of this open directory sees all names after that place, and
 //! none before it, whatever was made and removed meanwhile.
@@ -31,7 +31,7 @@ const NOTED_FIRST: u64 = 5 << 28;
 /// 32-bit program can store.
 const NOTED_COUNT: u64 = i32::MAX as u64 + 1 - NOTED_FIRST;
 /// Maximum number of noted cookies in memory, 2 MiB: enough for a directory of 20 million names. In a larger
-/// one, a reader cannot go back to the places that were noted first.
+/// directory, a reader cannot go back to the places that were noted first.
 const KEPT_MAX: usize = 1 << 18;
 
 const _: () = assert!(NOTED_FIRST > GROUP_FIRST + (1 << (63 - REST_BITS)));
@@ -63,8 +63,8 @@ pub(super) struct Places {
 }
 
 impl Places {
-    /// Makes places whose numbers are the cookies themselves, for a reader that continues in another open
-    /// directory.
+    /// Makes places whose numbers are the cookies themselves, for a reader that continues in a later open of
+    /// the same directory.
     pub(super) fn long() -> Self {
         Self { long: true, ..Self::default() }
     }
@@ -93,7 +93,8 @@ impl Places {
     /// The cookie directly before the place with this number. `None` if no reader got this number, or if its
     /// cookie was noted too long ago.
     pub(super) fn cookie(&self, number: u64) -> Option<u64> {
-        // A number this large is not a short number but a cookie from another open directory.
+        // A number this large is not a short number but a cookie, which the reader got from another open of
+        // this directory.
         if self.long || number >= NOTED_FIRST + NOTED_COUNT {
             return Some(number);
         }

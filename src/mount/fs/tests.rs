@@ -1,5 +1,5 @@
 //! Operations of a mount over a cluster in memory: cases that the kernel does not send, and orders of events
-//! that it cannot be made to produce.
+//! that a test cannot make the kernel produce.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -152,7 +152,7 @@ async fn a_lock_stays_until_the_bytes_written_under_it_are_stored() {
     let write = async || fs.write(root(), handle, 0, vec![7; 100_000].into(), READ_WRITE, false).await;
     let fail = |fault: fn() -> Fault| fake.data.values().for_each(|server| server.set(fault()));
 
-    // The lock is given back by an unlock first, then by a close.
+    // The first round gives the lock back by an unlock, the second by a close.
     for closes in [false, true] {
         fs.setlk(call(KernelLockKind::Exclusive)).await.unwrap();
         write().await.unwrap();
@@ -267,8 +267,8 @@ async fn the_lock_of_a_killed_program_is_waited_for() {
     fs.setlk(record(next, 8, KernelLockKind::Exclusive, (0, 9))).await.unwrap();
 }
 
-/// If the kernel reuses the number of an open file and reports the end of the old one late, the locks of the
-/// new one stay.
+/// If the kernel reuses the number of an open file and reports the end of the old open file late, the locks
+/// of the new open file stay.
 #[tokio::test]
 async fn a_late_release_leaves_the_next_open_file_its_locks() {
     let fake = Fake::start(1, 0).await;
@@ -287,8 +287,8 @@ async fn a_late_release_leaves_the_next_open_file_its_locks() {
     other.lock(Lock { wait: true, ..theirs(inode, 50, 59) }).await.unwrap();
 }
 
-/// The mount remembers the owner of an open file, even after a listing of a large directory. It needs this
-/// owner when the root of a user namespace gives a file away.
+/// The mount remembers the owner of an open file, even after a listing of a large directory. The mount needs
+/// this owner when the root user of a user namespace gives the file to another user.
 #[tokio::test]
 async fn the_owner_of_an_open_file_is_not_forgotten() {
     let fake = Fake::start(1, 0).await;
@@ -327,8 +327,8 @@ async fn the_process_id_of_a_lock_holder_on_another_machine_is_not_told() {
     }
 }
 
-/// After a program has unlocked its range, it can write on, even if another program loses its lock with the
-/// session.
+/// After a program has unlocked its range, it can continue to write, even if another program loses its lock
+/// with the session.
 #[tokio::test]
 async fn a_program_that_has_unlocked_writes_on_when_another_loses_its_lock() {
     let fake = Fake::start(1, 0).await;
@@ -407,8 +407,8 @@ async fn bytes_of_a_closed_file_stay_when_it_is_opened_again_in_time() {
 async fn an_operation_does_not_time_out_while_its_bytes_move() {
     let (fake, data) = (Fake::start(1, 3).await, vec![7_u8; 60_000]);
     let inode = fake.client().await.put(&data[..], "/a", PutOptions::default()).await.unwrap().inode;
-    // The read takes four seconds; an operation that moves no bytes may take three. A short stall of the
-    // machine does no harm.
+    // The read takes four seconds, but an operation that moves no bytes times out after three. These times
+    // are long, so that a short stall of the machine does not fail the test.
     fake.slow_down(3, Duration::from_millis(70)).await;
     let fs = MountFs::new(
         fake.client().await,
@@ -468,8 +468,8 @@ async fn only_a_signal_that_may_kill_ends_an_fsync() {
     }
 }
 
-/// A writer may take the capabilities of a program away: the kernel does so in the name of the writer, who
-/// need not own the file.
+/// A user who writes to a program file may remove its capabilities: the kernel removes them in the name of
+/// that user, who need not own the file.
 #[tokio::test]
 async fn a_writer_may_remove_the_capabilities_of_a_program() {
     let fake = Fake::start(1, 0).await;
@@ -481,8 +481,8 @@ async fn a_writer_may_remove_the_capabilities_of_a_program() {
     assert_eq!(fs.removexattr(member, inode, name()).await, Ok(Answer::Done));
 }
 
-/// Plays the kernel for [`Notifier::drop_pages`]. It has one page of a file, and a program may have written
-/// to that page.
+/// Plays the kernel for [`Notifier::drop_pages`]. This kernel has one page of a file, and a program may have
+/// written to that page.
 struct Kernel {
     notifier: Notifier,
     dropped: Arc<AtomicUsize>,
@@ -618,8 +618,8 @@ async fn a_lock_whose_request_was_given_up_is_given_back() {
     other.lock(Lock { wait: true, ..theirs(inode, 0, 9) }).await.unwrap();
 }
 
-/// Files that are being written show blocks in all attributes. Otherwise `tar --sparse` archives them as
-/// zeros.
+/// A file that is being written shows `st_blocks` above 0 in every answer with attributes. Otherwise the
+/// command `tar --sparse` archives the file as zeros.
 #[tokio::test]
 async fn a_file_that_is_being_written_shows_blocks_in_all_attributes() {
     let fake = Fake::start(1, 3).await;

@@ -1,7 +1,7 @@
 //! The kernel's data layouts: the parts of Linux's `fuse.h`, protocol 7.31 to 7.45, that are used here.
 //!
-//! `parse`, `init` and the transports read them, `encode` writes them. Numbers have the byte order of the
-//! machine. Holds: every structure has the same size as the kernel's (checked at compile time).
+//! `parse`, `init` and the transports read these structures, `encode` writes them. Numbers have the byte
+//! order of the machine. Holds: every structure has the same size as the kernel's (checked at compile time).
 
 use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes, KnownLayout};
 
@@ -126,7 +126,7 @@ layouts! {
     FsyncIn = 16 { handle: u64, flags: u32, padding: u32 }
     /// setxattr, with the extension that INIT requests
     SetxattrIn = 16 { size: u32, flags: u32, setxattr_flags: u32, padding: u32 }
-    /// setxattr without this extension
+    /// setxattr, without the extension that INIT requests
     SetxattrShortIn = 8 { size: u32, flags: u32 }
     /// getxattr and listxattr
     GetxattrIn = 8 { size: u32, padding: u32 }

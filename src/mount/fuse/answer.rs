@@ -11,8 +11,8 @@ pub use super::dir_page::DirPage;
 use super::op::Lock;
 use crate::types::{FileKind, Timestamp};
 
-/// An answer. [`super::Op`] says which variant each operation needs. With any other, the caller gets EIO and
-/// an error is logged.
+/// An answer. [`super::Op`] says which variant each operation needs. With any other variant, the caller gets
+/// EIO and an error is logged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// Done, without further information.
@@ -36,8 +36,8 @@ pub enum Answer {
     Written(u32),
     /// Space and number of inodes.
     Statfs(Statfs),
-    /// The whole value of an attribute, or the whole list of names. If the caller asked only for the size,
-    /// the transport returns the size.
+    /// The whole value of an extended attribute, or the whole list of names. If the caller asked only for the
+    /// size, the transport returns the size.
     Xattr(Bytes),
     /// The conflicting lock, or one of kind `Unlock` if there is none.
     Lock(Lock),

@@ -1,9 +1,9 @@
 //! Mount operations that only root can do: mounting a single directory of a filesystem, mounting a filesystem
 //! again that is already served, and changing the options of a mount that is in use.
 //!
-//! The kernel mounts the root of a filesystem. A directory below it can be mounted only from a mount that is
-//! attached somewhere. So the root is first mounted where no other process sees it: in a mount namespace that
-//! belongs to one thread and ends with it.
+//! The kernel mounts the root of a filesystem. A directory below the root can be mounted only if the root is
+//! already mounted somewhere. So the root is first mounted where no other process sees it: in a mount
+//! namespace that belongs to one thread and ends with that thread.
 
 use std::ffi::CString;
 use std::fs;
@@ -66,7 +66,8 @@ impl Tree {
         let (subdir, dir) = (Path::new("/").join(subdir), dir.to_owned());
         let aside = move || {
             sys::own_mounts()?;
-            // Otherwise the mount would also appear in the namespace that this one was copied from.
+            // Make the mounts private. Otherwise the new mount would also appear in the namespace from which
+            // this thread's namespace was copied.
             mount_change("/", MountPropagationFlags::PRIVATE | MountPropagationFlags::REC)?;
             self.attach(&dir)?;
             // With the filesystem as root directory, symlinks in `subdir` lead to directories of the
@@ -118,9 +119,9 @@ pub(super) fn mount_root(dir: &Path, device: &Device, options: &Options) -> Resu
     })
 }
 
-/// Mounts a filesystem on `dir` that another program already serves through `device`. Programs see the same
-/// device, and so the same files. The new mount has its own values for the options that the kernel handles,
-/// except `sync`. Needs Linux 5.15.
+/// Mounts on `dir` a filesystem that another program already serves through `device`. Programs see the same
+/// device number in both mounts, and so the same files. The new mount has its own values for the options that
+/// the kernel handles, except `sync`. Needs Linux 5.15.
 ///
 /// # Errors
 /// [`MountError`]; nothing is mounted then.
@@ -133,8 +134,8 @@ pub fn join(dir: &Path, device: OwnedFd, options: &Options) -> Result<MountEntry
         None
     };
     // Close our descriptor of the device. The serving program may end at any time, and the kernel notices
-    // that only when no process holds the device. If this process kept it, every call would wait for an
-    // answer.
+    // that only when no process holds the device. If this process kept the descriptor, every call on the
+    // mount would then wait for an answer that never comes.
     drop(device);
     if let Some(tree) = tree {
         tree.below(&options.subdir, &full).and_then(|part| part.attach(&full)).map_err(MountError::Subdir)?;
@@ -174,8 +175,8 @@ fn flags_of(options: &Options) -> MountFlags {
 /// share. `None` leaves `sync` unchanged.
 ///
 /// # Errors
-/// When `dir` is not a mount of pohmelfs, when files are open for writing and it should become read-only, or
-/// when the user is not root.
+/// When `dir` is not a mount of pohmelfs, when files are open for writing and the mount should become
+/// read-only, or when the user is not root.
 pub fn remount(dir: &Path, options: &Options, sync: Option<bool>) -> Result<(), MountError> {
     let full: PathBuf = fs::canonicalize(dir).map_err(|e| MountError::system("find the directory", e))?;
     let entry = find(&full).filter(|entry| entry.fs_type == FS_TYPE);

@@ -1,8 +1,8 @@
 //! `/dev/fuse`: reads requests, writes answers and notifications.
 //!
-//! Each reader thread has its own descriptor, because the kernel keeps a separate list of requests in flight
-//! for each, so the threads do not wait for the same lock. Each also reuses its own buffer. Without rings,
-//! all requests arrive this way; with rings, only FORGET and INTERRUPT do.
+//! Each reader thread has its own descriptor. The kernel keeps a separate list of requests in flight for each
+//! descriptor, so the threads do not wait for the same lock. Each thread also reuses its own buffer. Without
+//! the rings of io_uring, all requests arrive this way; with rings, only FORGET and INTERRUPT do.
 
 use std::io::IoSlice;
 use std::os::fd::{AsFd, OwnedFd};
@@ -20,8 +20,8 @@ use super::filesystem::Filesystem;
 use super::notify::Notification;
 use super::serve::{Server, Sink};
 
-/// Room for everything in a request except the data of a write. The kernel refuses to read into a buffer that
-/// is too short for its headers; two names and an access list fit as well.
+/// Room for everything in a request except the data of a write. The kernel refuses a buffer that is too short
+/// for the headers of a request. Besides the headers, two names and an access list fit into this room.
 const HEADERS_LEN: usize = 16 << 10;
 
 /// Maximum number of pieces in one `writev(2)` on Linux (`UIO_MAXIOV`).
@@ -117,7 +117,7 @@ impl Device {
         let pieces: Vec<&[u8]> = pieces.collect();
         let len = size_of_val(&header) + pieces.iter().map(|piece| piece.len()).sum::<usize>();
         header.len = u32::try_from(len).map_err(|_| Errno::INVAL)?;
-        // Join the pieces if there are more than one call accepts.
+        // Join the pieces if they are too many for a single `writev(2)`.
         let joined = if pieces.len() < PIECES_MAX { Vec::new() } else { pieces.concat() };
         let mut slices = vec![IoSlice::new(header.as_bytes())];
         if joined.is_empty() {

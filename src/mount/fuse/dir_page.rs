@@ -23,15 +23,15 @@ impl DirPage {
     #[must_use]
     pub fn new(room: u32, plus: bool) -> Self {
         let room = room as usize;
-        // The kernel's buffer is usually one or a few memory pages long. If it is longer, this vector grows
-        // as needed.
+        // The kernel's buffer is usually one or a few memory pages long. If that buffer is longer, this
+        // vector grows as needed.
         Self { bytes: Vec::with_capacity(room.min(64 << 10)), room, plus }
     }
 
     /// Adds an entry without attributes. `cookie` is the position after this entry: never 0, and always the
-    /// same for the same entry. Returns false if the page is full and the entry was not added. In a page with
-    /// attributes, the kernel learns only name, number and type of the entry, and the entry does not count as
-    /// a lookup; that is right for `.` and `..`.
+    /// same for the same entry. Returns false if the page is full and the entry was not added. Even in a page
+    /// with attributes, the kernel learns only name, number and type of this entry, and the entry does not
+    /// count as a lookup; that is right for `.` and `..`.
     #[must_use]
     pub fn push(&mut self, inode: u64, cookie: u64, kind: FileKind, name: &[u8]) -> bool {
         if !self.fits(name) {
@@ -44,9 +44,9 @@ impl DirPage {
         true
     }
 
-    /// Adds an entry with attributes, which counts as a lookup of `entry.inode`. In a page without
-    /// attributes, they are left out and nothing is counted. Returns false if the page is full and the entry
-    /// was not added.
+    /// Adds an entry with attributes, which counts as a lookup of `entry.inode`. If the request did not ask
+    /// for attributes, they are left out, and the entry does not count as a lookup. Returns false if the page
+    /// is full and the entry was not added.
     #[must_use]
     pub fn push_plus(&mut self, entry: &Entry, cookie: u64, name: &[u8]) -> bool {
         if !self.fits(name) {

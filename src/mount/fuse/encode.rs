@@ -94,7 +94,7 @@ pub fn encode(answer: Answer, expected: Expected) -> Result<Encoded, Errno> {
         (Expected::Lock, Answer::Lock(lock)) => Encoded::head(&lock_out(lock)),
         (Expected::Position, Answer::Position(position)) => Encoded::head(&abi::PositionOut { position }),
         (Expected::Copied, Answer::Copied(count)) => {
-            // The length of the request was limited so that the result fits.
+            // `parse` has limited the length of the copy, so the count fits into 32 bits.
             let size = u32::try_from(count).map_err(|_| Errno::IO)?;
             Encoded::head(&abi::WriteOut { size, padding: 0 })
         }

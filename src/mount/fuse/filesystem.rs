@@ -12,9 +12,9 @@ use super::op::{Op, Request};
 
 /// A filesystem that answers the kernel's requests.
 ///
-/// A handler starts on a thread of the transport, so it must not block before its first await. Afterwards it
-/// runs on the tokio runtime in which the mount was started, or, if [`Filesystem::is_brief`] says so, on a
-/// runtime of that thread.
+/// A handler starts on a thread of the transport, so it must not block before its first await. Afterwards the
+/// handler runs on the tokio runtime in which the mount was started, or, if [`Filesystem::is_brief`] says so,
+/// on a runtime of the transport's thread.
 pub trait Filesystem: Send + Sync + 'static {
     /// Answers one request. `interrupt` tells when the caller has received a signal. Most operations ignore
     /// that; those that wait for others (a lock, an unreachable server) should end with EINTR.
@@ -25,15 +25,15 @@ pub trait Filesystem: Send + Sync + 'static {
     ) -> impl Future<Output = Result<Answer, Errno>> + Send;
 
     /// True if the handler of `op` needs less processor time than waking another thread would; time spent
-    /// waiting does not count. The handler then stays on the thread that received the request. Tasks that it
-    /// spawns must not rely on that thread, which ends with the mount.
+    /// waiting does not count. The handler then stays on the thread that received the request. Tasks that the
+    /// handler spawns must not rely on that thread, which ends with the mount.
     fn is_brief(&self, op: &Op) -> bool {
         let _ = op;
         false
     }
 
     /// The kernel drops `count` of its references to `inode`, which it got from lookups, creates and
-    /// directory pages. At 0 it no longer knows the inode. Not called for references that remain at the
-    /// unmount. Must not block.
+    /// directory pages. When no reference is left, the kernel no longer knows the inode. Not called for
+    /// references that remain at the unmount. Must not block.
     fn forget(&self, inode: u64, count: u64);
 }

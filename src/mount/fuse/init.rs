@@ -12,15 +12,16 @@ use super::options::{Negotiated, Options, Transport};
 /// - the kernel checks permissions and access lists, because only the kernel knows all rights of a caller
 ///   (this implies `default_permissions`);
 /// - simultaneous reads, lookups and direct I/O of the same file;
-/// - both kinds of file locks are sent to the mount; O_TRUNC is part of the open; each create has the
-///   caller's umask, because a default ACL may replace it, and the group of the parent directory if the
-///   caller is a member;
+/// - both kinds of file locks are sent to the mount, and O_TRUNC is part of the open;
+/// - each create carries the caller's umask, because a default ACL may replace the umask; it also carries the
+///   group of the parent directory if the caller is a member of that group;
 /// - the mount clears setuid and setgid when the kernel says so; otherwise the kernel would ask for an
 ///   attribute before each write;
 /// - the kernel drops cached pages when size or mtime has changed, and asks for directory pages with
 ///   attributes if programs have used the attributes of listed entries;
 /// - files that bypass the cache can also be mapped shared;
-/// - the mount can make the kernel ask for a cached name again without dropping what is below it;
+/// - the mount can make the kernel ask for a cached name again, without dropping the cached names below that
+///   name;
 /// - `.` and `..` can be looked up (for NFS export).
 const WANTED: u64 = cap::POSIX_ACL
     | cap::ASYNC_READ
@@ -49,14 +50,16 @@ const WANTED: u64 = cap::POSIX_ACL
 pub enum Init {
     /// Kernel and mount agree: the answer, and what was agreed.
     Agreed(abi::InitOut, Negotiated),
-    /// The kernel speaks a newer protocol. It sends INIT again after an answer with this version.
+    /// The kernel speaks a newer major version. This answer names the mount's version, and the kernel then
+    /// sends INIT again.
     Again(abi::InitOut),
     /// The kernel is too old, or its request is malformed.
     Refused(String),
 }
 
 /// Negotiates with the kernel. `rings` says that io_uring is ready for use. `page_len` is the size of the
-/// kernel's memory pages (4, 16 or 64 KiB), in which the kernel counts the longest request.
+/// kernel's memory pages (4, 16 or 64 KiB), the unit in which the kernel counts the length of the longest
+/// request.
 pub fn negotiate(body: &[u8], options: &Options, rings: bool, page_len: u32) -> Init {
     let Ok((asked, more)) = abi::InitIn::read_from_prefix(body) else {
         return Init::Refused("the kernel's first request is too short".to_owned());

@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 
 /// Maximum number of interrupted requests that are remembered: more than are ever in flight. Each takes 8
 /// bytes and is removed when the request is answered. If the interrupt arrives after the answer, the number
-/// stays until newer ones replace it.
+/// of the request stays until newer numbers replace it.
 const EARLY_MAX: usize = 16 << 10;
 
 /// Tells a handler whether the caller of its request has received a signal.
@@ -24,8 +24,9 @@ pub struct Interrupt {
 }
 
 impl Interrupt {
-    /// Returns when the caller receives a signal, or at once if that has happened already. Otherwise it never
-    /// returns, so use it in a select together with the actual work. Dropping it loses nothing.
+    /// Returns when the caller receives a signal, or at once if that has happened already. Without a signal
+    /// this call never returns, so use it in a select together with the actual work. Dropping the call loses
+    /// nothing.
     pub async fn interrupted(&self) {
         let _listed = Listed { unique: self.unique, table: &self.table };
         if let Some(interrupt) = self.table.wait(self.unique) {

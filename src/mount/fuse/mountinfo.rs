@@ -1,5 +1,5 @@
-//! The kernel's table of mounts, `/proc/self/mountinfo` (proc(5)). Reading it accesses no mount, so it works
-//! even if one hangs.
+//! The kernel's table of mounts, `/proc/self/mountinfo` (proc(5)). Reading the table accesses no mount, so it
+//! works even if a mount hangs.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -15,7 +15,8 @@ const TABLE: &str = "/proc/self/mountinfo";
 /// A line of the table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MountEntry {
-    /// The number of the mount. A filesystem that is mounted on several directories has one number for each.
+    /// The number of the mount. If a filesystem is mounted on several directories, each of these mounts has
+    /// its own number.
     pub id: u64,
     /// The directory on which it is mounted.
     pub dir: PathBuf,
@@ -75,7 +76,7 @@ pub fn mounts() -> Option<Vec<MountEntry>> {
     Some(parse(&std::fs::read(TABLE).ok()?))
 }
 
-/// Parses such a table. Malformed lines are skipped.
+/// Parses a table in the format of `/proc/self/mountinfo`. Malformed lines are skipped.
 #[must_use]
 pub fn parse(table: &[u8]) -> Vec<MountEntry> {
     table.split(|b| *b == b'\n').filter_map(entry).collect()

@@ -39,8 +39,8 @@ pub struct Mountpoint {
 }
 
 impl Mountpoint {
-    /// Mounts `dir`. Requests for it then arrive through the device. Once they are answered, call
-    /// [`Mountpoint::mount_subdir`].
+    /// Mounts a new filesystem on `dir`. Its requests then arrive through the device. Once threads are
+    /// running that answer these requests, call [`Mountpoint::mount_subdir`].
     pub fn mount(dir: &Path, options: &Options) -> Result<(Self, Device), MountError> {
         let mut mountpoint = Self { dir: check(dir)?, minor: 0, mounted: false, tree: None };
         if !rustix::process::geteuid().is_root() {
@@ -66,7 +66,8 @@ impl Mountpoint {
         self.minor = entry.map_or(0, |entry| entry.minor());
     }
 
-    /// Mounts the directory `subdir` of the filesystem, unless its root is mounted already.
+    /// Mounts the directory `subdir` of the filesystem. Does nothing if [`Mountpoint::mount`] has mounted the
+    /// root of the filesystem.
     pub fn mount_subdir(&mut self, subdir: &Path) -> Result<(), MountError> {
         let Some(tree) = self.tree.take() else { return Ok(()) };
         let part = tree.below(subdir, &self.dir).map_err(MountError::Subdir)?;
@@ -92,7 +93,7 @@ impl Mountpoint {
     /// The directories on which the filesystem is mounted and not hidden by another mount, the latest first.
     fn places(&self) -> Vec<PathBuf> {
         let table = if self.minor == 0 { None } else { mounts() };
-        // Without /proc the table is unknown, so try the first directory.
+        // Without /proc the table of mounts is unknown, so try the directory that was mounted first.
         let Some(table) = table else { return vec![self.dir.clone()] };
         let is_topmost = |entry: &MountEntry| {
             table.iter().rfind(|other| other.dir == entry.dir).is_some_and(|top| top.id == entry.id)
@@ -207,8 +208,8 @@ fn device_error(errno: Errno) -> MountError {
     }
 }
 
-/// Runs the helper, which mounts the directory and sends the device through a socket that is its standard
-/// input.
+/// Runs `fusermount3`, which mounts the directory and sends back the descriptor of the device. Its standard
+/// input is the socket for that descriptor.
 fn mount_by_helper(dir: &Path, options: &Options) -> Result<Device, MountError> {
     if !Path::new(DEVICE).exists() {
         return Err(MountError::NoDevice);

@@ -3,8 +3,8 @@
 //! Any code may call a [`Notifier`], including handlers, because it only adds to a queue. A separate thread
 //! writes the notifications, because a notification may need a kernel lock, and the call that holds this lock
 //! may be waiting for a handler.
-//! Holds: the queue is bounded. Only [`Notifier::drop_pages`] waits for the kernel. The kernel may answer
-//! that call only after other requests of the mount are answered, so each such call gets its own thread.
+//! Holds: the queue is bounded. Only [`Notifier::drop_pages`] waits for the kernel. The kernel may have to
+//! wait for answers to other requests before it can finish such a drop, so each drop gets its own thread.
 
 use std::sync::Arc;
 
@@ -15,8 +15,8 @@ use tokio::sync::oneshot;
 use super::error::Errno;
 
 /// Maximum number of notifications in the queue. The queue fills up if cached data becomes outdated faster
-/// than the kernel drops it. [`Notifier::send`] reports that; the caller then waits, or relies on times to
-/// live.
+/// than the kernel drops it. [`Notifier::send`] reports that; the caller then waits, or relies on the cached
+/// data to expire at the end of its ttl.
 pub const QUEUE_MAX: usize = 64 << 10;
 
 /// What the kernel should drop.
@@ -58,8 +58,8 @@ pub struct PageDrop {
 }
 
 impl PageDrop {
-    /// Tells the caller that the pages are dropped. If this request is dropped instead, the caller gets an
-    /// error.
+    /// Tells the caller that the kernel has dropped the pages. If this value is discarded without this call,
+    /// the caller gets an error.
     pub fn done(self) {
         // The caller may have stopped waiting.
         let _ = self.dropped.send(());
@@ -136,7 +136,7 @@ impl Notifier {
         self.drop_range(inode, (0, 0)).await
     }
 
-    /// Like [`Notifier::drop_pages`], for the pages that a range touches: its offset and its length. The
+    /// Like [`Notifier::drop_pages`], but only for the pages that `range` (offset and length) touches. The
     /// handler of a write(2) may call this, if it limits its wait.
     ///
     /// # Errors

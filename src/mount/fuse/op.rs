@@ -36,9 +36,9 @@ pub struct Caller {
     pub gid: u32,
     /// Its thread id; 0 if the kernel itself sent the request (read-ahead, write-back, release).
     pub pid: u32,
-    /// Supplementary groups that the kernel sent. Requests that create something have the group of the parent
-    /// directory here if the caller is a member. An empty list says nothing: all groups are in
-    /// `/proc/PID/status`.
+    /// Supplementary groups that the kernel sent. In a request that creates something, this list has the
+    /// group of the parent directory if the caller is a member of that group. An empty list does not mean
+    /// that the caller has no such groups: the full list is in `/proc/PID/status`.
     pub groups: Vec<u32>,
 }
 
@@ -132,8 +132,8 @@ pub enum XattrMode {
     Replace,
 }
 
-/// The operations. The arrow in each description names the [`super::Answer`] to a successful operation;
-/// otherwise the answer is an errno.
+/// The operations. The arrow in each description names the [`super::Answer`] to a successful operation; the
+/// answer to a failed one is an errno.
 ///
 /// Handles are numbers that the filesystem returned in an earlier answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -274,8 +274,8 @@ pub enum Op {
         value: Bytes,
         /// Whether the call may create the attribute, replace it, or both.
         mode: XattrMode,
-        /// True if the value is an access ACL and the caller may not keep setgid: clear it then. `None` if
-        /// the kernel is too old to say.
+        /// True if the value is an access ACL and the caller may not keep setgid: clear setgid then. `None`
+        /// if the kernel is too old to say.
         acl_kill_sgid: Option<bool>,
     },
     /// Get the value of an extended attribute. → `Xattr`
@@ -379,7 +379,7 @@ pub enum Op {
         /// `FALLOC_FL_*`.
         mode: u32,
     },
-    /// Find data or a hole. → `Position`; ENXIO after the end.
+    /// Find data or a hole. → `Position`; ENXIO for an offset at or beyond the end of the file.
     Lseek {
         /// The open file.
         handle: u64,

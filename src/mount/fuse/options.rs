@@ -53,8 +53,8 @@ pub struct Options {
     pub subdir: PathBuf,
     /// Refuse changes. Default: no.
     pub read_only: bool,
-    /// Let other users use the mount too. Default: yes if root mounts. Other users may choose this only with
-    /// `user_allow_other` in `/etc/fuse.conf`.
+    /// Let other users use the mount too. Default: yes if root mounts. A user other than root may set this
+    /// option only with `user_allow_other` in `/etc/fuse.conf`.
     pub allow_other: bool,
     /// Respect setuid and setgid bits. Default: no.
     pub suid: bool,
@@ -77,12 +77,13 @@ pub struct Options {
     /// Let the kernel collect writes, and manage size and times itself meanwhile. Default: no, because other
     /// mounts must see an append when the call returns.
     pub writeback_cache: bool,
-    /// Threads that read `/dev/fuse`. Default: one per processor, but 2 to 8.
+    /// Threads that read `/dev/fuse`. Default: one per processor, but at least 2 and at most 8.
     pub reader_count: usize,
     /// Entries in the ring of each processor; each request in flight needs one. Default: 1024. Requests that
-    /// wait for locks can take all but [`Options::RING_RESERVE`].
+    /// wait for locks can take all entries except [`Options::RING_RESERVE`] of them.
     pub ring_depth: u16,
-    /// The maximum number of bytes that unused payloads of all rings keep allocated. Default: 64 MiB.
+    /// The maximum number of bytes that stay allocated for the payload buffers of idle entries, in all rings
+    /// together. Default: 64 MiB.
     pub ring_memory_max: usize,
 }
 

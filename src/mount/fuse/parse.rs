@@ -13,7 +13,7 @@ use super::op::{Caller, Lock, LockCall, LockKind, Op, Request, Seek, SetAttr, Xa
 use crate::types::{SetTime, Timestamp};
 
 /// The longest name. POSIX says 255 (`NAME_MAX`), but the kernel allows filesystems 1024 bytes and checks
-/// that itself.
+/// that limit itself.
 const NAME_LEN_MAX: usize = 1024;
 
 /// `RENAME_NOREPLACE`, `RENAME_EXCHANGE`, `RENAME_WHITEOUT`.

@@ -28,15 +28,16 @@ const _: () = assert!(size_of::<Entry128>() == 128);
 
 /// A ring and the memory of its entries.
 pub struct Ring {
-    // Dropped before the memory that it refers to.
+    // The ring comes first, so that it is dropped before `region`, the memory that it refers to.
     ring: IoUring<Entry128, cqueue::Entry>,
     region: Arc<Region>,
     /// For each entry: true while it belongs to the kernel.
     given: Vec<bool>,
     /// The number of the kernel's queue that this ring serves.
     queue: u16,
-    /// An eventfd that becomes readable when there are completions. It need not be read, because the runtime
-    /// gets a new event for each signal even while the eventfd stays readable.
+    /// An eventfd that becomes readable when there are completions. Nothing needs to read it, because the
+    /// runtime gets a new event each time the kernel signals the eventfd, even while the eventfd stays
+    /// readable.
     signal: Option<AsyncFd<OwnedFd>>,
 }
 
@@ -74,8 +75,8 @@ impl Ring {
         Ok(())
     }
 
-    /// Wakes the task of `cx` at the next signal. Completions that arrived earlier cause no wake-up, so the
-    /// caller must look for them now.
+    /// Wakes the task of `cx` when the kernel next signals a completion. Completions that arrived earlier
+    /// cause no wake-up, so the caller must look for them now.
     pub fn wake_on_signal(&self, cx: &mut Context<'_>) -> io::Result<()> {
         if let Some(signal) = &self.signal {
             while let Poll::Ready(ready) = signal.poll_read_ready(cx) {
@@ -87,13 +88,14 @@ impl Ring {
 
     /// Gives all entries to the kernel at once. Adding entries on demand could deadlock: the kernel delivers
     /// a request that found no free entry only when another request is answered, not when an entry is
-    /// registered. And the requests that hold the entries may be waiting for that request.
+    /// registered. And the requests that hold the entries may be waiting for the undelivered request.
     pub fn register(&mut self, device: &OwnedFd) -> io::Result<()> {
         for index in 0..self.region.count() {
             let command = abi::RingCommand { queue: self.queue, ..Default::default() };
             let vectors = self.region.vectors(index);
             let mut entry = command_entry(device, ring::REGISTER, command, index as u64, Some(vectors));
-            // Set the number of vectors (`len` in `struct io_uring_sqe`), which the crate does not support.
+            // Set the number of vectors (`len` in `struct io_uring_sqe`), for which the `io_uring` crate has
+            // no method.
             let len = std::ptr::from_mut(&mut entry).cast::<u8>().wrapping_add(24).cast::<u32>();
             // SAFETY: the entry has 128 bytes (checked above) and is aligned to 8; `len` is at bytes 24 to
             // 27.

@@ -199,7 +199,7 @@ impl Slot {
         // SAFETY: the range lies within the payload, whose length was checked, and only this slot uses it
         // now.
         let payload = unsafe { std::slice::from_raw_parts(self.region.payload(self.index), payload_len) };
-        // Copied, because a handler may keep the bytes longer than the entry.
+        // Copy the bytes, because a handler may keep them after the entry has gone back to the kernel.
         let mut body = Vec::with_capacity(op_len + payload_len);
         body.extend_from_slice(op);
         body.extend_from_slice(payload);
@@ -284,8 +284,8 @@ mod tests {
         assert_eq!((region.used_len(), first(&slot)), (0, 0), "no memory until the next use");
     }
 
-    /// Each payload has its own memory pages, whatever their size, so that its memory can be freed
-    /// separately.
+    /// Each payload has its own memory pages, whatever the size of a page, so that the payload's memory can
+    /// be freed separately.
     #[test]
     fn each_payload_has_memory_pages_of_its_own() {
         for page_len in [4 << 10, 16 << 10, 64 << 10] {

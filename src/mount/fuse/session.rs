@@ -35,15 +35,15 @@ use super::uring::Rings;
 use crate::runtime::{self, Handle};
 
 /// Longest time to unmount a filesystem that is not in use; the kernel writes back its cache meanwhile. After
-/// that it is unmounted by force.
+/// this time, the filesystem is unmounted by force.
 const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Longest time for the kernel to tell the threads that the mount is gone. If it takes longer, a program
-/// still has files open.
+/// Longest time for the kernel to tell the threads that the mount is gone. If the kernel takes longer, a
+/// program still has files open.
 const GONE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A mounted filesystem. If it is dropped without [`Mount::unmount`], it is unmounted without waiting for the
-/// end.
+/// A mounted filesystem. Dropping this value without [`Mount::unmount`] unmounts the filesystem, but does not
+/// wait until its threads have ended.
 #[derive(Debug)]
 pub struct Mount {
     mountpoint: Mountpoint,
@@ -68,7 +68,8 @@ impl Mount {
     ) -> Result<Self, MountError> {
         let handle = Handle::current();
         let dir = dir.to_owned();
-        // If the caller is dropped while this runs, the mount is completed and then dropped.
+        // If the future of `start` is dropped while this closure runs, the closure still finishes, and the
+        // new `Mount` is dropped.
         runtime::blocking("mount", move || {
             let start = |transport| start(&filesystem, &notifier, &dir, &options, transport, &handle);
             match start(options.transport) {

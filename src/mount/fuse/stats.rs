@@ -1,7 +1,7 @@
 //! Counts and latencies of a mount, for `pohmelfs stats` and for tests.
 //!
-//! Every thread that answers requests updates them. Holds: no locks, so a reader may see one of two related
-//! numbers before the other.
+//! Every thread that answers requests updates them. Holds: an update takes no lock. So of two related
+//! numbers, a reader may see one already updated and the other not yet.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -88,7 +88,8 @@ pub struct StatsSnapshot {
     pub interrupts: u64,
     /// Notifications to the kernel.
     pub notifications: u64,
-    /// Requests to wait for a lock that were refused because too many entries of a ring were waiting.
+    /// Requests that wanted to wait for a lock, and were refused because too many entries of a ring were
+    /// waiting.
     pub lock_waits_refused: u64,
     /// Transport and limits; `None` before the kernel has agreed.
     pub negotiated: Option<Negotiated>,

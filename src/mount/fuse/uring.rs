@@ -6,13 +6,14 @@
 //!        <── commit 7, fetch requests ──────────────┴── done: 7 (wakes the task) <┘
 //! ```
 //!
-//! The thread of a queue has its own runtime. In it, the queue is one task, and brief handlers are other
-//! tasks. So a request with a brief handler is answered without waking another thread, even if the handler
-//! asks a server.
+//! The thread of a queue has its own runtime. In that runtime, the queue is one task, and brief handlers
+//! ([`Filesystem::is_brief`]) are other tasks. So a request with a brief handler is answered without waking
+//! another thread, even if the handler asks a server.
 //!
 //! A request occupies its entry until it is answered. Requests that wait for locks may occupy all but
-//! [`Options::RING_RESERVE`] entries of a queue, so that an unlock always finds one. An entry takes memory
-//! only for its header until its payload is used. FORGET and INTERRUPT still arrive through `/dev/fuse`.
+//! [`Options::RING_RESERVE`] entries of a queue, so that an unlock always finds one. Until its payload is
+//! first used, an entry takes memory only for its header. FORGET and INTERRUPT still arrive through
+//! `/dev/fuse`.
 
 use std::fs;
 use std::future::poll_fn;
@@ -37,7 +38,7 @@ use super::ring_memory::{Region, Slot};
 use super::serve::{Server, Sink};
 use crate::runtime::{self, Local};
 
-/// The minimum number of entries of a queue that requests waiting for locks may occupy.
+/// Even in a small queue, requests that wait for locks may occupy this many entries.
 const WAITS_MIN: usize = 32;
 
 /// After this many turns without a pause, the queue yields so that handlers can run. Otherwise a continuous
@@ -135,14 +136,15 @@ impl Rings {
         };
         let queues = (0..count).map(prepare).collect::<Result<_, _>>();
         let queues = queues.map_err(|e| format!("the system cannot create a ring: {e}"))?;
-        // With a lower limit, each large request would need new memory pages.
+        // Let each queue keep at least two full payloads. With less, each large request would need new memory
+        // pages.
         let least = 2 * options.io_len_max as usize;
         Ok(Self { queues, idle_len_max: (options.ring_memory_max / usize::from(count)).max(least) })
     }
 
     /// Starts the threads, and returns when the kernel has accepted all rings. After an error all threads
-    /// stop, and the mount is no longer usable. `minor` is the number of the kernel's connection, which is
-    /// aborted if a ring fails.
+    /// stop, and the mount is no longer usable. `minor` is the number of the kernel's FUSE connection; that
+    /// connection is aborted if a ring fails.
     pub fn start<F: Filesystem>(
         self,
         device: &Device,
@@ -217,14 +219,14 @@ impl<F: Filesystem> QueueThread<F> {
         let mut here = CpuSet::new();
         here.set(usize::from(self.queue.number));
         if let Err(e) = rustix::thread::sched_setaffinity(None, &here) {
-            // The processor does not exist, or this process may not use it. Its queue is served from another
-            // processor.
+            // The processor does not exist, or this process may not use it. The thread then serves the queue
+            // from another processor.
             tracing::debug!(queue = self.queue.number, error = %e, "the thread of a queue is not pinned to its processor");
         }
         self.ring.enable()?;
         self.ring.register(self.device.fd())?;
         self.ring.submit()?;
-        // The kernel reports a refusal at once.
+        // If the kernel refuses the entries, the completions that say so are here already.
         let mut early = Vec::new();
         while let Some(completion) = self.ring.completed() {
             if let Completion::Failed(errno) = completion {
@@ -274,7 +276,7 @@ impl<F: Filesystem> QueueThread<F> {
                 Ok(false) if ends(self) => return Poll::Ready(Ok(())),
                 Ok(false) => return Poll::Pending,
                 Err(e) => match Errno::from_io_error(&e) {
-                    // Completions that did not fit into their queue are fetched in the next turn.
+                    // Completions that did not fit into the completion queue are fetched in the next turn.
                     Some(Errno::INTR | Errno::AGAIN | Errno::BUSY) => break,
                     _ => return Poll::Ready(Err(e)),
                 },
@@ -284,7 +286,8 @@ impl<F: Filesystem> QueueThread<F> {
         Poll::Pending
     }
 
-    /// Returns answered entries and fetches new requests. False if there were none of either.
+    /// Gives answered entries back to the kernel, and fetches new requests. False if there were none of
+    /// either.
     fn turn(&mut self) -> std::io::Result<bool> {
         self.ring.submit()?;
         let mut any = false;

@@ -21,8 +21,8 @@ use crate::types::{LockOwner, LockRange, Unlock};
 /// Pause between two attempts to store the bytes.
 pub(in crate::mount::fs) const TRY_AGAIN: Duration = Duration::from_secs(1);
 
-/// The late unlocks of one file, by all its openers on this mount. Locked for writing while a lock is given
-/// back, so that the owner cannot take the same lock at that moment.
+/// The late unlocks of one file, by all its openers on this mount. The task that gives a file lock back holds
+/// the write guard of the `RwLock`, so that the owner cannot take the same file lock at that moment.
 #[derive(Debug, Default)]
 pub(in crate::mount::fs) struct LateUnlocks(RwLock<Debts>);
 
@@ -68,9 +68,10 @@ impl LateUnlocks {
 }
 
 impl MountFs {
-    /// Gives a lock back as soon as its file has no bytes left to store: either they are stored, or the file
-    /// is closed and they are given up. Until then all openers share the file, so that late bytes cannot
-    /// overwrite newer ones. `closed_by` is the kernel's number of an owner that has closed the file.
+    /// Gives a lock back as soon as its file has no bytes left to store: either the bytes are stored, or the
+    /// file is closed and the bytes are given up. Until then old and new openers share one `File`, so that
+    /// late bytes cannot overwrite newer ones. `closed_by` is the kernel's number of an owner that has closed
+    /// the file.
     pub(in crate::mount::fs) async fn unlock_later(
         &self,
         open: Arc<OpenFile>,
@@ -83,8 +84,8 @@ impl MountFs {
             if !owed.unlocks.contains(&unlock) {
                 owed.unlocks.push(unlock);
             }
-            // Keep the owner known, under the same guard as the push above. A request that locks again as
-            // this owner then finds the late unlock, and cancels it before the new lock is confirmed.
+            // Keep the owner in `owners`, under the same guard as the push above. A request that locks again
+            // as this owner then finds the late unlock, and cancels it before the new lock is confirmed.
             if let Some(number) = closed_by {
                 self.shared.owners.stay(number, unlock.owner, inode);
             }

@@ -97,8 +97,8 @@ impl Endings {
 
     /// Waits for all closes that have begun. True if any has ended since `count` was read.
     async fn any_since(&self, count: u64) -> bool {
-        // A close that takes longer than `ENDING_MAX` is waiting for the data servers. Its locks stay until
-        // they have stored its bytes, so there is no point in waiting longer.
+        // A close that takes longer than `ENDING_MAX` is waiting for the data servers. The locks of such a
+        // close stay until its bytes are stored, so there is no point in waiting longer.
         let _ = runtime::timeout(ENDING_MAX, self.until(self.last())).await;
         self.count() != count
     }
@@ -132,7 +132,8 @@ fn wanted(open: &OpenFile, owner: LockOwner, call: &LockCall, wait: bool) -> Loc
 struct Granted<'a> {
     fs: &'a MountFs,
     open: &'a Arc<OpenFile>,
-    /// `None` once the caller gets an answer, or if the owner already had a lock on the file.
+    /// The lock to give back on drop. `None` once the caller gets an answer, or if the owner already had a
+    /// lock on the file.
     unlock: Option<Unlock>,
 }
 
@@ -151,7 +152,8 @@ impl MountFs {
             self.fetch_mapped_writes(open).await?;
         }
         match open.file.flush().await {
-            // The session has expired and its locks are lost, so the writes must not be stored any more.
+            // An expired session is no error here: its locks are lost, so the writes must not be stored any
+            // more.
             Ok(()) | Err(ClientError::SessionExpired { .. }) => Ok(()),
             Err(error) => Err(errno(&error)),
         }
@@ -259,8 +261,8 @@ impl MountFs {
         }
     }
 
-    /// A change from an exclusive to a shared lock lets others read, so it first publishes what was written
-    /// under the exclusive lock.
+    /// Before a change from an exclusive to a shared lock, publishes what was written under the exclusive
+    /// lock, because the change lets others read.
     async fn publish_for_readers(&self, open: &OpenFile, call: &LockCall) -> Result<(), Errno> {
         let is_clean = || open.file.overlay().is_empty() && !open.pages.may_be_dirty();
         if call.lock.kind != KernelKind::Shared || is_clean() {
@@ -276,8 +278,9 @@ impl MountFs {
     /// unlocks before the request.
     ///
     /// False if the lock may be lost: a late unlock was done meanwhile, the session expired, or the owner
-    /// closed the file through another descriptor, which ends its locks. The caller then waits for all closes
-    /// that have begun, and requests the lock again; a lock that was kept is granted at once.
+    /// closed the file through another descriptor, which ends its locks. The handler then waits for all
+    /// closes that have begun, and requests the lock again. If the lock was not lost after all, that request
+    /// is granted at once.
     ///
     /// # Errors
     /// EBADF if the owner has closed the file through this descriptor.
@@ -299,9 +302,9 @@ impl MountFs {
             return Ok(is_sure && self.shared.client.has_locked(inode, owner));
         }
         let is_open = open.lockers.lock().contains(&call.owner);
-        // An owner that has locks on other files keeps its id after the close. Do not give the lock back
-        // then: that would also release locks that other threads of the process take on this file from now
-        // on.
+        // An owner that has locks on other files keeps its id after the close. Do not give the lock back for
+        // such an owner: the unlock would also release locks that other threads of the process take on this
+        // file from now on.
         if is_open && self.locking(open, call) == owner {
             return Ok(false);
         }
@@ -320,7 +323,7 @@ impl MountFs {
 
     async fn unlock(&self, open: Arc<OpenFile>, call: &LockCall) -> Result<Answer, Errno> {
         let (inode, range) = (open.file.inode(), range(call));
-        // The owner has locked nothing on this file.
+        // If the owner has locked nothing on this file, there is nothing to unlock.
         let Some(owner) = self.owner_of(&open, call) else { return Ok(Answer::Done) };
         let unlock = Unlock { inode, owner, range };
         let is_owed = !open.file.overlay().is_empty() || open.pages.may_be_written_by(owner);
@@ -408,7 +411,7 @@ impl MountFs {
         }
     }
 
-    /// Ends the locks of an open file that is gone, or of a process that has closed it, once the bytes
+    /// Ends the locks of an open file that is gone, or of a process that has closed the file, once the bytes
     /// written under them are stored.
     pub(super) async fn end_locks(&self, open: &Arc<OpenFile>, unlocks: Vec<Unlock>) {
         let inode = open.file.inode();

@@ -5,9 +5,9 @@
 //! be held then, because the bytes written under them must be stored first.
 //! Holds: after an owner has closed its files, the next owner with its number is a new owner to the cluster.
 //! There is one exception, because the kernel reports the end of an open file a moment after it may reuse the
-//! number. If the next open file with that number has locked something on the same file by then, both count
-//! as one owner, and the locks requested through the next open file stay. The owner of a `flock` is the open
-//! file, whose handle is never reused.
+//! number. If the next open file with that number has locked something on the same inode before that report,
+//! both open files count as one owner. The report then leaves the locks in place that were requested through
+//! the next open file. The owner of a `flock` is the open file, whose handle is never reused.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -62,8 +62,8 @@ impl Owners {
         LockOwner { kind: LockKind::Posix, id: owner.id }
     }
 
-    /// Notes that an owner has closed a file while its locks stay for a while. If it locks the file again, it
-    /// is still the same owner.
+    /// Notes that an owner has closed a file, but keeps its locks until a late unlock. If the owner locks the
+    /// file again meanwhile, it keeps its id.
     pub(super) fn stay(&self, number: u64, owner: LockOwner, inode: InodeId) {
         let mut known = self.known.lock();
         let same = known.entry(number).or_insert_with(|| Known { id: owner.id, files: HashMap::new() });
@@ -102,7 +102,7 @@ impl Owners {
     }
 
     /// Notes that the open file `handle` is gone. Returns the locks to give back, if the owner with this
-    /// number has requested any through that file.
+    /// number has requested any through that open file.
     pub(in crate::mount::fs) fn closed(&self, number: u64, inode: InodeId, handle: u64) -> Vec<Unlock> {
         let mut known = self.known.lock();
         let Some(owner) = known.get_mut(&number) else { return Vec::new() };
