@@ -93,7 +93,8 @@ pub(super) fn mode_after_chown(inode: &Inode, cred: &Cred) -> u32 {
 
 fn mode_without_privileges(inode: &Inode, cred: &Cred) -> u32 {
     let mut mode = inode.mode & !S_ISUID;
-    // Setgid without group execute once meant mandatory locking. Members of the group keep it.
+    // Setgid without group execute once meant mandatory locking. Such a setgid bit stays if the caller is
+    // root or a member of the inode's group.
     if mode & S_IXGRP != 0 || !keeps_setgid(inode.gid, cred) {
         mode &= !S_ISGID;
     }
@@ -148,8 +149,9 @@ mod tests {
         assert!(may(&f, &cred(11, 1, &[3]), Access::READ));
     }
 
-    /// The order is that of POSIX 1003.1e, 23.1.5: the owner; named users; the owning and the named groups,
-    /// one of which must grant all; others. The mask does not limit the owner and others.
+    /// An access list is checked in the order of POSIX 1003.1e, 23.1.5: the owner; named users; the owning
+    /// and the named groups, one of which must grant all wanted permissions; others. The mask limits neither
+    /// the owner nor others.
     #[test]
     fn an_access_list_decides_in_the_order_of_posix() {
         let named = |list: &[(u32, u8)]| list.iter().map(|&(id, perm)| Named { id, perm }).collect();

@@ -2,9 +2,9 @@
 //! inherit.
 //!
 //! `access` checks permissions with the lists, `ops/acl` sets them, `ops/make` lets new inodes inherit them.
-//! The mode of an inode holds the entries for owner, mask and others of its access list, so that a chmod
-//! changes these entries too. [`Extended`] holds the other entries; an inode whose whole list fits into the
-//! mode has no `Extended`. A default list is stored as it was set, as an extended attribute of its directory.
+//! Three entries of an inode's access list are stored in its mode: owner, mask and others. So a chmod changes
+//! these entries too. [`Extended`] holds the remaining entries; an inode whose whole list fits into the mode
+//! has no `Extended`. A default list is stored as it was set, as an extended attribute of its directory.
 //!
 //! Not here: who may set a list.
 

@@ -74,8 +74,8 @@ pub fn judge(
     }
 }
 
-/// The grants on the directories above the key's own. Their owners may have made the key's directory
-/// without having sent that change yet.
+/// The grants on the directories above the key's directory. The owner of such a grant may have made the key's
+/// directory without having sent that change yet.
 ///
 /// # Errors
 /// When the view cannot be read.
@@ -87,7 +87,7 @@ pub fn grants_on_the_way(view: &dyn View, key: &KeyInfo) -> Result<Vec<Claim>, V
     }
 }
 
-/// The directories above the key's own, each with the next name of the key's path.
+/// The directories above the key's directory, each with the next name of the key's path.
 type Way = Vec<(InodeId, Name)>;
 
 /// Follows the key's path as far as it leads through directories. Also returns the key's directory, if that
@@ -134,10 +134,10 @@ impl Bounds<'_> {
         let may = |access| may(self.users, &inode, access);
         let is_permitted = match used {
             Use::Walk(_) | Use::Checked => true,
-            // The reply to a listing includes tokens, as the reply to a lookup does, so require search
+            // A listing gives out tokens for the files, as a lookup does. So a listing needs the search
             // permission too.
             Use::Read if inode.is_dir() => may(Access::READ.and(Access::EXEC)),
-            // A program must be read to be run.
+            // The execute permission is enough too, because a program must be read to be run.
             Use::Read => may(Access::READ) || may(Access::EXEC),
             Use::Write => may(Access::WRITE),
             Use::Lock => may(Access::READ) || may(Access::WRITE),
@@ -159,8 +159,8 @@ impl Bounds<'_> {
     }
 }
 
-/// True if one of `users` has a permission. An owner always has it, as in NFS: an open file stays usable
-/// after a chmod, and the owner could change the mode anyway.
+/// True if one of `users` has the permission `access`. The inode's owner always has it, as in NFS: an open
+/// file stays usable after a chmod, and the owner could change the mode anyway.
 fn may(users: KeyUsers, inode: &Inode, access: Access) -> bool {
     let permits = |uid, gid| {
         let cred = users.map(&Cred { uid, gid, groups: Vec::new() });

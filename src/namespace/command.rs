@@ -69,8 +69,8 @@ pub enum Op {
     Reclaimed(Vec<BlockId>),
     /// A metadata server was removed from the cluster: it leaves the cluster map.
     RemoveMeta(NodeId),
-    /// The cluster works at this format level from here on, because every member knows it. A program must
-    /// know the level to apply this command.
+    /// Raises the cluster's format level to this one, which every member knows by now. A program must know
+    /// the level to apply this command.
     RaiseLevel(Level),
     /// One step of filling an empty cluster with the state of a dump.
     Restore(RestoreStep),
@@ -123,7 +123,7 @@ pub(super) struct Caller<'a> {
     pub(super) at: Timestamp,
     pub(super) session: SessionId,
     pub(super) request: RequestId,
-    /// The owner of new inodes.
+    /// The caller's credentials. New inodes belong to this user.
     pub(super) cred: &'a Cred,
     /// The rights that are checked: those of `cred`, or root's if the client vouches for the caller.
     pub(super) rights: &'a Cred,

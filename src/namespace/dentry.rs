@@ -75,7 +75,7 @@ pub(super) fn find(
     Ok(None)
 }
 
-/// Adds a dentry. The directory must not have its name yet.
+/// Adds a dentry. The directory must not have a dentry of that name yet.
 pub(super) fn insert(records: &Overlay<'_>, rule: HashRule, parent: InodeId, entry: Entry) -> Step<()> {
     let home = rule.home(&entry.name);
     let home_key = keys::dentry(parent, home);

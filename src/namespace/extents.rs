@@ -173,7 +173,8 @@ impl<'r, 'v> Edit<'r, 'v> {
     /// Inserts an extent, and replaces the old contents of its range.
     pub(super) fn insert(&mut self, mut extent: Extent) -> Result<(), ViewError> {
         self.cut(extent.offset, extent.end())?;
-        // Pieces of blocks are never joined: each refers to its own block.
+        // Extents in blocks are not joined with their neighbours here: each keeps its own reference to its
+        // block.
         if !matches!(extent.source, ExtentSource::Block { .. }) {
             // One scan finds both neighbours: the extent that ends where this one begins, and the one that
             // begins where this one ends.
@@ -270,8 +271,8 @@ impl<'r, 'v> Edit<'r, 'v> {
                     self.records.put(&key, &new)?;
                 }
             } else {
-                // A new block has no record if a later extent of the same publish overwrites it. It has
-                // replicas, though, so it is queued for reclaim too.
+                // A new block has no record to delete if a later extent of the same publish has overwritten
+                // all its bytes. The block has replicas, though, so it is queued for reclaim too.
                 if old.is_some() {
                     self.records.delete(&key)?;
                 }
@@ -321,10 +322,10 @@ pub(super) fn checked(extent: &Extent, base: u64) -> Result<Extent, FsError> {
     Ok(Extent { offset, len: extent.len, source: extent.source.clone() })
 }
 
-/// EIO unless a session may publish this block: extents refer to it already, or it is a new block of the
-/// session. An unreferenced block of another session may be deleted at any moment, and so may a block in the
-/// reclaim queue. `block.group` is the tag that will be stored (`routes`); `group` is the group that the
-/// client has named.
+/// EIO unless a session may publish this block: either extents refer to the block already, or it is a new
+/// block of this session. Other blocks may be deleted at any moment: an unreferenced block of another
+/// session, and a block in the reclaim queue. `block.group` is the tag that will be stored (`routes`);
+/// `group` is the group that the client has named.
 pub(super) fn admit(records: &Overlay<'_>, session: SessionId, block: &BlockRef, group: GroupId) -> Step<()> {
     let good = if let Some(known) = read::<Block>(records, &keys::block(block.id))? {
         known.agrees(block)

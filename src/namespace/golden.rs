@@ -199,7 +199,7 @@ fn of_files_and_servers() -> Vec<Sample> {
     all
 }
 
-/// Records that no type describes, as the operations store them. Each is read back.
+/// Samples of the records that have no type of their own, as the operations store them. Each is read back.
 fn values() -> Vec<Sample> {
     let mut bench = Bench::new();
     bench.with_groups();

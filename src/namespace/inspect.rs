@@ -22,9 +22,9 @@ pub struct RestoringInfo {
     pub dump: DumpStamp,
     /// The lowest number for new ids after the restore.
     pub floor: u64,
-    /// Blocks of the dump that have arrived.
+    /// The number of blocks of the dump that have arrived.
     pub next: u32,
-    /// Records that have arrived.
+    /// The number of records that have arrived.
     pub records: u64,
 }
 
@@ -43,7 +43,7 @@ pub struct SuperblockInfo {
     pub hash_seed: u64,
     /// Epoch of the cluster map.
     pub epoch: Epoch,
-    /// The newest time of all commands; no later command is applied with an earlier one.
+    /// The newest time of all applied commands. No later command is applied with an earlier time.
     pub newest: Timestamp,
     /// The inode id that the next new inode gets.
     pub next_inode: InodeId,

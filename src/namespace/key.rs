@@ -151,8 +151,8 @@ impl fmt::Debug for Key {
 mod tests {
     use super::*;
 
-    /// Keys compare as their bytes do: short and long keys, keys with zeros at the end, prefixes of each
-    /// other, and lengths on both sides of the bound.
+    /// Keys compare as their bytes do. The samples are short and long keys, keys with zeros at the end, keys
+    /// that are prefixes of others, and lengths on both sides of `SHORT_LEN_MAX`.
     #[test]
     fn keys_compare_as_their_bytes_do() {
         let mut all: Vec<Vec<u8>> = vec![vec![], vec![0], vec![0, 0], vec![1], vec![1, 0], vec![255; 17]];

@@ -113,7 +113,7 @@ pub(super) fn xattr(inode: InodeId, name: &[u8]) -> Vec<u8> {
     key
 }
 
-/// `end` is the offset after the extent's last byte.
+/// The key of an extent. `end` is the offset after the extent's last byte.
 pub(super) fn extent(inode: InodeId, end: u64) -> [u8; 17] {
     two(EXTENT, inode.0, end)
 }

@@ -1,7 +1,7 @@
 //! The record that holds the format level of the cluster.
 //!
 //! The layout of this record is written by hand and never changes. So a program that is too old for the rest
-//! of the state can still find out why it cannot read it:
+//! of the state can still read the level, which tells why the rest is unreadable:
 //!
 //! ```text
 //! 0  1  version of the record, 1; a later one only appends

@@ -9,10 +9,10 @@
 //! `ops/lock` loads the table of a file, changes it and stores it; `query` and `check` read it. Holds: locks
 //! held by different owners do not conflict; locks of one owner do not overlap, and those of the same mode do
 //! not touch; a request waits only if a held lock, or an earlier request that waits, conflicts with it.
-//! Requests wait in the order of their commands, so none starves. An owner that already held locks when it
-//! asked waits for held locks only: an earlier request may itself wait for one of these locks, and then both
-//! would wait for ever. Not here: sessions, permissions (an open file is enough), how the waiting client
-//! learns that it has the lock.
+//! Requests wait in the order of their commands, so none starves. One exception: an owner that already held
+//! locks when it asked does not wait for earlier requests. An earlier request may itself wait for a lock of
+//! this owner, and then both would wait for ever. Not here: sessions, permissions (an open file is enough),
+//! how the waiting client learns that it has the lock.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,16 +26,16 @@ use super::view::{corrupt, scan};
 use super::{View, ViewError, keys};
 use crate::types::{FsError, HeldLock, InodeId, Lock, LockKind, LockOwner, LockRange, RequestId, SessionId};
 
-/// A request is refused if its file would have more locks and waiting requests than this, because each change
-/// reads the whole table. A granted request may split a lock of the same owner in two, so the table can grow
-/// to twice this number.
+/// Limit on the locks and waiting requests of one file, because each change reads the file's whole table. A
+/// request that would exceed the limit is refused. Granting a waiting request may split a lock of the same
+/// owner in two, so the table can still grow to twice this number.
 pub(super) const LOCKS_MAX: usize = 1024;
 /// Maximum number of files on which one session has locks: when the session ends, one command looks at all of
 /// them.
 pub(super) const FILES_MAX: u64 = 4096;
-/// Owners that the search for a deadlock visits before it gives up.
+/// The number of owners that the search for a deadlock visits before it gives up.
 const DEADLOCK_STEPS: usize = 64;
-/// Files of a session that are searched for the locks of one owner.
+/// Maximum number of a session's files that are searched for the locks of one owner.
 const SEARCHED_FILES: usize = 16;
 
 /// A lock that is held or waited for. The keys are ordered by the arrival of the requests.
@@ -387,8 +387,8 @@ fn is_request(lock: &StoredLock, session: SessionId, request: RequestId) -> bool
     lock.session == session && lock.waiting.is_some_and(|waiting| waiting.request == request)
 }
 
-/// True if `locker` holds no lock. If its session has locks on more than [`SEARCHED_FILES`] files, the answer
-/// is false.
+/// True if `locker` is known to hold no lock. If its session has locks on more than [`SEARCHED_FILES`] files,
+/// they are not searched, and the answer is false.
 pub(super) fn holds_nothing(view: &dyn View, locker: Locker) -> Result<bool, ViewError> {
     let files = files_of(view, locker.0, SEARCHED_FILES + 1)?;
     if files.len() > SEARCHED_FILES {

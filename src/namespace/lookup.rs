@@ -57,7 +57,7 @@ pub(super) fn step(
     Ok((dir, entry.inode, named(view, entry.inode)?))
 }
 
-/// A page of a directory, without attributes; true if it is the last one.
+/// A page of a directory, without attributes, and whether it is the last page.
 pub(super) fn dentries(
     view: &dyn View,
     id: InodeId,

@@ -22,7 +22,7 @@ fn seen(id: InodeId, inode: &Inode, open: bool) -> Seen {
     Seen { attr: inode.attr(id), bare: inode.xattr_count == 0 && inode.acl.is_none(), open }
 }
 
-/// The inodes of `names`, each looked up in the one before, up to the first name that cannot be looked up.
+/// The inodes along the path `names` from `start`, up to the first name that cannot be looked up.
 pub(super) fn steps(view: &dyn View, cred: &Cred, start: InodeId, names: &[Name]) -> Step<Vec<Seen>> {
     if names.len() > Query::WALK_MAX {
         return Err(FsError::NameTooLong.into());

@@ -130,8 +130,9 @@ impl Owned {
         needed.inodes.into_iter().chain(targets).filter(|inode| self.has(*inode)).collect()
     }
 
-    /// An inode that has the same policy as `inode`, and that the cluster knows already. A directory that was
-    /// made under the grant has no policy of its own, because setting a policy ends the grant.
+    /// An inode that has the same policy as `inode`, and that the cluster knows already. The search goes up
+    /// through the directories that were made under the grant. They have no policy of their own, because
+    /// setting a policy ends the grant.
     #[must_use]
     pub fn policy_source(&self, mut inode: InodeId) -> InodeId {
         while let Ok(Some(owned)) = inode_of(self, inode) {

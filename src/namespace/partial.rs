@@ -43,8 +43,8 @@ pub struct Partial {
     cluster: BTreeMap<Key, Option<Bytes>>,
     /// Bytes of all keys and values.
     len: usize,
-    /// True if the absence of an inode may be kept, too. That is correct only for a single answer, because
-    /// the next new inode may get the missing inode's id.
+    /// True if this part may also remember that an inode does not exist. That is correct only for a single
+    /// answer, because the next new inode may get the missing inode's id.
     keeps_missing: bool,
 }
 
@@ -107,8 +107,8 @@ impl Partial {
         let reader = Reader { owned, ..self.reader() };
         match super::query(&reader, cred, query) {
             Ok(answer) => Ok((answer, reader.footprint.into_inner())),
-            // If the query fails although no record is missing, a record here cannot be read. Report that
-            // record as missing too, so that the client asks the cluster.
+            // If the query fails although no record is missing, one of the kept records is unreadable. Report
+            // that record as missing, so that the client asks the cluster.
             Err(_) => Err(reader.lacking.get().unwrap_or(Lacking::Inode)),
         }
     }

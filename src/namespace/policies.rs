@@ -64,8 +64,8 @@ pub(super) fn losses_max(class: StorageClass, cluster: Layout) -> usize {
     usize::from(class.width().unwrap_or(cluster.replica_count)).saturating_sub(class.needed())
 }
 
-/// Ranks a policy by how many servers its files can lose. The first number holds for files of any age. The
-/// second number, which breaks ties, holds for files that are not cold yet.
+/// Ranks a policy by how many servers its files can lose. The first number is the losses that every file
+/// survives, cold or not. The second number breaks ties: the losses that a file survives until it is cold.
 pub(super) fn safety(policy: Policy, cluster: Layout) -> (usize, usize) {
     let warm = losses_max(policy.class(), cluster);
     match policy.erasure {

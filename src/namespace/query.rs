@@ -119,8 +119,8 @@ fn answer(view: &dyn View, cred: &Cred, query: &Query) -> Step<QueryReply> {
 }
 
 /// The intermediate sizes with which a client can split a truncate to `size` into steps: the end of every
-/// [`Query::CUT_EXTENTS`]th extent after `size`. Ranges reserved beyond the end of the file belong to the
-/// last step.
+/// [`Query::CUT_EXTENTS`]th extent after `size`. Every size is below `file_len`, so the first truncate, to
+/// the largest size, also frees all ranges that are reserved beyond the end of the file.
 fn cuts(view: &dyn View, id: InodeId, size: u64, file_len: u64) -> Result<QueryReply, ViewError> {
     let (mut sizes, mut count) = (Vec::new(), 0);
     scan(view, &keys::extents(id).behind(&keys::extent(id, size)), |key, _| {
@@ -166,8 +166,8 @@ fn walk(view: &dyn View, cred: &Cred, start: InodeId, names: &[Name]) -> Step<Qu
     Ok(QueryReply::Walked { found: found(view, id, &inode)?, rest, parent })
 }
 
-/// The attributes of an inode. For a file, the result also names the data servers of its home group, or those
-/// of a proposed group if the file has no home group.
+/// The attributes of an inode. For a file, the result also names the data servers of the group of its first
+/// block (`home`), or those of a proposed group if `home` is not set.
 fn found(view: &dyn View, id: InodeId, inode: &Inode) -> Step<Found> {
     let mut servers = Vec::new();
     if inode.kind == FileKind::File {

@@ -97,8 +97,8 @@ pub(super) struct Superblock {
     pub(super) inode_count: u64,
     /// Bytes that all extents cover, reserved ranges included. A few sparse files can overflow a u64.
     pub(super) used: u128,
-    /// Set while the namespace is being restored from a dump and cannot be used. The record has version 2
-    /// then.
+    /// Set while the namespace is being restored from a dump and cannot be used. Meanwhile, the superblock is
+    /// stored as version 2 of its record.
     #[serde(skip)]
     pub(super) restoring: Option<Box<Restoring>>,
 }
@@ -198,14 +198,14 @@ pub(super) struct Inode {
     pub(super) acl: Option<Box<Extended>>,
     /// True for an orphan whose extents are being freed: it cannot be used any more.
     pub(super) freeing: bool,
-    /// For a file with a claim: its session and its number.
+    /// For a file with a claim: the session and the number of the claim.
     pub(super) claim: Option<(SessionId, u64)>,
     /// The session and the number of a grant. The grant covers the inode unless the grant has ended.
     pub(super) grant: Option<(SessionId, u64)>,
 }
 
-/// An inode as it is stored. Times are relative to the creation time: most are 0 if the inode was never
-/// changed, and take one byte.
+/// An inode as it is stored. Times are relative to the creation time, so in an inode that was never changed,
+/// most times are 0 and take one byte.
 #[derive(Serialize, Deserialize)]
 pub(super) struct StoredInode {
     kind: FileKind,
@@ -407,7 +407,7 @@ impl Inode {
 /// A slot of a directory; see `dentry.rs`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Slot {
-    /// Names with this home slot are stored at most this many slots further on.
+    /// The maximum distance, in slots, from this slot to a name whose home it is.
     pub(super) chain: u32,
     /// None in a tombstone, which only keeps `chain`.
     pub(super) entry: Option<Entry>,
@@ -511,7 +511,7 @@ pub(super) struct Grant {
 /// The reply to a request, given again if the request is sent again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct StoredReply {
-    /// The request's id minus the lowest unanswered id that the session announced with it.
+    /// The request's id minus the lowest unanswered id that the session announced in that request.
     pub(super) behind: u64,
     pub(super) reply: UpdateResult,
 }
@@ -533,8 +533,8 @@ pub(super) struct Reclaim {
 pub(super) struct Healthy;
 
 impl Healthy {
-    /// Maximum number of groups in the record: 4 KiB of ids. If there are more, evenly spaced ones are kept,
-    /// which still spreads the load.
+    /// Maximum number of groups in the record: 4 KiB of ids. If there are more groups, the record keeps an
+    /// evenly spaced selection, which still spreads the load.
     pub(super) const MAX: usize = 1024;
 
     /// The record of these groups, in order.

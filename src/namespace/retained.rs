@@ -1,8 +1,8 @@
 //! Blocks that a rewrite has replaced, and that a dump still needs.
 //!
-//! A dump holds the extents as they were when it was taken. If a rewrite freed their blocks, a restore would
-//! lose bytes that nobody has overwritten. So such a block gets one more reference here, and data servers
-//! treat it like any other.
+//! A dump holds the extents as they were when the dump was taken. If a rewrite freed the blocks of these
+//! extents, a restore would lose bytes that nobody has overwritten. So such a block gets one more reference
+//! here, and data servers treat it like any other block.
 //! Holds: the last two dumps that were begun keep their blocks, each for [`RETAINED_MS`].
 
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ use super::view::scan;
 use super::{Txn, View, ViewError, extents, keys};
 use crate::types::{BlockId, BlockRef, RewriteStep, SessionId, Timestamp};
 
-/// Eight days: enough for weekly dumps.
+/// How long the blocks of a dump are retained: eight days, enough for weekly dumps.
 const RETAINED_MS: u64 = 8 * 24 * 3_600_000;
 /// Maximum number of open sessions that a dump notes. Each costs up to 65 scans in `apply`.
 const SESSIONS_MAX: usize = 1024;
@@ -27,7 +27,8 @@ const SESSIONS_MAX: usize = 1024;
 pub(super) struct Dumps {
     pub(super) last: Timestamp,
     pub(super) before: Timestamp,
-    /// Every session with a lower id had ended when the last dump began, or is in `next_indexes`.
+    /// A bound on session ids: each session below it had ended when the last dump began, or is in
+    /// `next_indexes`.
     pub(super) next_session: SessionId,
     /// For each session that was open at the last dump, the index after its last published block.
     pub(super) next_indexes: BTreeMap<SessionId, u64>,
@@ -58,7 +59,8 @@ impl Dumps {
     pub(super) fn need(&self, file: &Inode, id: BlockId, now: Timestamp) -> bool {
         let is_older = id.session < self.next_session
             && self.next_indexes.get(&id.session).is_none_or(|next| id.index < *next);
-        // The state is copied a moment after `note_dump`, so a dump may also have a newer block of this file.
+        // The dump copies the state a moment after `note_dump`. So if the file has not changed since the dump
+        // began, the dump may refer even to a block that is newer than the note.
         let is_unchanged = file.mtime.min(file.ctime).max(file.btime) <= self.last;
         (is_older || is_unchanged) && now < self.last.plus_millis(RETAINED_MS)
     }
@@ -103,8 +105,8 @@ fn next_index(view: &dyn View, session: SessionId) -> Result<u64, ViewError> {
     Ok(low)
 }
 
-/// Gives `block` the reference for dumps, or renews that reference. The block needs it even if files still
-/// use a part of the block, because these files may be removed later.
+/// Gives `block` the reference for dumps, or renews that reference. The block needs the reference even if
+/// files still use a part of the block, because these files may be removed later.
 pub(super) fn retain(records: &Overlay<'_>, block: &BlockRef, at: Timestamp) -> Result<(), ViewError> {
     match read(records, &keys::retained_at(block.id))? {
         Some(RetainedAt(earlier)) => records.delete(&keys::retained(earlier, block.id))?,

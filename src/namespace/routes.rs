@@ -8,7 +8,7 @@
 //! ```
 //!
 //! `ops/publish` turns groups into tags; `query` and `inspect` turn tags into groups. Holds: code outside
-//! this folder never sees a tag; a split does not affect blocks that are published after it.
+//! this folder never sees a tag; a split affects only the blocks that were published before the split.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -66,8 +66,8 @@ impl<'v> Routes<'v> {
         Ok(self.follow(group, |_| 0)?.0)
     }
 
-    /// The tag to store with a block that a client publishes. A block that is published again keeps its tag:
-    /// the client may name the group from before a split or from after it.
+    /// The tag to store with a block that a client publishes. A block that is published again keeps its tag,
+    /// whether the client names the group from before a split or the group from after it.
     pub(super) fn tag_to_store(&mut self, block: &BlockRef) -> Result<GroupId, ViewError> {
         match read::<Block>(self.view, &keys::block(block.id))? {
             Some(known) if self.route(known.group)?.is_some() => Ok(known.group),

@@ -52,8 +52,8 @@ struct Held {
 /// the state that the run has reached.
 pub(super) struct Overlay<'v> {
     view: &'v dyn View,
-    // In a RefCell, because reads fill this cache. A scan borrows it, so the callback of a scan must not use
-    // the overlay.
+    // The records are in a RefCell, because reads fill this cache. A scan borrows the cell, so the callback
+    // of a scan must not use the overlay.
     records: RefCell<BTreeMap<Key, Held>>,
     /// Whether references to blocks are counted. False on an owner, which has no records of blocks.
     pub(super) counts_blocks: bool,
@@ -189,8 +189,8 @@ pub(super) struct Announced {
     pub(super) oldest: RequestId,
 }
 
-/// A cache of the facts that earlier runs learnt about sessions. It only saves time: a run without it gives
-/// the same replies and changes. It is valid only for the state that the last run produced.
+/// A cache of the facts that earlier runs learnt about sessions. The memo only saves time: a run without a
+/// memo gives the same replies and changes. A memo is valid only for the state that the last run produced.
 #[derive(Clone, Debug, Default)]
 pub struct Memo {
     pub(super) announced: BTreeMap<SessionId, Announced>,

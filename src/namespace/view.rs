@@ -45,7 +45,7 @@ pub trait View {
 pub struct Change {
     /// Its key.
     pub key: Key,
-    /// The value before the run; the state hash subtracts it.
+    /// The value before the run, which is needed to subtract the old record from the state hash.
     pub old: Option<Bytes>,
     /// The value after the run; none if the record was deleted.
     pub new: Option<Bytes>,

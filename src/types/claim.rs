@@ -1,6 +1,6 @@
 //! A claim: the cluster knows that one session may have unpublished writes to a file.
 //!
-//! Before another session reads or changes the file, that session makes the writer publish these writes
+//! Another session that wants to read or change the file first makes the writer publish these writes
 //! (decision 0028).
 
 use serde::{Deserialize, Serialize};
@@ -12,7 +12,7 @@ use super::{InodeId, SessionId};
 pub struct Claim {
     /// The session that writes.
     pub session: SessionId,
-    /// The client numbers its claims, so that a delayed end of one claim cannot end the next one.
+    /// The client's number for the claim. With it, a delayed end of one claim cannot end the next claim.
     pub number: u64,
     /// The file.
     pub inode: InodeId,

@@ -49,9 +49,10 @@ pub struct NodeLoad {
     pub read_rate: u64,
     /// Bytes written per second.
     pub write_rate: u64,
-    /// Since its last absence, the server has compared all blocks that it should hold with those it holds.
+    /// True if the server, since it was last away, has checked for every block that it should hold whether it
+    /// has the block.
     pub compared: bool,
-    /// Blocks that it lacks, among those compared so far.
+    /// The number of blocks that the server lacks, among those that it has checked so far.
     pub lacking: u64,
 }
 

@@ -28,7 +28,7 @@ impl Cred {
     /// From format level 3 on, the cluster acts as if root had asked, and new inodes belong to `uid` and
     /// `gid`. Below that level it also checks the rights of `uid`, `gid` and the first 255 of `groups`.
     ///
-    /// The credentials are marked by a last group with the number 4294967295. No real group can have this
+    /// As a mark, the number 4294967295 is appended to the supplementary groups. No real group can have this
     /// number, so older programs ignore the mark.
     #[must_use]
     pub fn vouched(uid: u32, gid: u32, mut groups: Vec<u32>) -> Self {

@@ -13,9 +13,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{ClusterId, LogIndex, StateHash, Tally, Timestamp};
 
-/// Maximum number of bytes of packed records in one block of a dump, which is sent as a whole. The block
-/// comes from a snapshot. A block of a snapshot ends with the record that brings it to 256 KiB, and every
-/// record is far shorter than the remaining 256 KiB.
+/// Maximum number of bytes of packed records in one block of a dump, which is sent as a whole. Each block of
+/// a dump comes from a block of a snapshot. That block ends with the record that brings it to 256 KiB, and no
+/// record is nearly as long as the other 256 KiB of this limit.
 pub const DUMP_BLOCK_LEN_MAX: usize = 512 << 10;
 
 /// Which state a dump contains.
@@ -39,8 +39,8 @@ pub enum RestoreStep {
     Begin {
         /// Which dump.
         dump: DumpStamp,
-        /// New session ids begin at this number, and new inode ids at [`first_inode`] of it. Both are above
-        /// all ids that this cluster, or the clusters before it, ever gave out.
+        /// New session ids begin at this number, and new inode ids at [`first_inode`] of this number. Both
+        /// kinds of ids are then above all those that this cluster, or the clusters before it, ever gave out.
         floor: u64,
     },
     /// The next block of the dump.
@@ -70,9 +70,10 @@ pub const fn first_inode(floor: u64) -> u64 {
 /// The highest floor. Inode ids have 48 bits, so this floor leaves about a trillion of them for new inodes.
 pub const FLOOR_MAX: u64 = 0xff << 48;
 
-/// A floor that no other restore has: the seconds of the clock, followed by `dice`, 24 random bits. Each
-/// second corresponds to 16 million session ids and 65,536 inode ids. On average over its life, a cluster
-/// gives out fewer ids per second than that, and a clock shows each second only once.
+/// A floor that no other restore has: the seconds of the clock, followed by `dice`, 24 random bits. So with
+/// each second, floors rise by 16 million session ids and 65,536 inode ids. That keeps them above the ids in
+/// use: on average over its life, a cluster gives out fewer ids per second, and a clock shows each second
+/// only once.
 ///
 /// None if the clock shows a time before 1970 or after the middle of 2105.
 #[must_use]

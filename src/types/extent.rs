@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use super::BlockRef;
 
-/// Longest inline extent, in bytes: one page, the most common small write. Records of the database stay near
-/// 4 KiB, far below the length at which it would move a value to a file of its own.
+/// Longest inline extent, in bytes: one page, the most common small write. Records then stay near 4 KiB, far
+/// below the length at which the database would move a value to a file of its own.
 pub const INLINE_LEN_MAX: usize = 4096;
 
 /// A range of a file, and where its bytes are. The extents of a file never overlap; a range that no extent

@@ -19,7 +19,8 @@ pub enum OwnerUpdate {
         grant: u64,
         /// At most [`OwnerUpdate::TAKE_MAX`].
         inodes: Vec<InodeId>,
-        /// How many ids to reserve for new inodes. They replace the grant's unused ids; 0 keeps those ids.
+        /// How many ids to reserve for new inodes, in place of the grant's unused ids. With 0, the grant
+        /// keeps its unused ids.
         id_count: u16,
     },
     /// The next steps of the owner's log.
@@ -88,8 +89,8 @@ pub enum Logged {
     Release(InodeId),
     /// The grant ends, for all its inodes.
     End,
-    /// Like `End`, after steps were lost. Those steps may have used ids, so the unused ids are not given
-    /// back.
+    /// Like `End`, for an owner that has lost steps. The lost steps may have used some of the reserved ids,
+    /// so the remaining ids are not given back to the cluster.
     Abandon,
 }
 

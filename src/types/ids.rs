@@ -30,8 +30,8 @@ macro_rules! id {
 id! {
     /// Id of a file, directory, symlink or special file. Never reused.
     ///
-    /// The upper 16 bits name the raft group that owns the inode. They are 0 today; with them, a namespace
-    /// can later span several groups without new inode ids.
+    /// The upper 16 bits name the raft group that owns the inode, and are 0 today. These bits will let a
+    /// namespace span several raft groups without new inode ids.
     InodeId(u64)
 }
 id! {

@@ -66,7 +66,7 @@ impl<'de> Deserialize<'de> for Name {
     }
 }
 
-/// For people: bytes that are not UTF-8 are escaped as `\xNN`.
+/// Shows the name to people: bytes that are not UTF-8 are escaped as `\xNN`.
 impl fmt::Display for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for chunk in self.0.utf8_chunks() {

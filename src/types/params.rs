@@ -184,7 +184,7 @@ pub enum FallocateMode {
     ZeroKeepSize,
     /// Remove the range; the bytes after it move towards the start of the file (`FALLOC_FL_COLLAPSE_RANGE`).
     Collapse,
-    /// Insert a hole; the bytes from its start on move towards the end of the file
+    /// Insert the range as a hole; the bytes from the start of the range on move towards the end of the file
     /// (`FALLOC_FL_INSERT_RANGE`).
     Insert,
 }

@@ -140,7 +140,8 @@ pub enum RewriteStep {
     /// Each pair names a directory and one of its entries. The file of that entry follows the directory's
     /// policy from now on, if that policy is safer than the file's present one.
     Adopt(Vec<(InodeId, Cookie)>),
-    /// Frees some of the blocks that were retained for dumps before this time.
+    /// Frees some of the blocks that are retained for dumps, among those whose retention began before this
+    /// time.
     Release(Timestamp),
 }
 
@@ -154,11 +155,11 @@ impl RewriteStep {
 pub struct SwapPiece {
     /// The file.
     pub inode: InodeId,
-    /// The file's count of clones when the copy was planned.
+    /// The file's clone counter when the copy was planned. If the counter has changed, the swap is void.
     pub clone_count: u64,
     /// First byte of the range.
     pub offset: u64,
-    /// Bytes in the range, which lay within one extent.
+    /// Length of the range in bytes. When it was copied, the range lay within one extent.
     pub len: u64,
     /// The identity of the bytes that were copied.
     pub was: Copied,

@@ -13,9 +13,9 @@ pub struct Storage {
     pub each_max: u64,
 }
 
-/// How many things of equal size fit into `places` if each thing is stored `copies` times. If one place has
-/// more room than all others together, some of its room may be useless, because the copies of a thing must be
-/// spread.
+/// How many things of equal size fit into `places` if each thing is stored `copies` times. The copies of a
+/// thing must be spread over the places. So if one place has more room than all others together, a part of
+/// that room may be useless.
 #[must_use]
 pub fn fitting(places: &[Storage], copies: u64) -> u64 {
     let copies = copies.max(1);

@@ -11,8 +11,8 @@
 
 use super::{BlockId, BlockRef, Checksum, Code};
 
-/// Marks the id of a shard: this is the highest byte of its index, and the next byte is the shard's number.
-/// Sessions count their blocks upwards, and never reach such an index.
+/// The highest byte of `index` in the id of a shard; the next byte is the shard's number. Sessions count
+/// their blocks upwards, and never reach such an index.
 const MARK: u8 = 0xec;
 const INDEX_MASK: u64 = (1 << 48) - 1;
 /// The erasure code works on runs of this many bytes. Each run is coded independently of the others.

@@ -39,7 +39,7 @@ impl Tally {
         self.records = self.records.wrapping_add(1);
     }
 
-    /// Adds the records of another part.
+    /// Adds all records that `part` has counted.
     pub const fn join(&mut self, part: Self) {
         self.hash.0 = self.hash.0.wrapping_add(part.hash.0);
         self.records = self.records.wrapping_add(part.records);

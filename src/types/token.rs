@@ -2,8 +2,8 @@
 //! a block.
 //!
 //! Metadata servers sign them, clients keep them, and all servers verify them (decision 0030). Holds: a token
-//! is valid for one key, and ends when the signing key has been replaced twice. No clock is involved. Debug
-//! output never shows a signing key.
+//! is valid for one client's key. It ends when the cluster has replaced its signing key twice; no clock is
+//! involved. Debug output never shows a signing key.
 
 use std::fmt;
 
@@ -68,7 +68,7 @@ pub struct Token {
     pub scope: Scope,
     /// Which signing key made it.
     pub generation: u64,
-    /// HMAC-SHA-256 of the key's serial and the scope.
+    /// HMAC-SHA-256 of the scope and of the serial of the holder's key.
     pub signature: [u8; 32],
 }
 
@@ -99,7 +99,8 @@ pub struct Signing {
 }
 
 impl Signing {
-    /// The signing keys after `current` has replaced the current key of `old`.
+    /// The signing keys that follow `old`: `current` signs from now on, and the current key of `old` becomes
+    /// the previous key.
     #[must_use]
     pub fn after(old: Option<&Self>, current: SigningKey) -> Self {
         let generation = old.map_or(1, |old| old.generation.wrapping_add(1));
@@ -137,8 +138,8 @@ impl Signing {
 pub enum RightsStep {
     /// This key is refused from now on.
     Revoke(KeySerial),
-    /// A new signing key. The step changes nothing unless the current key has the generation `after`, so it
-    /// may be repeated.
+    /// Replaces the signing key. The step changes nothing unless the current key has the generation `after`,
+    /// so the step may be repeated.
     Replace {
         /// The generation to replace; 0 if there is none yet.
         after: u64,

@@ -45,9 +45,9 @@ pub enum Update {
     Clone(CloneRange),
     /// Set the label of the cluster.
     SetLabel(SetLabel),
-    /// renameat2 with RENAME_WHITEOUT: the old name becomes a whiteout, a character device 0:0. It tells an
-    /// overlay filesystem that the name is deleted, although a lower layer still has it. `Exchange` is not
-    /// allowed.
+    /// renameat2 with RENAME_WHITEOUT: the old name becomes a whiteout, a character device 0:0. A whiteout
+    /// tells an overlay filesystem that the name is deleted, although a lower layer still has the name. The
+    /// mode `Exchange` is not allowed.
     RenameWithWhiteout(Rename),
     /// Begin a [`Claim`](super::Claim) on a file. It replaces an earlier claim of the same session.
     Claim {
@@ -63,7 +63,7 @@ pub enum Update {
         /// The client's number for the claim.
         number: u64,
     },
-    /// Take inodes, or write back changes of them.
+    /// Take inodes into a grant, or write back changes of owned inodes.
     Owner(super::OwnerUpdate),
     /// One step in the removal of a tree: at most [`Update::UNLINKS_MAX`] names, in order. The step ends
     /// before the first name that cannot be removed.
@@ -321,7 +321,7 @@ pub enum Query {
     },
     /// The first lock that conflicts with the given one (`F_GETLK`).
     TestLock {
-        /// The asking session: its own locks do not conflict if the owner is the same.
+        /// The asking session. A lock of this session does not conflict if it has the same owner as `lock`.
         session: SessionId,
         /// The lock.
         lock: Lock,
@@ -420,8 +420,8 @@ pub struct Seen {
     pub attr: Attr,
     /// True if the inode has neither extended attributes nor an access list.
     pub bare: bool,
-    /// True if everyone may search the directory that contains the name: its mode allows all, and it has no
-    /// access list.
+    /// True if everyone may search the directory that contains the name: the directory's mode allows that to
+    /// owner, group and others, and the directory has no access list.
     pub open: bool,
 }
 
@@ -481,7 +481,8 @@ impl Query {
 pub enum QueryReply {
     /// Lookup, GetAttr, Access, Parent.
     Found(Found),
-    /// Walk: the last inode reached; if this is a symlink, `rest` names are left.
+    /// Walk: the last inode reached. If the walk stopped at a symlink, `rest` counts the names not yet
+    /// followed.
     Walked {
         /// Where the walk ended.
         found: Found,

@@ -22,7 +22,7 @@ pub enum Job {
     Rewrite,
     /// Fetches the blocks that a data server lacks.
     CatchUp,
-    /// Deletes replicas that are whole on other servers.
+    /// Deletes a data server's replicas after the stayers of their group have read their own.
     HandOver,
     /// Deletes blocks that no file refers to.
     Reclaim,
@@ -84,8 +84,8 @@ pub struct Orders {
 impl Orders {
     /// Maximum number of drains at a time: their record stays below 4 KiB.
     pub const DRAINS_MAX: usize = 128;
-    /// The lowest allowed `rate_max`. At this rate a block takes only some seconds, so a raised limit takes
-    /// effect soon.
+    /// The lowest allowed `rate_max`. Even at this rate, fetching a block takes only some seconds, so a
+    /// raised limit takes effect soon.
     pub const RATE_MIN: u64 = 1 << 20;
 }
 

@@ -9,7 +9,8 @@ use super::super::command::Caller;
 use super::super::txn::Step;
 use crate::types::{Accessed, FsError, Timestamp, Update, UpdateReply};
 
-/// Skips inodes that are gone or owned, or whose access time was set since the read.
+/// Sets the access times of `reads`. Skips inodes that are gone or owned, or whose access time was set since
+/// the read.
 pub(crate) fn note(txn: &mut Txn<'_>, caller: &Caller<'_>, reads: &[Accessed]) -> Step<UpdateReply> {
     if reads.len() > Update::ACCESSED_MAX {
         return Err(FsError::Invalid.into());
@@ -54,7 +55,8 @@ mod tests {
         assert_eq!(bench.update(too_many), Err(FsError::Invalid));
     }
 
-    /// If the report waited for the owner, a silent owner would hold up the reader's other updates.
+    /// A report of access times skips an owned inode. If the report waited for the owner instead, a silent
+    /// owner would hold up the reader's other updates.
     #[test]
     fn an_owned_inode_is_skipped_and_the_others_get_their_time() {
         let mut bench = Bench::new();

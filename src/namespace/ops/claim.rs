@@ -15,7 +15,7 @@ use crate::types::{Claim, FileKind, FsError, InodeId, MakeNode, QueryReply, Sess
 /// # Errors
 /// When the view cannot be read.
 pub fn claim_on(view: &dyn View, inode: InodeId) -> Result<Option<Claim>, ViewError> {
-    // Most records need not be decoded.
+    // The version byte shows whether a record can hold a claim, so most records need not be decoded.
     let record = view
         .get(&keys::inode(inode))?
         .filter(|r| matches!(r.first(), Some(&(StoredInodeClaimed::VERSION | StoredInodeOwned::VERSION))));

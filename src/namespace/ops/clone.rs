@@ -1,8 +1,8 @@
 //! Gives a range of a file the contents of another range: references to its blocks, copies of its inline
 //! bytes.
 //!
-//! A clone goes through handles, like a publish. A command clones from the start of the range until it
-//! reaches its limit of extents, and reports how far it got. Holes are cloned as holes.
+//! As for a publish, permissions were checked when the files were opened. A command clones from the start of
+//! the range until it reaches its limit of extents, and reports how far it got. Holes are cloned as holes.
 
 use super::super::command::Caller;
 use super::super::extents::{self, Edit, SIZE_MAX};
@@ -126,7 +126,7 @@ mod tests {
         assert!(bench.update(truncate(a, 0)).is_ok());
         assert!(bench.update(truncate(b, 7)).is_ok());
         assert_eq!(block_refs(&bench.view, &[id]).unwrap(), [BlockUse::Referenced(block)]);
-        // A clone that replaces the last reference to a block with the same block keeps the block.
+        // A block is kept if a clone replaces its last reference with a new reference to the same block.
         assert!(bench.update(clone(b, 0, a, 0, 7)).is_ok());
         assert!(bench.update(clone(a, 0, b, 0, 7)).is_ok());
         sound(&bench);

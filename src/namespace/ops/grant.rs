@@ -14,7 +14,7 @@ use crate::types::{
     SessionId, Update, UpdateReply, codec,
 };
 
-/// The maximum number of names in a directory that is taken, because the owner has to fetch all of them.
+/// A directory with more names than this is not taken into a grant, because the owner has to fetch all names.
 const NAMES_MAX: u64 = 32_768;
 
 /// Carries out an ordinary update.
@@ -92,7 +92,7 @@ fn take(
         inode.nlink > 0 && !is_too_large && inode.claim.is_none_or(|(writer, _)| writer == session)
     };
     for id in ids {
-        // Every client needs the root, so a dead owner must not hold it.
+        // No grant covers the root: every client needs it, and a dead owner would hold them all up.
         if *id != ROOT_INODE && txn.any_inode(*id)?.is_some_and(can_be_owned) && standing(txn, *id)?.is_none()
         {
             txn.with_inode(*id, |inode| inode.grant = Some((session, grant.number)))?;
@@ -174,8 +174,8 @@ fn bears(txn: &mut Txn<'_>, id: InodeId, grant: (SessionId, u64)) -> Result<bool
     Ok(txn.any_inode(id)?.is_some_and(|inode| inode.grant == Some(grant)))
 }
 
-/// Runs one update of an owner. The owner calls this on its own records, and later each server does. Fails
-/// with [`FsError::TooManyInFlight`] if the grant does not cover the update.
+/// Runs one update of an owner. The owner runs the update on its own records first, and each server runs it
+/// again later. Fails with [`FsError::TooManyInFlight`] if the grant does not cover the update.
 pub(crate) fn change(
     txn: &mut Txn<'_>,
     caller: &Caller<'_>,

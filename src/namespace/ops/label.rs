@@ -11,7 +11,7 @@ pub(crate) fn label(view: &dyn View) -> Result<String, ViewError> {
     Ok(read::<Label>(view, keys::LABEL)?.map(|record| record.label).unwrap_or_default())
 }
 
-/// Sets the label, which only root may do. An empty label removes it.
+/// Sets the label, which only root may do. An empty text removes the label.
 pub(crate) fn set(txn: &mut Txn<'_>, caller: &Caller<'_>, set: &SetLabel) -> Step<UpdateReply> {
     // Below the level of `SetLabel`, no leader proposes this command, because an older program would stop on
     // it.

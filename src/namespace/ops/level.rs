@@ -21,8 +21,9 @@ pub(crate) fn raise(txn: &mut Txn<'_>, at: Timestamp, to: Level) -> Step<UpdateR
     if from < to {
         txn.records.put_bytes(keys::LEVEL, encode(to, at))?;
     }
-    // Below `Level::POLICIES` the cluster does not record dumps, so a recent dump may be unknown. Record the
-    // upgrade as if it were a dump.
+    // Below `Level::POLICIES` the cluster does not record dumps, so there may be a recent dump that it does
+    // not know of. Record the upgrade as if it were a dump, so that rewrites retain the blocks of such a
+    // dump.
     if from < Level::POLICIES && to >= Level::POLICIES {
         retained::note_dump(txn, at)?;
     }

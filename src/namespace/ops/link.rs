@@ -20,9 +20,10 @@ pub(crate) fn link(txn: &mut Txn<'_>, caller: &Caller<'_>, link: &Link) -> Step<
     match inode.nlink {
         _ if inode.is_dir() => return Err(FsError::NotOwner.into()),
         0 => {
-            // An orphan gets no new dentry: the leader may have asked all sessions about it, and be about to
-            // free it. The exception is an inode that was made without a dentry. The leader asks only the
-            // session that made it, and that session holds the inode during the link.
+            // An orphan gets no new dentry: the leader may have learnt from all sessions that none holds the
+            // orphan, and be about to free it. The exception is an inode that was made without a dentry. For
+            // such an inode, the leader asks only the session that made it, and that session holds it during
+            // the link.
             let orphan = read::<Orphan>(&txn.records, &keys::orphan(link.inode))?;
             if !orphan.and_then(|o| o.born).is_some_and(|b| b.linkable && b.session == caller.session) {
                 return Err(FsError::NotFound.into());

@@ -26,8 +26,8 @@ pub(crate) fn lock(txn: &mut Txn<'_>, caller: &Caller<'_>, lock: &Lock) -> Step<
         table.store(&txn.records)?;
         return Ok(UpdateReply::Locked);
     }
-    // An owner without locks also waits for the requests that came earlier. So does the owner of a flock,
-    // which gives up its lock before it waits for a stronger one.
+    // An owner without locks waits not only for held locks, but also for the requests that came earlier. So
+    // does the owner of a flock, because it gives up its lock before it waits for a stronger one.
     let heeds_waiters = match wanted.owner.kind {
         LockKind::Flock => !table.has_as_strong(&wanted),
         _ => !table.is_holder(locker) && locks::holds_nothing(&txn.records, locker)?,

@@ -19,8 +19,8 @@ pub(crate) fn make(txn: &mut Txn<'_>, caller: &Caller<'_>, make: &MakeNode) -> S
     let parent = txn.dir(make.parent)?;
     access::require(&parent, cred, Access::EXEC)?;
     if let Some((_, entry)) = txn.child(make.parent, &make.name)? {
-        // Only open(O_CREAT) accepts an inode that exists. It may also be a symlink or a special file, which
-        // the caller then follows or opens.
+        // Only open(O_CREAT) accepts an inode that exists. That inode may also be a symlink or a special
+        // file, which the caller then follows or opens.
         return match entry.kind {
             _ if make.exclusive || make.kind != FileKind::File => Err(FsError::Exists.into()),
             FileKind::Dir => Err(FsError::IsDir.into()),

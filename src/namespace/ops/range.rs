@@ -104,8 +104,8 @@ mod tests {
         assert_eq!(change(1, SIZE_MAX - 5, FallocateMode::Insert), refused(FsError::TooBig));
     }
 
-    /// Totals are exact even for the largest reservations. The sum over all files may not fit into a u64, and
-    /// moving such an extent takes it out and puts it in again.
+    /// Totals are exact even for the largest reservations, despite two risks of overflow: the sum over all
+    /// files may not fit into a u64, and moving such an extent takes it out and puts it in again.
     #[test]
     fn the_largest_reservations_are_counted_right() {
         let mut bench = Bench::new();

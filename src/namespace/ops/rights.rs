@@ -84,8 +84,8 @@ pub enum Opener {
 
 impl Opener {
     /// The label for a session that the holder of a key opens. The server puts the key's serial first, so
-    /// that the client cannot claim another serial. With the serial in the label, the record of a session is
-    /// the same at every format level.
+    /// that the client cannot claim another serial. The serial is kept in the label, and not in a new field,
+    /// so that the record of a session is the same at every format level.
     #[must_use]
     pub fn label(serial: KeySerial, stated: &str) -> String {
         let mut label = format!("key {serial}: {stated}");

@@ -9,10 +9,10 @@
 //! not every command rewrites the session's record. So between two prunings, the newest announcement is not
 //! in that record, but in a stored reply: each reply keeps the announcement that came with its request.
 //!
-//! When a request R arrives that has no stored reply, it is either new, or answered and forgotten. Only a
-//! later request (one above R) can have announced that R is answered, so the replies above R are scanned.
-//! That happens once for each session: the [`Memo`](super::super::Memo) of the server keeps the result and
-//! follows later announcements.
+//! When a request R arrives that has no stored reply, R is either new, or answered and forgotten. Only a
+//! later request (one above R) can have announced that R is answered, so the replies above R are scanned. One
+//! scan for each session is enough: the [`Memo`](super::super::Memo) of the server keeps the result, and
+//! updates it with later announcements.
 
 use std::ops::ControlFlow;
 
@@ -32,8 +32,8 @@ const PRUNE_BATCH: u64 = 16;
 const PRUNE_SINGLY_MAX: u64 = 4 * PRUNE_BATCH;
 /// Maximum number of replies that a session can have: the unanswered ones, and those that are not pruned yet.
 pub(crate) const KEPT_MAX: u64 = REPLIES_MAX + PRUNE_BATCH;
-/// Shortest ttl, in milliseconds. Four keep-alives in this time are no burden, even from each of thousands of
-/// sessions.
+/// Shortest ttl, in milliseconds. Four keep-alives within such a ttl are no burden, even from each of
+/// thousands of sessions.
 const TTL_MS_MIN: u32 = 1_000;
 /// Longest ttl, in milliseconds: the handles of a dead client can keep orphans alive for this long.
 const TTL_MS_MAX: u32 = 600_000;
@@ -89,9 +89,9 @@ pub(crate) fn admit(
     if request < announced(txn, session, request, oldest)?.max(lowest) {
         return Err(FsError::ReplyForgotten.into());
     }
-    // A server may know of more announcements than its state holds, depending on how it cuts the log into
-    // runs. So compute the window only from inputs that are the same on every voter: the record and the
-    // command itself.
+    // A server's memo may know of more announcements than its state holds, depending on how the server cuts
+    // the log into runs. So compute the session's window only from inputs that are the same on every voter:
+    // the session's record and the command itself.
     if request.0 - oldest.max(lowest).0 >= REPLIES_MAX {
         return Err(FsError::TooManyInFlight.into());
     }
@@ -233,8 +233,8 @@ mod tests {
         }
     }
 
-    /// The window is the same however a voter cuts the log into runs: here one applies both commands in one
-    /// run, the other in two.
+    /// A session's window is the same however a voter cuts the log into runs: here one voter applies both
+    /// commands in one run, and the other voter in two.
     #[test]
     fn the_window_does_not_depend_on_how_the_log_is_cut() {
         let (mut one, mut two) = (Bench::new(), Bench::new());

@@ -68,7 +68,7 @@ pub(super) fn drop_dentry(
         // An orphan leaves its grant, because the leader frees orphans without asking an owner.
         inode.grant.take_if(|_| nlink == 0);
         if nlink > 0 {
-            // The removed name may have been in the directory whose policy the file follows.
+            // Forget the directory whose policy the file follows: the removed name may have been in it.
             inode.parent = NO_DIR;
         }
         inode.changed(at);

@@ -140,7 +140,7 @@ mod tests {
         }
         let groups = groups_of(&bench, old);
         assert_eq!(BTreeSet::from_iter(groups.clone()), [1, 3, 4, 6, 7].into());
-        // Stored blocks lie where this hash has put them, so it must never change.
+        // This hash has chosen the groups of the blocks that are stored already, so it must never change.
         crate::golden::check(
             "split",
             vec![("groups of blocks".into(), crate::types::codec::encode(&groups).unwrap())],

@@ -167,7 +167,7 @@ pub(crate) fn set(txn: &mut Txn<'_>, caller: &Caller<'_>, set: &SetXattr) -> Ste
     Ok(UpdateReply::Done)
 }
 
-/// ERANGE comes before all other errors about an attribute.
+/// Checks only the length of the name, because ERANGE comes before all other errors about an attribute.
 fn space_or_length(name: &[u8]) -> Result<(), FsError> {
     match space(name) {
         Err(FsError::XattrName) => Err(FsError::XattrName),
@@ -195,8 +195,8 @@ pub(crate) fn remove(txn: &mut Txn<'_>, caller: &Caller<'_>, remove: &RemoveXatt
 }
 
 /// Removes the capabilities of a program that is written, truncated or given to another owner, even if root
-/// does it. A local disk does the same (`file_remove_privs`): otherwise the new contents would run with them.
-/// Below format level 3 the capabilities stay.
+/// makes the change. Otherwise the new contents would run with these capabilities. A local filesystem does
+/// the same (`file_remove_privs`). Below format level 3 the capabilities stay.
 pub(super) fn drop_capability(txn: &mut Txn<'_>, id: InodeId, inode: &Inode) -> Result<(), ViewError> {
     if inode.xattr_count == 0 || !super::level::is_reached(txn, Level::CALLERS)? {
         return Ok(());

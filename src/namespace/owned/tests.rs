@@ -82,7 +82,8 @@ fn any_update(bench: &Bench, inodes: &[InodeId], block: BlockRef, dice: &mut Std
 }
 
 /// After each batch, owner and cluster have the same bytes for every owned inode, although other updates take
-/// ids and advance the time in between. An error on the owner's records is the cluster's error, too.
+/// ids and advance the time in between. An update that fails on the owner's records gets the same error from
+/// the cluster.
 #[test]
 fn an_owner_computes_what_the_cluster_computes() {
     let mut logged = 0;

@@ -1,6 +1,6 @@
 //! Decides how each record of a dump is restored, and keeps the history of restores.
 //!
-//! `steps` stores the records; `cli/dump` judges them with the same code before `cli/restore` sends them.
+//! `steps` stores the records; `cli/dump` checks them with the same code before `cli/restore` sends them.
 //! Holds: every record of a dump belongs to a table and a version that this program knows; otherwise the
 //! whole dump is refused.
 //!
@@ -98,7 +98,7 @@ pub(super) fn obstacles(view: &dyn View, inode_count: u64) -> Result<Option<Stri
         note(count, what);
     }
     if found.is_empty() {
-        // Any other record would stay, and would not fit the state of the dump.
+        // Look for other records too: they would survive the restore, and not fit the state of the dump.
         let after_root = [&keys::inode(ROOT_INODE)[..], &[0]].concat();
         let own = [(after_root, vec![keys::META_NODE]), (vec![keys::META_NODE + 1], keys::HEALTHY.to_vec())];
         // The format level may stay: it describes the servers' programs, not the stored data.

@@ -53,7 +53,7 @@ fn begin(txn: &mut Txn<'_>, dump: DumpStamp, floor: u64) -> Step<UpdateReply> {
     Ok(UpdateReply::Done)
 }
 
-/// The restore in progress; none if the restore of this dump has ended.
+/// The restore of `dump` that is in progress; none if that restore has ended.
 fn under_way(txn: &mut Txn<'_>, dump: StateHash) -> Step<Option<Restoring>> {
     if let Some(restoring) = &txn.founded()?.restoring {
         let same = restoring.dump.tally.hash == dump;

@@ -17,7 +17,7 @@ use super::search::has_data;
 use super::shared::SharedUse;
 use crate::types::{BlockId, ExtentSource, InodeId, Timestamp};
 
-/// Extents that are counted in one call.
+/// The number of extents that the first pass reads in one call.
 const PAGE: usize = 256;
 /// Maximum number of extents of a window: twice as many as writes of 4 KiB can make. A window with more
 /// extents is judged in parts.
@@ -28,7 +28,7 @@ const WINDOW_EXTENTS_MAX: usize = 2048;
 struct Uses {
     refs: u64,
     live: u64,
-    /// Start and end of each extent in the block. They are kept only until all references are found.
+    /// Start and end of each extent in the block. The list is emptied once all references are found.
     ranges: Vec<(u32, u32)>,
     /// All references come from this file, and no two of them name the same bytes.
     is_private: bool,
@@ -89,7 +89,7 @@ impl FileScan {
         }))
     }
 
-    /// When the file needs another scan even if it does not change.
+    /// When the file becomes cold. It then needs another scan, even if it has not changed.
     #[must_use]
     pub fn cold_at(&self) -> Option<Timestamp> {
         self.target.cold_at

@@ -6,7 +6,8 @@ use super::super::{View, ViewError, retained};
 use super::rules::Reason;
 use crate::types::{BlockId, BlockRef, Extent, InodeId, RewriteStep, StorageClass, SwapPiece};
 
-/// A range of a file in a new block. The parts of files that are clones of each other overlap in the block.
+/// A range of a file, and its place in a new block. Where clones share bytes, their parts overlap in the
+/// block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Part {
     /// The file.
@@ -29,14 +30,14 @@ pub struct Rewrite {
     pub len: u32,
     /// Its contents, in the order of files and offsets.
     pub parts: Vec<Part>,
-    /// The shared block that it comes from, and the number of references to that block.
+    /// If the bytes come from a shared block: the id of that block, and the number of references to it.
     pub(super) shared: Option<(BlockId, u64)>,
 }
 
 impl Rewrite {
-    /// Updates the plan with the groups that hold its old blocks now. Returns `None` if a clone has made the
-    /// plan useless, or if the plan is for a shared block and the planned bytes have changed. Call this once,
-    /// right before the copy.
+    /// Updates the plan with the groups that hold the source blocks now. Returns `None` if a clone has made
+    /// the plan useless, or if the plan is for a shared block and the planned bytes have changed. Call this
+    /// once, right before the copy.
     ///
     /// # Errors
     /// When the view cannot be read.

@@ -12,9 +12,10 @@ const SAVED_MIN: u64 = 8;
 /// Maximum number of bytes that folding copies for each extent that it saves. Longer extents need no folding,
 /// because they are read nearly as fast as whole blocks.
 const COPIED_PER_SAVED_MAX: u64 = 128 << 10;
-/// A window with at least this many inline bytes moves them into a block, even if holes lie between them.
+/// If a window has at least this many inline bytes, they move into a block, even if holes lie between them.
 const INLINE_MIN: u64 = 64 << 10;
-/// Smaller files are not coded: each shard is a file, and takes whole pages of a disk.
+/// Files with fewer bytes are not coded: a data server stores each shard as a file of its own, which takes
+/// whole pages of a disk.
 const CODED_LEN_MIN: u64 = 64 << 10;
 
 /// Why bytes are rewritten; the most urgent reason first.
@@ -22,7 +23,8 @@ const CODED_LEN_MIN: u64 = 64 << 10;
 pub enum Reason {
     /// Their block's class differs from the class in the policy.
     Class,
-    /// More than a quarter of their block is dead. So blocks take at most 4/3 of the bytes in use.
+    /// More than a quarter of their block is dead. This rule keeps the space of blocks within 4/3 of the
+    /// bytes in use.
     Dead,
     /// Their block's length differs from the length in the policy.
     Length,
@@ -35,8 +37,8 @@ pub enum Reason {
 pub(super) struct Target {
     /// The class of rewritten blocks.
     pub(super) class: StorageClass,
-    /// Blocks of this class are accepted too. A write makes a cold file warm again, and that must not convert
-    /// its coded blocks back to replicas.
+    /// A second class whose blocks need no rewrite. A write makes a cold file warm again, and that must not
+    /// convert the file's coded blocks back to replicas.
     also: StorageClass,
     pub(super) block_len: u32,
     /// An operator has chosen the length of blocks.
@@ -83,8 +85,8 @@ impl Target {
     }
 }
 
-/// Chooses the extents of one window that go into a new block. The caller gives each extent with the live
-/// bytes of its block, and leaves out zeros and shared blocks.
+/// Chooses the extents of one window that go into a new block. The caller gives each extent with the number
+/// of bytes of its block that are in use, and leaves out zeros and shared blocks.
 pub(super) fn choose(extents: Vec<(Extent, u64)>, target: &Target) -> Option<(Reason, Vec<Extent>)> {
     let flaw = |(extent, live): &(Extent, u64)| {
         let block = block_of(extent)?;

@@ -10,7 +10,7 @@ use super::super::view::scan;
 use super::super::{Change, View, ViewError, keys};
 use crate::types::{Cookie, FileKind, INLINE_LEN_MAX, InodeId, RewriteStep};
 
-/// Records that are read in one call.
+/// The number of records that are read in one call.
 const PAGE: usize = RewriteStep::ITEMS_MAX;
 /// Maximum number of ids in [`Changed`]: a few MiB.
 const CHANGED_MAX: usize = 100_000;
@@ -21,11 +21,13 @@ type Dentry = (InodeId, Cookie);
 /// The changes of the state that matter to the rewriter.
 #[derive(Debug, Default)]
 pub struct Changed {
-    /// Set by the caller. Without policies, moves and times do not matter, and no inode is decoded.
+    /// True if directories have policies; the caller sets this. If false, no inode is decoded, because moves
+    /// and changed times matter only for policies.
     pub has_policies: bool,
-    /// Files whose extents, directory or mtime have changed.
+    /// Files whose extents, `parent` field, link count or mtime have changed.
     pub files: BTreeSet<InodeId>,
-    /// Files that have lost their `parent` directory, or whose names have changed while they had no `parent`.
+    /// Files whose `parent` field has become `NO_DIR`, or whose link count has changed while that field was
+    /// `NO_DIR`.
     pub relinked: BTreeSet<InodeId>,
     /// The old and the new parent of directories that have moved.
     pub moves: BTreeSet<(InodeId, InodeId)>,
@@ -111,9 +113,9 @@ pub fn files_after(view: &dyn View, after: InodeId) -> Result<(Vec<InodeId>, Opt
     Ok((files, (count == PAGE).then_some(last)))
 }
 
-/// Looks in one page of dentries for files that should follow the directory of their dentry: they follow no
-/// directory now, or one whose policy is less safe. Returns the step that adopts these files, and the dentry
-/// after which the next page begins.
+/// Looks in one page of dentries for files that should follow the policy of their dentry's directory. These
+/// are the files that follow no directory now, or a directory whose policy is less safe. Returns the step
+/// that adopts these files, and the dentry after which the next page begins.
 ///
 /// # Errors
 /// When the view cannot be read.

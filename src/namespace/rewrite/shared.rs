@@ -30,7 +30,7 @@ pub struct SharedBlocks {
     room: usize,
     /// Blocks before this one are skipped.
     from: Option<BlockId>,
-    /// There was no room for the blocks from this one on: another crawl must begin there.
+    /// The first block for which this crawl had no room. It and all later blocks are left to another crawl.
     pub rest: Option<BlockId>,
 }
 
