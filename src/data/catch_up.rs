@@ -115,7 +115,7 @@ pub(super) async fn pass(core: &Core) -> Result<Pass, RpcError> {
         whole.absences
     };
     let (mut lacking, mut incomplete) = (0, BTreeSet::new());
-    // Blocks that were not tried because of a pause.
+    // Number of missing blocks that this pass has not tried to fetch, because an operator paused the job.
     let mut left_out = 0;
     core.catch_up.begin();
     loop {
@@ -184,7 +184,7 @@ async fn lacking_of(core: &Core, map: Arc<ClusterMap>, blocks: Vec<BlockRef>) ->
     core.with_store("compare", compare).await
 }
 
-/// The role of a server in a group.
+/// Whether a server simply keeps the blocks of a group, or is joining or leaving the group in a move.
 #[derive(PartialEq, Eq)]
 enum Part {
     Keeps,
@@ -206,8 +206,7 @@ async fn fetch(core: &Core, whole: BlockRef) -> Result<(), String> {
     let Some(block) = core.map().share(whole, core.node) else {
         return Err(format!("block={} step=fetch reason=its group has just changed", whole.id));
     };
-    // A block that can still be read here needs no network; a block that no directory has room for is not
-    // fetched.
+    // Fetch nothing if the block can still be read on this server, or if no directory has room for it.
     let look = move |store: &BlockStore| {
         store.has_place(block.id, block.len).then(|| {
             store.verify(block.id).is_ok() && replica_state(store, &block, false) == ReplicaState::Good
@@ -257,7 +256,8 @@ async fn fetch_shard(core: &Core, block: BlockRef, shard: BlockRef) -> Result<()
     }
     match shards::rebuild(core, block, shard).await {
         Ok(data) => {
-            // The other shards have come over the network too.
+            // Charge the rate limit for the shards that were read, which add up to the length of the block.
+            // `store` charges the length of one shard, so only the rest is charged here.
             book(core, block.len.saturating_sub(shard.len));
             store(core, shard, data, "other shards").await
         }

@@ -49,9 +49,9 @@ pub(super) struct Core {
     pub store: Arc<BlockStore>,
     pub server: Server,
     pub guard: Guard,
-    /// Permits for threads that wait for the store: one for each request that may be in flight (up to
-    /// [`THREADS_MAX`]), so that a slow directory delays only its own requests. The store has other threads,
-    /// which wait for the disks.
+    /// Limits how many store calls run at a time; each call blocks one thread of the runtime. There is a
+    /// permit for each request that may be in flight, plus [`WORKERS`], up to [`THREADS_MAX`] in all. So
+    /// calls to a slow directory do not use up the permits that other requests need.
     threads: Arc<Semaphore>,
     /// Permits to gather shards from other servers.
     pub gathers: Semaphore,
@@ -147,7 +147,8 @@ impl Whole {
     }
 }
 
-/// The bytes read and written per second, with the time and the counters from which the next rates follow.
+/// The bytes read and written per second. Also holds the time and the byte counters of that measurement, from
+/// which the next rates are computed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Rates {
     pub at: Instant,
@@ -201,8 +202,8 @@ impl Core {
         }
     }
 
-    /// Runs `f` on the store, in a thread of its own, as soon as one is free. If the future is dropped before
-    /// that, `f` never runs; if it is dropped later, `f` runs to its end.
+    /// Runs `f` on the store, in a thread of its own, as soon as a thread is free. If the future is dropped
+    /// before that, `f` never runs; if the future is dropped later, `f` runs to its end.
     pub(super) async fn with_store<T: Send + 'static>(
         &self,
         name: &'static str,
@@ -254,7 +255,8 @@ impl Core {
         let has_moved = |g: &&Group| map.groups.get(&g.group).is_some_and(|new| new.members != g.members);
         let moved = old.groups.values().filter(|g| g.members.contains(&self.node)).filter(has_moved);
         let (stays, left): (Vec<&Group>, Vec<&Group>) = moved.partition(|g| now.contains(&g.group));
-        // While this server was away, its groups may have been split, and their parts moved.
+        // A change of this server's state calls for a hand-over too: while the server was away, its groups
+        // may have been split, and the new groups moved to other servers.
         let state = |map: &ClusterMap| map.data.get(&self.node).map(|own| (own.state, own.since));
         // In a coded group, this server may now be the keeper of another shard.
         let may_have_left = !left.is_empty()
@@ -299,7 +301,8 @@ impl Core {
         Duration::from_millis(self.config.timers.request_ms)
     }
 
-    /// Closes the connections to other data servers. Their hellos named another cluster, or no cluster.
+    /// Closes the connections to other data servers. On those connections this server introduced itself with
+    /// its former cluster, or with none.
     pub(super) fn forget_peers(&self) {
         self.peers.lock().clear();
     }

@@ -20,8 +20,8 @@ use crate::wire::rights::{Denial, RightsRequest, Trust};
 
 /// Time between two questions to the metadata servers. A revoked key may still be served for this long.
 const ASK_PERIOD: Duration = Duration::from_secs(1);
-/// Shortest pause between two questions. A request with an unknown signing key causes a question, and forged
-/// tokens must not cause many.
+/// Shortest pause between two questions to the metadata servers. A token with an unknown signing key causes
+/// such a question, and forged tokens must not cause many.
 const ASK_PAUSE: Duration = Duration::from_millis(50);
 
 /// Which keys and tokens are valid, as the metadata servers last said.
@@ -64,8 +64,8 @@ impl Guard {
         judge(&trust, key, request, token)
     }
 
-    /// Asks the metadata servers which keys and tokens are valid, unless another question began after this
-    /// call.
+    /// Asks the metadata servers which keys and tokens are valid, unless another task has begun to ask while
+    /// this call waited for its turn.
     async fn ask(&self, meta: &MetaChannels) {
         let called = runtime::now();
         let mut asked = self.asked.lock().await;

@@ -50,7 +50,8 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
         }
         let outcome = tokio::select! {
             () = stop.stopped() => return,
-            // The marks of an interrupted pass stay, because its deletions may still run.
+            // If the pass is interrupted, its blocks stay in `core.marked`, because their deletion may still
+            // be running.
             outcome = pass(&core) => outcome,
         };
         pause = match outcome {
@@ -141,9 +142,9 @@ impl Pass<'_> {
         core.hand_over.say("gives up blocks that belong elsewhere");
         core.marked.lock().extend(blocks.iter().map(|block| block.id));
         let mut proven = blocks.to_vec();
-        // Only the second question reads the replicas. The first question saves these reads while a stayer
-        // lacks a block. The third question finds replicas that could be read, but lie in a directory that
-        // has failed.
+        // Each stayer is asked three times, and reads its replicas only the second time. The first question
+        // drops the blocks that a stayer still lacks, so that no stayer reads them in vain. The third
+        // question finds replicas that could be read, but lie in a directory that has failed.
         for deep in [false, true, false] {
             if proven.is_empty() {
                 break;

@@ -119,8 +119,8 @@ async fn register(core: &Core) -> Result<(), Problem> {
         if !new_store_check::is_new(core).await? {
             return Err(Problem::Unmounted);
         }
-        // Close the connections to other data servers: their hellos said that this server belongs to no
-        // cluster.
+        // Close the connections to other data servers: on those connections, this server introduced itself as
+        // belonging to no cluster.
         core.forget_peers();
     }
     match core.meta.register(&spec, cluster, &core.store.formerly()).await? {
@@ -172,8 +172,8 @@ async fn take_back(core: &Core) {
     }
 }
 
-/// Returns the capacity of the store. This call bypasses the queue of store calls: in a long queue the
-/// heartbeat would be late, and the cluster would consider this server silent.
+/// Returns the capacity of the store. This call bypasses the queue of store calls: if it waited in a long
+/// queue, the heartbeat would be late, and the cluster would consider this server silent.
 async fn capacity(core: &Core) -> Capacity {
     let store = core.store.clone();
     let look = move || (store.capacity(), store.distrust_failed());
@@ -187,7 +187,8 @@ async fn capacity(core: &Core) -> Capacity {
     capacity
 }
 
-/// While this server was away, clients may have stored blocks, and an operator may have paused jobs.
+/// Notes that this server was away. Meanwhile clients may have stored blocks without it, and an operator may
+/// have paused jobs.
 fn note_absence(core: &Core) {
     core.whole.lock().was_away();
     core.workers().iter().for_each(|worker| worker.was_away());

@@ -33,7 +33,7 @@ pub(super) struct MetaChannels {
 struct State {
     hello: Hello,
     given: Vec<NodeAddress>,
-    /// In the order in which they are asked.
+    /// A channel to each metadata server, in the order in which the servers are asked.
     channels: Vec<Channel>,
 }
 
@@ -42,7 +42,8 @@ fn open(address: &NodeAddress, hello: &Hello, key: Option<&Key>) -> Channel {
 }
 
 impl MetaChannels {
-    /// Starts with the configured addresses `given`, in random order, so that data servers spread over them.
+    /// Starts with the configured addresses `given`, in random order, so that not all data servers ask the
+    /// same metadata server first.
     pub(super) fn new(
         mut given: Vec<NodeAddress>,
         node: NodeId,
@@ -71,8 +72,9 @@ impl MetaChannels {
     pub(super) fn learn(&self, map: &ClusterMap) {
         let mut state = self.state.lock();
         let State { hello, given, channels } = &mut *state;
-        // The configuration may name another address than the map for the same server. If the server does not
-        // answer there any more, it has most likely moved.
+        // The configuration and the map may name different addresses for one server. A channel to the
+        // configured address counts only while the channel is connected. Otherwise the server has most likely
+        // moved, and needs a channel to its address in the map.
         let is_known = |c: &Channel, address: &NodeAddress, node| {
             c.address() == address || (c.is_connected() && c.peer_node() == Some(node))
         };
@@ -189,7 +191,8 @@ impl MetaChannels {
 /// A round in which no server gave an answer.
 struct Failed {
     error: RpcError,
-    /// Servers of other clusters, with their cluster ids. Empty if a server of the own cluster may be there.
+    /// Servers of other clusters, with their cluster ids. Empty if a server that failed may belong to this
+    /// data server's own cluster.
     strangers: Vec<(NodeAddress, ClusterId)>,
 }
 

@@ -66,8 +66,8 @@ pub(super) async fn is_new(core: &Core) -> Result<bool, RpcError> {
 async fn is_held(core: &Core, after: Option<BlockId>, blocks: Vec<BlockRef>) -> bool {
     let map = core.map();
     let page: Vec<BlockRef> = blocks.iter().filter_map(|block| map.share(*block, core.node)).collect();
-    // Check the own store too: an earlier start may have been interrupted after the registration, before the
-    // store recorded its cluster.
+    // Check this server's store too: an earlier start may have been interrupted after the registration,
+    // before the store recorded its cluster.
     let own = core.with_store("look", move |store| {
         page.iter().any(|block| replica_state(store, block, false) == ReplicaState::Good)
     });
@@ -96,7 +96,7 @@ async fn has_shards(core: &Core, map: &ClusterMap, block: BlockRef) -> bool {
 }
 
 /// True if `node` was a member before the group began to move. A stayer added by a repair takes new blocks at
-/// once, so its blocks do not prove that the older blocks still exist.
+/// once, so finding blocks on that stayer does not prove that the group's older blocks still exist.
 fn is_old_member(map: &ClusterMap, group: &Group, node: NodeId) -> bool {
     let (stayers, leavers) = group.members.split_at(map.stayers(group).len());
     // Each move appended one new stayer for its leaver, so skip that many stayers from the end.

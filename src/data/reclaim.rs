@@ -8,10 +8,10 @@
 //! The queue holds blocks whose last reference was removed. The sweep finds blocks that were uploaded and
 //! never published, copies that a crash brought back, and leftovers of groups that this server has left.
 //! Holds: a block is deleted only if a metadata server answered that nothing refers to it and nothing ever
-//! will, and made that answer by a linearizable read after the block was listed here. A block stays while the
-//! session of its writer lives (`Pending`). After a restore, blocks that are older than the restore stay for
-//! a grace period, and are counted. Without an answer nothing is deleted, nor after an answer from a cluster
-//! that this server has left meanwhile.
+//! will, and if that answer comes from a linearizable read made after the block was listed here. A block
+//! stays while the session of its writer lives (`Pending`). After a restore, blocks that are older than the
+//! restore stay for a grace period, and are counted. Without an answer nothing is deleted, nor after an
+//! answer from a cluster that this server has left meanwhile.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -35,8 +35,8 @@ const UNLINK_PAUSE: Duration = Duration::from_millis(2);
 const QUEUE_PERIOD: Duration = Duration::from_secs(30);
 /// Shortest time between two looks at the queue.
 const HINT_PAUSE: Duration = Duration::from_secs(1);
-/// After a pass that deleted nothing, hints in heartbeats are ignored for this long: the blocks in the queue
-/// are waiting for another server.
+/// After a pass that deleted nothing, the worker waits this long even if the answer to a heartbeat says that
+/// the queue has blocks: these blocks are waiting for another server.
 const IDLE_PAUSE: Duration = Duration::from_secs(15);
 /// Time between two sweeps. What a sweep finds is rare and costs only space.
 const SWEEP_PERIOD: Duration = Duration::from_secs(600);
@@ -58,8 +58,8 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
         let began = runtime::now();
         let work = async {
             let mut deleted = queue(&core).await?;
-            // While there is a count of kept blocks, `grace` sends it in every pass, because a new leader
-            // does not know the count.
+            // If a sweep has counted the blocks kept for the grace after a restore, `grace` sends that count
+            // in every pass, because a new leader does not know it.
             let keeps = core.kept.lock().is_some();
             let is_over = keeps && grace(&core).await?.is_none();
             let cluster = core.store.cluster();
@@ -128,7 +128,7 @@ pub(super) async fn queue(core: &Core) -> Result<u64, RpcError> {
     }
 }
 
-/// As [`delete`], with the shards of coded blocks.
+/// As [`delete`], but also deletes the shards of the coded blocks in `queued`.
 async fn delete_queued(
     core: &Core,
     cluster: Option<ClusterId>,

@@ -1,8 +1,7 @@
 //! Tells the leader how far the background work has come, and takes this server's duties from the answer.
 //!
-//! Holds: the server reports that it is empty only while it refuses new blocks and is not storing a block
-//! that it accepted before. Not here: heartbeats, which metadata servers of every release understand
-//! (`membership`).
+//! Holds: the server reports that it is empty only while it refuses new blocks and no earlier put is still
+//! running. Not here: heartbeats, which metadata servers of every release understand (`membership`).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};

@@ -1,9 +1,9 @@
 //! Reads blocks from other data servers, and finds blocks that are not where the map says.
 //!
-//! That happens if the block was uploaded under an older map, if its reader has an older map, or if an older
-//! map was restored from a dump. `catch_up` searches to fetch a block, `service` to answer a client,
-//! `hand_over` to count replicas. Holds: a search causes no further search, because only requests of clients
-//! are relayed.
+//! A block is not where the map says if the block was uploaded under an older map, if its reader has an older
+//! map, or if an older map was restored from a dump. `catch_up` searches to fetch a block, `service` to
+//! answer a client, `hand_over` to count replicas. Holds: a search causes no further search, because only
+//! requests of clients are relayed.
 
 use std::time::Duration;
 

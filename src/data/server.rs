@@ -141,8 +141,8 @@ impl DataServer {
             key: key.clone(),
             ..Limits::default()
         };
-        // The core needs the bound address, and requests need the core. So requests are refused until `late`
-        // is set.
+        // `Core` can be made only after the socket is bound, but requests need `Core`. So they are refused
+        // until `late` is set.
         let late = Arc::new(OnceLock::new());
         let listen = NodeAddress(config.listen.clone());
         let server = Server::bind(&listen, hello, LateEntrance(late.clone()), limits, tasks)

@@ -5,9 +5,10 @@
 //! ```
 //!
 //! Each step begins when the previous one fails or takes long.
-//! Holds: the server of each shard has verified its bytes; a whole block is compared with its checksum, so a
-//! shard is never rebuilt from wrong bytes.
-//! Not here: storing, scrubbing and handing over shards, which are blocks to the rest of the server.
+//! Holds: the bytes of each shard are verified by the server that stores it; a whole block is compared with
+//! its checksum, so a shard is never rebuilt from wrong bytes.
+//! Not here: storing, scrubbing and handing over shards: the rest of the server treats a shard as an ordinary
+//! block.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -152,7 +153,8 @@ async fn gather(
 }
 
 /// The error for the reader after one more shard has failed. Damage takes precedence, because the reader then
-/// tries smaller ranges. Silence comes next, because the reader then asks again.
+/// tries smaller ranges. Any other failure, such as a silent server, takes precedence over a missing shard,
+/// because the reader then asks again.
 fn worse(core: &Core, block: BlockRef, so_far: RpcError, error: &RpcError) -> RpcError {
     match (&so_far, error) {
         (RpcError::BlockCorrupt { .. }, _) | (_, RpcError::BlockNotFound { .. }) => so_far,

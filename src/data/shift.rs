@@ -1,4 +1,5 @@
-//! The worker that moves blocks between the directories of this server, and the orders to drain a directory.
+//! The worker that moves blocks between the directories of this server. This module also takes the orders to
+//! drain a directory.
 //!
 //! Holds: the worker moves one block at a time, at the rate that the leader allows for fetches. Not here:
 //! which copies move, and how (`store/shift`).
@@ -115,8 +116,8 @@ async fn pass(core: &Core, shift: Shift) -> u64 {
         runtime::yield_now().await;
     }
     if shift.to.is_some() && moved == 0 {
-        // Nothing could move, so reset the progress. With mirrors, the emptiest directory may have all these
-        // blocks already.
+        // Nothing could move, so reset the progress. With mirrors, the target directory may already have a
+        // copy of every block of the source.
         worker.begin();
     }
     match core.with_store("retire", move |store| store.retire(shift.from)).await {

@@ -83,7 +83,7 @@ async fn a_data_server_registers_with_any_server_that_answers_and_keeps_its_clus
     assert_eq!(status.cluster.as_deref(), Some("000000000000000000000000000000c1"));
     assert_eq!(status.data.unwrap().registered_with, Some(fake.address.clone()));
 
-    // If the cluster no longer knows the server, it registers again.
+    // If the cluster no longer knows the server, the server registers again.
     fake.namespace.lock().map.data.clear();
     fake.heartbeat().await;
     assert!(fake.namespace.lock().map.data.contains_key(&node(101)));
@@ -170,7 +170,7 @@ async fn a_data_server_moves_into_the_cluster_that_its_own_was_restored_into() {
         old.heartbeat().await;
     }
     assert_eq!(cluster(), Some(ClusterId(0xc1)), "as long as its own cluster is there, it stays");
-    // The old cluster answers, but only with errors: the server stays.
+    // The old cluster answers, but only with errors: the server stays in that cluster.
     old.namespace.lock().down = true;
     server.problem("no metadata leader").await;
     assert!(new.namespace.lock().map.data.is_empty() && foreign.namespace.lock().map.data.is_empty());

@@ -20,7 +20,7 @@ use crate::types::{BlockId, ClusterMap, DataNode, NodeId, NodeState, SessionId, 
 use crate::wire::RpcError;
 use crate::wire::message::{DataRequest, MetaReply, MetaRequest, Trouble, kind};
 
-/// Time between two looks at the directories.
+/// Time between two checks of the directories.
 const PERIOD: Duration = Duration::from_secs(2);
 /// After this many checks, the troubles are sent again (the leader may be new), and the other data servers
 /// are called again.
@@ -55,7 +55,8 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
                 let troubles = MetaRequest::Troubles { node: core.node, troubles: now.clone() };
                 match core.meta.ask(&troubles).await {
                     Ok((MetaReply::Done, _)) => told = now,
-                    // Metadata servers of the previous release do not know this request.
+                    // A refusal counts as delivered, because metadata servers of the previous release do not
+                    // know this request.
                     Ok(_) | Err(RpcError::Refused { .. }) => told = now,
                     Err(error) => {
                         tracing::debug!(%error, "cannot report this server's troubles to the leader")

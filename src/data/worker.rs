@@ -160,7 +160,7 @@ impl Worker {
     /// Waits until [`Self::call`] wakes the worker or `stop` is signalled, but no longer than `pause`.
     pub(super) async fn rest(&self, pause: Duration, stop: &StopSignal) -> Woken {
         let pause = pause.min(*self.echo.lock());
-        // If another branch wins, no call is lost: the call ends the next rest.
+        // If the stop or the timer wins the `select!` below, no call is lost: the call ends the next rest.
         self.resting.store(true, SeqCst);
         let woken = tokio::select! {
             () = stop.stopped() => Woken::Stop,

@@ -4,7 +4,7 @@
 //! Holds: a slot has one caller, and is free again when that caller has taken its answer or has gone away; a
 //! late reply finds another generation number in the slot and is dropped; after [`Calls::close`] no caller
 //! waits.
-//! Not here: the clock. The users of this table pass the time.
+//! Not here: the clock. The users of this table give the current time as an argument.
 
 use std::task::{Context, Poll, Waker};
 
@@ -18,7 +18,8 @@ use super::Reply;
 /// Answer to a call.
 pub(super) type Answer = Result<Reply, RpcError>;
 
-/// The slots. Request ids are `generation << 32 | index`.
+/// The table of slots. A request id is `generation << 32 | index`, with the generation and the index of the
+/// request's slot.
 #[derive(Debug, Default)]
 pub(super) struct Calls {
     table: Mutex<Table>,

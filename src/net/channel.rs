@@ -43,10 +43,11 @@ pub struct ChannelOptions {
     pub in_flight_max: u32,
     /// The node that must answer; `None` accepts any node.
     pub node: Option<NodeId>,
-    /// The maximum deadline that a request tells the peer. A caller may wait longer because the network is
-    /// slow, but the peer should not work longer on a request that it has received.
+    /// Each request tells the peer how much time it has to answer; this is the upper limit of that time. A
+    /// caller may wait longer because the network is slow, but the peer should not work longer on a request
+    /// that it has received.
     pub told_max: Duration,
-    /// Decides which failures of this peer are logged. Channels to the same peer share it.
+    /// Decides which failures of this peer are logged. Channels to the same peer share one `Failures`.
     pub failures: Arc<Failures>,
     /// The key that the channel shows. The peer then has to show a server's key of the same cluster.
     pub key: Option<Key>,
@@ -142,7 +143,7 @@ impl Channel {
         self.send(kind, meta, Bytes::new(), None, deadline, true).await
     }
 
-    /// Like [`Channel::call`], for a payload whose crc32c the caller may know already. It is then not
+    /// Like [`Channel::call`], for a payload whose crc32c the caller may know already. A known crc32c is not
     /// computed again, which helps when the same payload goes to several peers. A wrong crc32c breaks the
     /// connection.
     ///
@@ -211,7 +212,8 @@ impl Channel {
         }
     }
 
-    /// The connection, or the reason why there is none. `None` while the caller has to wait for an attempt.
+    /// The connection, or the reason why there is none. `None` while the caller has to wait for an attempt to
+    /// connect.
     fn connection(&self) -> Option<Result<Arc<Connection>, RpcError>> {
         let shared = &self.inner.shared;
         let outcome = match &*shared.standing.borrow() {
@@ -260,7 +262,7 @@ impl Channel {
         &self.inner.shared.address
     }
 
-    /// From now on the channel connects only to peers of this cluster, even if it met another cluster first.
+    /// From now on the channel connects only to peers of `cluster`, even if it met another cluster first.
     pub fn set_cluster(&self, cluster: ClusterId) {
         self.inner.shared.hello.lock().cluster = Some(cluster);
     }

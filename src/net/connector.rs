@@ -65,7 +65,8 @@ pub(super) struct Shared {
     pub(super) standing: watch::Sender<Standing>,
     pub(super) wanted: AtomicBool,
     pub(super) wake: Notify,
-    /// Number of failed attempts. If a name has several addresses, each attempt begins with the next one.
+    /// Number of failed attempts to connect. If the peer's name has several addresses, each attempt begins
+    /// with the next address.
     pub(super) turn: AtomicUsize,
     pub(super) peer: Mutex<(Option<ClusterId>, Option<NodeId>, Option<Program>)>,
     /// Moving average of the time from request to reply, in nanoseconds; 0 before the first reply.
@@ -175,8 +176,8 @@ pub(super) async fn run(shared: Arc<Shared>) {
 }
 
 async fn pause(shared: &Shared, backoff: &mut Duration) {
-    // Half of the time is fixed and half is random, so that the clients of a dead server do not all return at
-    // once.
+    // Half of the pause is fixed and half is random, so that the clients of a dead server do not all return
+    // at once.
     let half = backoff.as_nanos() / 2;
     let jitter = random_below(u64::try_from(half).unwrap_or(u64::MAX));
     sleep(*backoff / 2 + Duration::from_nanos(jitter)).await;
@@ -272,11 +273,12 @@ fn admit(shared: &Shared, server: &Hello) -> Result<u16, RpcError> {
     {
         return Err(RpcError::WrongNode { expected, found });
     }
-    // Without this check the first request would break the connection with an error about frames.
+    // Refuse a data server where a metadata server is expected. Otherwise the first request would break the
+    // connection with an error about frames.
     if shared.class == Class::Metadata && server.role == Role::Data {
         return Err(RpcError::wrong_service(&shared.address, "a data server"));
     }
-    // A client that knows no cluster stays with the first one that it connects to.
+    // A client that knows no cluster yet stays with the cluster of the first server that it connects to.
     hello.cluster = hello.cluster.or(server.cluster);
     *shared.peer.lock() = (server.cluster, server.node, Some(server.program.clone()));
     Ok(version)

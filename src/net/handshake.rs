@@ -37,8 +37,8 @@ pub(super) struct Shown {
     since: Arc<Contents>,
 }
 
-/// Waits until a key of a connection was replaced or revoked, or has expired, and returns the reason. Without
-/// keys, it waits for ever.
+/// Waits until the key of either end of a connection was replaced or revoked, or has expired, and returns the
+/// reason. On a keyless connection, waits for ever.
 pub(super) async fn outlived(shown: Option<&Shown>) -> String {
     match shown {
         Some(shown) => shown.own.outlived(&shown.since, &shown.info).await,
@@ -169,7 +169,8 @@ impl Handshake<'_> {
         while !record.is_empty() && self.tls.read_tls(&mut record)? > 0 {}
         self.pipe.skip(len);
         if let Err(error) = self.tls.process_new_packets() {
-            // This sends an alert with the reason. If that fails, `error` is still the one to report.
+            // Send the peer the TLS alert with the reason. Even if sending fails, the error to report is
+            // `error`.
             let _ = self.pipe.send(&mut self.tls).await;
             return Err(error.into());
         }

@@ -188,8 +188,8 @@ enum Event {
     Tick,
 }
 
-/// The body of a large frame while it arrives. In its buffer, the payload has the same page alignment as it
-/// will have in its file, so direct I/O can write the payload without a copy.
+/// The body of a large frame while it arrives. In this buffer, the payload has the same page alignment as it
+/// will have in the file of its block, so direct I/O can write the payload without a copy.
 struct Body {
     memory: Buffer,
     filled: usize,
@@ -272,8 +272,9 @@ impl Link {
         std::future::poll_fn(|cx| self.poll_flush(cx, outbox)).await
     }
 
-    /// Closes our direction after a last error, then reads and discards bytes for at most `bound`. Closing
-    /// with unread bytes would reset the connection, and the peer could lose that last error.
+    /// Closes our direction after the peer was sent a last error, then reads and discards bytes for at most
+    /// `bound`. Closing with unread bytes would reset the connection, and the peer could lose that last
+    /// error.
     pub(super) async fn linger(&mut self, bound: Duration) {
         match timeout(bound, self.pipe.drain()).await {
             Ok(Ok(())) | Err(_) => {}
@@ -462,7 +463,8 @@ impl Link {
                 self.writing_bytes = self.writing.iter().map(Bytes::len).sum();
                 if self.writing.is_empty() {
                     if std::mem::take(&mut self.lagging) {
-                        // The bytes that the socket took last are still on their way.
+                        // Nothing is left to write, but the last bytes are still on their way to the peer, so
+                        // the connection counts as sending for a moment longer.
                         *outbox.lagging.lock() = Some(now());
                     }
                     return Poll::Ready(Ok(()));

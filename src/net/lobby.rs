@@ -1,8 +1,8 @@
 //! [`Lobby`]: the connections that have not shown a key yet.
 //!
-//! Holds: their number is limited, and they take no place from connections that have shown a key. A new
-//! connection always gets in: it displaces the oldest connection of the address with the most connections. So
-//! a peer cannot lock others out by leaving handshakes unfinished.
+//! Holds: their number is limited, and they do not count towards the limit for connections that have shown a
+//! key. A new connection always gets in: it displaces the oldest connection of the address with the most
+//! connections. So a peer cannot lock others out by leaving handshakes unfinished.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -52,8 +52,8 @@ const fn everywhere(ip: IpAddr) -> IpAddr {
     }
 }
 
-/// True if the kernel would use `ip` itself as the source of packets to `ip`. Nothing is sent. For a second
-/// address of a network device this is false, and TCP is used.
+/// True if the kernel would use `ip` itself as the source of packets to `ip`. Nothing is sent. If `ip` is a
+/// secondary address of a network device, the result is false, and TCP is used.
 pub(super) fn is_of_this_machine(ip: IpAddr) -> bool {
     let source = || -> io::Result<IpAddr> {
         let socket = UdpSocket::bind((everywhere(ip), 0))?;

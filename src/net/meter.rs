@@ -161,8 +161,8 @@ impl Drop for Account {
     }
 }
 
-/// Times one request. The time is recorded on drop, so that requests are timed even if their callers cancel
-/// them. Those are the slowest requests.
+/// Times one request. The time is recorded on drop, so that a request is timed even if its caller cancels it:
+/// cancelled requests are the slowest ones.
 pub(super) struct Stopwatch {
     account: Arc<Account>,
     kind: RequestKind,

@@ -51,7 +51,7 @@ pub struct Reply {
     pub meta: Bytes,
     /// Raw bytes that are sent with the message and not encoded; empty for most messages.
     pub payload: Bytes,
-    /// crc32c of the payload. The result of a call always has it. If a handler gives the checksum, it is not
-    /// computed from the payload again; if it is wrong, the connection breaks.
+    /// crc32c of the payload. The result of a call always has it. If a handler gives the checksum, the server
+    /// does not compute it again; a wrong checksum breaks the connection.
     pub payload_crc: Option<u32>,
 }

@@ -2,8 +2,8 @@
 //! and for one address.
 //!
 //! `server` takes a [`Seat`] for each connection, `serve` a [`RequestPermit`] for each request. Holds: a
-//! flood from one client cannot take what others are entitled to. A quarter of the places is kept for
-//! connections that hold few of them, and a quarter of the connections for addresses that have few. Requests
+//! flood from one client cannot take what others are entitled to. The last quarter of the permits is kept for
+//! connections that hold few permits, and one address gets at most three quarters of the seats. Requests
 //! beyond the limits are answered with `Busy`, or wait.
 //!
 //! ```text
@@ -24,21 +24,22 @@ use crate::runtime::{Instant, now};
 
 use super::server::Shared;
 
-/// Every fourth place is kept for connections that hold few places, and every fourth connection for addresses
-/// that have few connections.
+/// One in this many request permits is kept for connections that hold few permits. One address may take all
+/// seats except one in this many.
 const KEPT: usize = 4;
 /// After a pause, the clients of an address may send a burst: as many requests as their rate allows in this
 /// time.
 const BURST: Duration = Duration::from_secs(1);
-/// When the table has more addresses than this, each new connection makes it forget the addresses that have
-/// no connection and no rate limit pending.
+/// When the table has more addresses than this, each new connection removes the addresses that have no
+/// connection and whose `due` time is not in the future.
 const ADDRESSES_MAX: usize = 4096;
 
 /// What is known of one address.
 #[derive(Debug, Default)]
 pub(super) struct Origin {
     connections: usize,
-    /// When the next request would be due at an even rate.
+    /// When the next request from this address could begin if its requests were spaced evenly at the rate
+    /// limit.
     due: Option<Instant>,
 }
 
@@ -100,7 +101,8 @@ pub(super) struct Seat {
 }
 
 impl Seat {
-    /// `None` if the server has its maximum of connections, or if too many come from this address.
+    /// Takes a seat for a connection from `address`. `None` if the server has its maximum of connections, or
+    /// if too many come from this address.
     pub(super) fn take(shared: &Arc<Shared>, address: IpAddr) -> Option<Self> {
         let max = shared.limits.connections_max;
         if shared.connections.fetch_add(1, Ordering::Relaxed) < max
@@ -128,8 +130,8 @@ pub(super) struct RequestPermit {
 }
 
 impl RequestPermit {
-    /// A place for a request of `bytes` on a connection that holds `held` places already. `None` if all
-    /// places are taken, or if the remaining places are kept for connections that hold fewer.
+    /// Takes a permit for a request of `bytes` on a connection that holds `held` permits already. `None` if
+    /// all permits are taken, or if the remaining permits are kept for connections that hold fewer.
     pub(super) fn take(
         shared: &Arc<Shared>,
         held: &Arc<AtomicUsize>,
@@ -139,7 +141,7 @@ impl RequestPermit {
         let limits = &shared.limits;
         let count = shared.in_flight.fetch_add(1, Ordering::Relaxed);
         let sum = shared.in_flight_bytes.fetch_add(bytes, Ordering::Relaxed);
-        // Counted from here on. If the request is refused, dropping the place undoes the count.
+        // The request is counted from here on. If it is refused, dropping `place` undoes the count.
         let place = Self { shared: shared.clone(), held: held.clone(), bytes };
         let own = held.fetch_add(1, Ordering::Relaxed);
         let others = shared.connections.load(Ordering::Relaxed);
@@ -151,7 +153,8 @@ impl RequestPermit {
     }
 }
 
-/// True if only the last quarter is free, which is kept for connections that hold few places.
+/// True if at most the last quarter of `max` is free. That quarter is kept for connections that hold few
+/// permits.
 fn above_kept(taken: usize, max: usize) -> bool {
     taken >= max - max / KEPT
 }

@@ -13,10 +13,11 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 
 use super::stream::{ReadHalf, Stream, WriteHalf};
 
-/// Maximum number of bytes that are encrypted for one write, or read for decryption: 16 records. They stay in
-/// the cache of the processor between the cipher and the socket.
+/// Maximum number of bytes that are encrypted for one write, or read for decryption: 16 records. So few bytes
+/// stay in the processor's cache on their way between the cipher and the socket.
 const BATCH_LEN: usize = 256 << 10;
-/// Room for the first read. It doubles whenever a read fills it, so idle connections stay small.
+/// Size of the buffer for the first read. The size doubles whenever a read fills the buffer, so idle
+/// connections stay small.
 const READ_LEN_MIN: usize = 4 << 10;
 
 /// Both directions of a connection.

@@ -4,10 +4,10 @@
 //! answered with Busy; a handler that panics fails only its own request; a bad frame ends only its own
 //! connection, and the peer is told why if possible; no handler outlives the connection.
 //!
-//! A handler is polled once where its frame was read, because most requests are answered from memory. If it
-//! has to wait, it continues in the task of the connection: when one event answers many requests, one wake-up
-//! and one write send all their replies. Handlers for blocks compute checksums of megabytes, so on bulk
-//! connections each has its own task.
+//! A handler is first polled in the task that has read its frame, because most requests are answered from
+//! memory. If the handler has to wait, it continues in the task of the connection: when one event answers
+//! many requests, one wake-up and one write send all their replies. Handlers for blocks compute checksums of
+//! megabytes, so on bulk connections each has its own task.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -65,7 +65,8 @@ async fn turn_away(pipe: Pipe, error: RpcError) {
     farewell(&mut link, &Outbox::default(), PROTOCOL_VERSION, 0, &error).await;
 }
 
-/// Serves one accepted connection of a server that has a key. The caller gets a seat after the handshake.
+/// Serves one accepted connection of a server that has a key. The connection gets a [`Seat`] only after the
+/// handshake.
 pub(super) async fn guarded<H: Handler>(
     pipe: Pipe,
     remote: SocketAddr,
@@ -112,7 +113,7 @@ async fn let_in(
         Err(Failed::Io(error)) => tracing::debug!(%remote, %error, "connection ended during its handshake"),
         Err(failed) => {
             log(&failed.to_string());
-            // This only gives the alert time to arrive.
+            // The result does not matter: the wait only gives the TLS alert time to reach the caller.
             let _ = timeout(FAREWELL_TIMEOUT, pipe.drain()).await;
         }
     }
@@ -211,7 +212,8 @@ async fn end<H: Handler>(mut link: Link, mut side: Callee<H>, broken: Option<Bro
     }
 }
 
-/// Only clients are counted. Other servers, and tools that inspect the cluster, get no account.
+/// Opens the account in which the requests of `peer` are counted, if it is a client. Other servers, and tools
+/// that inspect the cluster, get no account.
 fn account(shared: &Shared, peer: &PeerInfo) -> Option<Arc<Account>> {
     let open = || Arc::new(shared.meter.open(&peer.name, peer.remote.ip(), &peer.program.version));
     (peer.role == Role::Client).then(open)
@@ -309,8 +311,8 @@ enum Admitted {
     Waits(#[expect(dead_code, reason = "counts while it lives")] Counted),
 }
 
-/// A payload that holds the place of its request until the payload is sent. So a client that reads its blocks
-/// slowly cannot request an unlimited number of them.
+/// A payload that holds the [`RequestPermit`] of its request until the payload is sent. So a client that
+/// reads its blocks slowly cannot request an unlimited number of them.
 struct Held {
     payload: Bytes,
     _place: RequestPermit,
@@ -372,12 +374,14 @@ struct Callee<H> {
     outbox: Arc<Outbox>,
     /// Handlers in tasks of their own.
     running: Arc<Running>,
-    /// Handlers in the task of the connection. `open` cancels them, by request id.
+    /// Handlers in the task of the connection. The map `open` holds the handles that cancel them, by request
+    /// id.
     waiting: FuturesUnordered<Waiting>,
     open: HashMap<u64, AbortHandle>,
     /// The number of handlers in the task of the connection that wait for an event.
     waits: usize,
-    /// Number of places held by requests, and by replies that have not been sent yet.
+    /// Number of request permits held by this connection's requests, and by replies that have not been sent
+    /// yet.
     held: Arc<AtomicUsize>,
     shared: Arc<Shared>,
     credits: usize,
@@ -458,7 +462,8 @@ impl<H: Handler> Callee<H> {
         self.waiting.len() + self.running.tasks.lock().len()
     }
 
-    /// Takes a place for a request, and says how long the request has to wait for its turn.
+    /// Counts a request against the limits, or refuses it. Also returns how long the request has to wait for
+    /// its turn.
     fn admit(&self, request: &Request, waits: bool) -> Result<(Admitted, Duration), RpcError> {
         let (limits, role) = (&self.shared.limits, self.peer.role);
         let busy = || RpcError::Busy { peer: self.shared.address.clone() };

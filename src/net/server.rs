@@ -30,13 +30,13 @@ use super::visitors::{PeerInfo, Visitors};
 use super::{Reply, serve, socket};
 
 /// A client that acknowledges nothing for this long counts as gone, so that other clients do not keep waiting
-/// for its locks and leases.
+/// for the locks and leases that it holds.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The server refuses at most this many surplus connections with Busy at a time. Each refusal takes up to a
 /// second and some memory.
 pub(super) const REFUSED_MAX: usize = 64;
-/// At most this many connections may be open without having shown a key yet: as many as may wait to be
-/// accepted. Each takes some KiB.
+/// At most this many connections may be open without having shown a key yet. The number equals the listener's
+/// backlog. Each connection takes some KiB.
 const LOBBY_MAX: usize = super::BACKLOG as usize;
 /// Wait after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);

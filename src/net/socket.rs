@@ -22,8 +22,9 @@ use super::{BACKLOG, local};
 /// can know such a name, and because enough of the connect timeout must remain for connecting.
 const LOCAL_LOOKUP_MAX: Duration = Duration::from_millis(400);
 
-/// A name that ends in `.localhost` means this machine (RFC 6761), also where the resolver does not know
-/// that. The resolver is asked first: in a network of containers, such a name may be that of a container.
+/// Resolves `address`. A name that ends in `.localhost` means this machine (RFC 6761), also where the
+/// resolver does not know that. The resolver is asked first: in a network of containers, such a name may be
+/// that of a container.
 async fn resolve(address: &NodeAddress) -> io::Result<Vec<SocketAddr>> {
     let local_port = address.0.rsplit_once(".localhost:").and_then(|(_, port)| port.parse::<u16>().ok());
     let Some(port) = local_port else { return look_up(address).await };
@@ -87,7 +88,7 @@ pub(super) fn configure(stream: &Stream, silence: Duration) -> io::Result<()> {
     match stream {
         Stream::Tcp(stream) => set_options(stream, silence),
         // Within a machine no bytes are lost, and the kernel closes the connections of a dead process. If the
-        // process is only suspended, the calls that wait for it notice that.
+        // process is only suspended, the calls that wait for it time out.
         Stream::Unix(_) => Ok(()),
         #[cfg(feature = "simulation")]
         Stream::Simulated(stream) => {
@@ -130,8 +131,8 @@ fn bind(address: SocketAddr, unix_socket: bool) -> io::Result<Listener> {
     // Lets a restarted server bind its port although old connections still linger.
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
-    // Listen on the Unix socket first. Otherwise a local client could fall back to TCP in between, and would
-    // keep that connection.
+    // Listen on the Unix socket first. Otherwise a local client that comes between the two `listen` calls
+    // would fall back to TCP, and would keep that connection.
     let beside = if unix_socket { local::listen(socket.local_addr()?) } else { None };
     Ok(Listener::Real { beside, tcp: socket.listen(BACKLOG.into())? })
 }

@@ -1,7 +1,7 @@
 //! Connected streams and listeners: TCP, a Unix socket within one machine, or their simulated counterparts.
 //!
 //! `socket` makes them, `link` and `server` use them. Holds: without the feature `simulation` only real
-//! sockets exist here, and choosing costs no more than a `match`.
+//! sockets exist here, and choosing between the kinds of socket costs no more than a `match`.
 
 use std::io::{self, IoSlice};
 use std::net::{Ipv4Addr, SocketAddr};

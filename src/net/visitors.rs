@@ -89,7 +89,8 @@ impl Visitors {
         let peers: Vec<_> = self.0.lock().iter().filter_map(Weak::upgrade).collect();
         let of_peers = peers.iter().filter_map(|peer| match &peer.proof {
             Proof::Key(info) => expiry(info),
-            // Root needs no key here, but will need one for the servers of other machines.
+            // A local root is named too: it needs no key for this server, but will need one for the servers
+            // of other machines.
             _ => key
                 .allows_keyless()
                 .then(|| format!("{:?} at {} is connected without a key", peer.name, peer.remote.ip())),

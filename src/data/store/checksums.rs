@@ -45,7 +45,8 @@ impl Shift {
         Self(std::array::from_fn(|at| std::array::from_fn(|byte| entry(at, byte))))
     }
 
-    /// The checksum of consecutive parts of this length.
+    /// Joins the checksums of consecutive `parts` into one. Each part has the length that this table was made
+    /// for.
     fn join(&self, parts: &[u32]) -> u32 {
         parts.iter().fold(0, |sum, part| self.apply(sum) ^ part)
     }

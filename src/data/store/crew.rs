@@ -1,11 +1,11 @@
 //! The threads of one directory, so that no other thread ever waits for its filesystem.
 //!
-//! `directory` and `open` give them all work that touches the disk. Holds: a caller waits for a call no
-//! longer than the call's time limit, and is then told that the directory is [`Silent`]. From then on no call
-//! begins, until every hanging call has returned and [`Crew::resume`] was called. So a mount whose program
-//! has stopped, or a dead disk, holds up a few threads of its own and no other work. A thread that hangs
-//! cannot be freed, because the system lets no thread out of such a call (decision 0024). If the disk has no
-//! threads (in a simulation), the caller does the work itself.
+//! `directory` and `open` run all work that touches the disk on these threads. Holds: a caller waits for a
+//! call no longer than the call's time limit, and is then told that the directory is [`Silent`]. From then on
+//! no call begins, until every hanging call has returned and [`Crew::resume`] was called. So a mount whose
+//! program has stopped, or a dead disk, holds up a few threads of its own and no other work. A thread that
+//! hangs cannot be freed, because the system lets no thread out of such a call (decision 0024). If the disk
+//! has no threads (in a simulation), the caller does the work itself.
 //! Not here: the work itself, and what happens to the blocks of a silent directory.
 
 use std::collections::VecDeque;
@@ -39,7 +39,7 @@ pub(super) struct Silent;
 pub(super) struct Crew {
     /// None: callers do the work themselves.
     shared: Option<Arc<Shared>>,
-    /// Watches the directory from another process, if there is one.
+    /// The process that watches the directory from outside, if one was started.
     watchdog: Mutex<Option<Arc<Watchdog>>>,
 }
 
@@ -175,7 +175,8 @@ impl<T> Ticket<T> {
     }
 }
 
-/// Awaiting a ticket does not call [`Crew::look`]. The heartbeats call it when they ask for the free space.
+/// Awaiting a ticket does not call [`Crew::look`]. A hanging call is noticed all the same, because each
+/// heartbeat calls `look` when it asks for the free space.
 impl<T> Future for Ticket<T> {
     type Output = Result<T, Silent>;
 
@@ -193,7 +194,7 @@ impl<T> Future for Ticket<T> {
     }
 }
 
-// The call is shared in an `Arc`, so a ticket may move.
+// A ticket may move in memory between polls, because the state of its call lives in an `Arc`.
 impl<T> Unpin for Ticket<T> {}
 
 impl Crew {
@@ -255,8 +256,8 @@ impl Crew {
         self.wait(self.begin(patience, work))
     }
 
-    /// Checks whether a call has taken too long, or the watchdog has not seen the directory for a while. If
-    /// so, the directory becomes silent.
+    /// Checks whether a call has taken too long, or the watchdog has had no answer from the directory for a
+    /// while. If so, the directory becomes silent.
     pub(super) fn look(&self) {
         let Some(shared) = &self.shared else { return };
         let is_unseen = self.watchdog().is_some_and(|watchdog| watchdog.is_silent());

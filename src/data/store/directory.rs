@@ -58,11 +58,11 @@ pub(super) const BLOCK_PATIENCE: Duration = Duration::from_secs(10);
 /// Longest time for one step of opening a directory: reading some ten thousand names from a cold disk, or
 /// creating 256 folders.
 pub(super) const OPEN_PATIENCE: Duration = Duration::from_secs(60);
-/// After this long a silence, the blocks of a directory are stored elsewhere. A machine or a program restarts
-/// in less time.
+/// Once a directory has been silent for this long, its blocks get new copies elsewhere. The machine or
+/// program that serves its mount restarts in less time.
 const GIVEN_UP_AFTER: Duration = Duration::from_secs(60);
-/// Time until a directory that is out of use is tried again. If it soon fails again, the time doubles, up to
-/// `AGAIN_MAX`.
+/// Time until a directory that is out of use is tried again. If the directory soon fails again, this time
+/// doubles, up to `AGAIN_MAX`.
 const AGAIN_MIN: Duration = Duration::from_secs(10);
 const AGAIN_MAX: Duration = Duration::from_secs(3600);
 
@@ -108,7 +108,7 @@ pub(super) struct Files {
     pub(super) turn: FairMutex<()>,
 }
 
-/// Counts bytes as pending until it is dropped: when their write has ended, or was given up before it began.
+/// Counts the bytes of a write as pending. Dropped when the write has ended, or was given up before it began.
 struct Pending {
     files: Arc<Files>,
     len: u64,
@@ -138,8 +138,8 @@ struct FolderState {
     /// How many of these renames are durable.
     synced: u64,
     running: bool,
-    /// An fsync failed. Whether the renames before it are durable is unknown for ever: a later fsync does not
-    /// tell.
+    /// The errno of an fsync that failed. Whether the renames before that fsync are durable is unknown for
+    /// ever: a later fsync does not tell.
     failed: Option<i32>,
 }
 
@@ -356,13 +356,13 @@ impl Directory {
         if room >= need { Ok(room) } else { self.space_now().map(|(_, room)| room) }
     }
 
-    /// Bytes ever given to this directory.
+    /// Bytes of all writes that were begun in this directory.
     pub(super) fn given_bytes(&self) -> u64 {
         self.given_bytes.load(Relaxed)
     }
 
-    /// Takes the directory out of use after an error, unless the error says nothing about it: the disk is
-    /// full, this process is out of handles, or the directory is silent, which is noted elsewhere.
+    /// Takes the directory out of use after an error, except in three cases: the disk is full, this process
+    /// is out of handles, or the directory is silent, which is noted elsewhere.
     pub(super) fn note_error(&self, what: &str, error: &io::Error) {
         if !is_full(error) && !is_ours(error) && !is_silence(error) {
             self.condemn(what, error);
@@ -401,8 +401,8 @@ impl Directory {
         } else {
             AGAIN_MIN
         };
-        // A silent directory needs no pause: its watchdog, or the calls that hang in it, tell when it answers
-        // again.
+        // A silent directory may be tried again at once: its watchdog, or the return of its hanging calls,
+        // tells when it answers again.
         condition.again_at = if state == DirectoryState::Silent { now } else { now + condition.again };
         (condition.state, condition.reason, condition.since) = (state, Some(reason), now);
         true
@@ -447,8 +447,8 @@ impl Directory {
         if let Some(program) = program
             && self.crew.watchdog().is_some_and(|watchdog| watchdog.has_ended())
         {
-            // The old watchdog has ended, and its lock with it. The new one stays, even if it has not seen
-            // the directory yet: it will tell when the directory answers.
+            // The old watchdog has ended, and its lock with it. The new watchdog is kept even if the
+            // directory has not answered it yet: the watchdog will report the first answer.
             let Some(watchdog) = start_watchdog(program, &self.path) else { return false };
             let is_seen = watchdog.first_look().is_some();
             self.crew.set_watchdog(Some(watchdog));
@@ -520,8 +520,8 @@ impl Directory {
         self.crew.begin(BLOCK_PATIENCE, move || files.read(&block, start, end, way))
     }
 
-    /// Bytes `start..end` of a block, after verifying them. A whole block is also verified against its own
-    /// checksum. `start < end <= block.len`.
+    /// Bytes `start..end` of a block, after verifying them. A whole block is also verified against the
+    /// checksum of the block. `start < end <= block.len`.
     pub(super) fn read(
         &self,
         block: &StoredBlock,

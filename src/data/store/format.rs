@@ -37,9 +37,9 @@
 //! The fan-out folder is chosen by a hash of the session and of the index divided by 1024. So blocks that one
 //! writer uploads at the same time are in the same folder and share its fsyncs. After 1024 blocks the writer
 //! moves to another folder, so that no folder grows with one large file. ext4 places the inodes of files near
-//! their folder. When it looks for a free inode, it passes over each one that was unlinked in the last
-//! seconds. With 256 folders, the blocks that a reclaim unlinks and the blocks being written are seldom in
-//! the same place.
+//! their folder. When ext4 looks for a free inode, it spends time skipping each inode that was unlinked in
+//! the last seconds. With 256 folders, the blocks that a reclaim unlinks and the blocks being written are
+//! seldom in the same place.
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -200,13 +200,14 @@ pub(super) fn parse_name(name: &str) -> Option<StoredBlock> {
         len: u32::try_from(number()?).ok().filter(|len| (1..=BLOCK_LEN_MAX).contains(len))?,
         checksum: Checksum(u32::try_from(number()?).ok()?),
     };
-    // Only the exact spelling counts: with a sign, a capital letter or a fifth part, it is not the file of a
-    // block.
+    // Only the exact spelling counts: a name with a sign, a capital letter or a fifth part is not the name of
+    // a block.
     (block_name(&block) == name).then_some(block)
 }
 
-/// Makes a valid head from any bytes: cuts or fills them to its length, and sets magic, version and checksum.
-/// Returns it with the block that it claims to belong to. For a fuzzer, which cannot guess these fields.
+/// Makes a valid head from any bytes: cuts or pads them to [`HEAD_LEN`], and sets magic, version and
+/// checksum. Returns the head, and the block that the head names. For a fuzzer, which cannot guess these
+/// fields.
 pub(super) fn reseal(bytes: &[u8]) -> ([u8; HEAD_LEN], StoredBlock) {
     let mut head = [0; HEAD_LEN];
     let len = bytes.len().min(HEAD_LEN);

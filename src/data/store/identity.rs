@@ -46,7 +46,7 @@ const LIVES_MAX: usize = 16;
 pub(super) struct Member {
     /// Its id, drawn at random when it was created.
     pub directory: u128,
-    /// Its path at that time; for messages only.
+    /// Its path when it joined the store; for messages only.
     pub path: String,
 }
 
@@ -62,8 +62,8 @@ pub(super) struct Record {
     /// All directories of the store, including this one, in the order in which they joined.
     pub members: Vec<Member>,
     /// Earlier clusters, the newest last: the state of each was restored into the next. A directory that
-    /// still names one of them belongs to the same server. Either it was away during the move, or the machine
-    /// stopped before the new cluster was written into it.
+    /// still names one of them belongs to the same server. Either the directory was away when the server
+    /// moved, or the machine stopped before the id of the new cluster was written into the directory.
     #[serde(skip)]
     pub formerly: Vec<ClusterId>,
 }

@@ -102,8 +102,8 @@ pub struct StoreConfig {
     /// Bytes that stay free on each filesystem, so that its other users and the store's own renames never
     /// meet a full disk.
     pub reserve_bytes: u64,
-    /// Creates data directories at paths that do not exist or are empty. Without it such paths are refused:
-    /// an empty directory is often the mount point of a disk that is not mounted.
+    /// If true, data directories are created at paths that do not exist or are empty. If false, such paths
+    /// are refused: an empty directory is often the mount point of a disk that is not mounted.
     pub create: bool,
     /// Gives up directories of the store that are missing, because they are lost for good.
     pub forget_missing: bool,
@@ -167,7 +167,8 @@ pub enum Put {
     AlreadyStored,
 }
 
-/// A directory of this store that is not configured, or not found at its path.
+/// A directory that belongs to this store, but is missing from the configuration or was not found at its
+/// path.
 #[derive(Clone, Debug)]
 struct Lacking {
     directory: u128,
@@ -349,7 +350,8 @@ impl BlockStore {
     #[must_use]
     pub fn cluster(&self) -> Option<ClusterId> {
         let records = self.records.lock();
-        // A directory that could not be written when the server moved still names an older cluster.
+        // The record with the most moves decides, because a directory that could not be written when the
+        // server moved to another cluster still names the older one.
         let moved = records.iter().flatten().filter(|record| !record.formerly.is_empty());
         let furthest = moved.max_by_key(|record| record.formerly.len()).and_then(|record| record.cluster);
         furthest.or_else(|| records.iter().flatten().find_map(|record| record.cluster))
@@ -381,8 +383,8 @@ impl BlockStore {
         })
     }
 
-    /// Moves the directories, durably, to `cluster`, into which the state of their own cluster was restored.
-    /// If this is interrupted half way, the next open completes it, and so does another call.
+    /// Durably makes the directories belong to `cluster`, into which the state of their present cluster was
+    /// restored. If this move is interrupted, the next open or another call completes it.
     ///
     /// # Errors
     /// The directories have left `cluster` earlier, or no directory could be written.
@@ -407,7 +409,8 @@ impl BlockStore {
         change: impl Fn(&Record, &Directory) -> Result<Option<Record>, StoreError>,
     ) -> Result<(), StoreError> {
         let _changing = self.changing.lock();
-        // Work on a copy, so that other threads can ask for the cluster while a slow disk is written.
+        // Work on a copy of the records, so that other threads can call `cluster` while a slow disk is
+        // written.
         let records = self.records.lock().clone();
         let mut written = Err(StoreError::NoDirectory);
         for (index, directory) in self.directories.iter().enumerate() {

@@ -164,7 +164,8 @@ pub(super) fn open(disk: &Arc<dyn Disk>, config: &StoreConfig, who: &Identity) -
 const NOT_MOUNTED: &str = "empty, while a directory of this store is missing: probably a disk that is not mounted, so \
                            nothing is created there";
 
-/// Returns the configured directories, each once. Symlinks are resolved in the path of each that answers.
+/// Returns the configured directories, each once. If a directory answers, the symlinks in its path are
+/// resolved.
 fn distinct(disk: &Arc<dyn Disk>, config: &StoreConfig) -> Result<Vec<Directory>, StoreError> {
     let count = config.directories.len();
     if !(1..=DIRECTORY_COUNT_MAX).contains(&count) {
@@ -340,7 +341,8 @@ pub(super) fn agree(
             ));
         }
     }
-    // 53 random bits: enough that no two servers draw the same id, and exact in JSON. Never 0.
+    // 53 random bits: enough that no two servers draw the same id, and few enough that a JSON number holds
+    // the id exactly. The id is never 0.
     let drawn = NodeId(u64::try_from(who.random >> 75).unwrap_or(u64::MAX) | 1);
     Ok((node.unwrap_or(drawn), cluster, formerly))
 }

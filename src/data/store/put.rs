@@ -63,7 +63,8 @@ impl BlockStore {
             match self.write_copies(&head, data, lacking, copies) {
                 Ok(more) => copies |= more,
                 Err(error) if copies == 0 => return Err(error),
-                // The scrub adds the missing copies once there is room.
+                // One copy is durable, so the put succeeds. The scrub adds the missing copies once there is
+                // room.
                 Err(_) => {}
             }
         }
@@ -94,8 +95,8 @@ impl BlockStore {
             || !self.candidates(len, held, &mut None).is_empty()
     }
 
-    /// Writes up to `wanted` copies, in parallel, into healthy directories outside `except`, and returns
-    /// these directories. If one fails, another one takes its place.
+    /// Writes up to `wanted` copies, in parallel, into healthy directories outside `except`, and returns the
+    /// directories that got a copy. If a directory fails, another one takes its place.
     pub(super) fn write_copies(
         &self,
         head: &Head,

@@ -66,7 +66,7 @@ impl BlockStore {
         Some(bytes)
     }
 
-    /// The whole block, verified against its own checksum as well.
+    /// The whole block, verified against the checksums of its sectors and against the checksum of the block.
     ///
     /// # Errors
     /// As [`BlockStore::get`].
@@ -78,8 +78,8 @@ impl BlockStore {
         Ok((head.block, bytes))
     }
 
-    /// Chooses how to read a whole block. The first read bypasses the page cache, because most whole blocks
-    /// are read only once. Later reads use the page cache.
+    /// Chooses how to read a whole block. The first read of a block bypasses the page cache, because most
+    /// whole blocks are read only once. Later reads use the page cache.
     fn way(&self, id: BlockId) -> Way {
         if self.lately.lock().note(id) { Way::Cached } else { Way::Direct }
     }
@@ -97,8 +97,8 @@ impl BlockStore {
         self.mend_locked(id, entry)
     }
 
-    /// The directories with a copy, in the order in which they are tried: copies not known to be bad first,
-    /// then those in healthy directories, then those without a slow call.
+    /// The directories with a copy, in the order in which they are tried: copies known to be bad come last.
+    /// Among equals, a healthy directory comes first, and after that a directory without a slow call.
     fn by_turn(&self, entry: &Entry) -> Vec<(usize, &super::Directory)> {
         let mut copies: Vec<_> = self.holders(entry.copies).collect();
         if copies.len() > 1 {
@@ -172,8 +172,8 @@ impl BlockStore {
         }
     }
 
-    /// Reads every copy to its end, rewrites bad ones and adds missing ones. The caller holds the block in
-    /// `busy`.
+    /// Reads every copy to its end, rewrites bad ones and adds missing ones. The caller must have locked the
+    /// block with `busy.enter`.
     pub(super) fn mend_locked(&self, id: BlockId, entry: Entry) -> Result<Verified, StoreError> {
         let block = entry.block(id);
         let (mut good, mut bad, mut silent): (DirectorySet, DirectorySet, DirectorySet) = (0, 0, 0);

@@ -1,8 +1,9 @@
 //! Which blocks were read whole recently: a block that is read again is worth a place in the page cache.
 //!
 //! `read` asks before it reads a block. There are two generations of ids: each block that is read joins the
-//! younger one; when that is full, the older one is dropped. Holds: at most [`BLOCKS_MAX`] ids of some 40
-//! bytes each. Dropping an id costs one read past the page cache.
+//! younger generation; when the younger is full, the older is dropped. Holds: at most [`BLOCKS_MAX`] ids of
+//! some 40 bytes each. If an id is dropped, the only cost is that the next read of that block bypasses the
+//! page cache.
 
 use std::collections::HashSet;
 

@@ -25,9 +25,10 @@ use crate::types::{BLOCK_LEN_MAX, BlockId, Storage, fitting};
 
 /// The file that marks a directory as leaving or retired. The file is empty, or holds the successor's path.
 const MARKER: &str = "pohmelfs-data.drain";
-/// Longest path that Linux takes.
+/// Maximum length of a marker file: the longest path that Linux takes.
 const MARKER_LEN_MAX: usize = 4096;
-/// Directories are evened out if their fullness differs by more than 1/25 (4 %), as servers are.
+/// Directories are evened out if their fullness differs by more than 1/25 (4 %). Servers are rebalanced at
+/// the same difference.
 const GAP_PARTS: u128 = 25;
 /// Maximum number of bytes that one shift moves before the free space is measured again.
 const STEP_MAX: u64 = 1 << 30;
@@ -208,7 +209,8 @@ impl BlockStore {
         }
         let marker = self.directories[index].call(BLOCK_PATIENCE, |disk, path| {
             let is_there = disk.list(path)?.iter().any(|entry| entry.name == MARKER);
-            // An unreadable marker counts as empty, so that the drain of a dying disk goes on.
+            // An unreadable marker is treated as one that names no successor, so that the drain of a dying
+            // disk goes on.
             let read = || disk.open(&path.join(MARKER)).and_then(|file| file.read_at(0, MARKER_LEN_MAX));
             Ok::<_, io::Error>(is_there.then(|| read().unwrap_or_default()))
         });
@@ -245,8 +247,9 @@ impl BlockStore {
     }
 
     /// The shifts that are due now. During a drain, they move all copies out of the leaving directories.
-    /// Otherwise they even out the directories, best shift first. With mirrors a shift may move nothing, if
-    /// its target has the same blocks.
+    /// Without a drain they even out the directories; the first shift takes from the fullest directory that
+    /// can give copies. With mirrors a shift may move nothing, because its target may have all blocks of its
+    /// source already.
     #[must_use]
     pub fn shifts(&self) -> Vec<Shift> {
         let leaving =
@@ -338,7 +341,8 @@ impl BlockStore {
             |set| self.holders(set).find_map(|(_, copy)| copy.read(&block, 0, block.len, Way::Direct).ok());
         let unreadable = StoreError::BlockCorrupt { block: id, fault: CopyFault::Io };
         let Some((head, data)) = read(entry.copies) else {
-            // Marks the block as damaged, so that it is fetched from another server.
+            // No copy can be read. `mend_locked` marks the block as damaged, so that it is fetched from
+            // another server.
             return self.mend_locked(id, entry).and(Err(unreadable));
         };
         let added = self.write_copies(&head, &data, 1, except)?;

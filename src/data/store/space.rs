@@ -22,7 +22,7 @@ struct Filesystem {
 /// Bytes written since the watchdog of a directory last looked at its space.
 #[derive(Debug, Default)]
 pub(super) struct Taken {
-    /// Number of the newest look that is known.
+    /// The number of the watchdog's newest look at the space, as last passed to [`Taken::note`].
     number: Option<u64>,
     /// Bytes whose writes had ended before that look.
     before: u64,

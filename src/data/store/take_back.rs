@@ -5,9 +5,9 @@
 //! Holds: a directory comes back with the same checks as at a start: it belongs to this server, is locked and
 //! takes writes, and its blocks are listed and durable. So the store need not remember the calls that were
 //! given up during a silence.
-//! Not here: creating directories. While a directory of the store is missing, an empty one is most likely the
-//! mount point of a disk that is not mounted; only at a start can an operator say that the disk is lost for
-//! good.
+//! Not here: creating directories. While a directory of the store is missing, an empty directory is most
+//! likely the mount point of a disk that is not mounted; only at a start can an operator say that the disk is
+//! lost for good.
 
 use std::path::PathBuf;
 
@@ -17,7 +17,7 @@ use super::open::{self, Found};
 use super::{BlockStore, Identity, StoreError, StoredBlock};
 use crate::types::BlockId;
 
-/// Index entries that are checked while the index is locked.
+/// Number of index entries that `take_in` checks each time it locks the index.
 const PAGE: usize = 1024;
 
 impl BlockStore {

@@ -72,7 +72,8 @@ impl Authority {
         self.former.is_some()
     }
 
-    /// The same authority, whose new keys no longer trust the old authority.
+    /// Returns this authority without the old one: the keys that it makes from now on do not trust the old
+    /// authority.
     #[must_use]
     pub fn without_former(self) -> Self {
         Self { former: None, ..self }
@@ -106,7 +107,7 @@ impl Authority {
             _ => return Err(broken()),
         };
         let pair = KeyPair::from_pem(private).map_err(|_| broken())?;
-        // rcgen panics on some damaged names of an issuer.
+        // Check the signature first, because rcgen panics on some certificates whose issuer name is damaged.
         if !is_self_signed(own) {
             return Err(broken());
         }

@@ -100,7 +100,7 @@ impl Contents {
     /// to an authority of this file.
     pub(super) fn verify(&self, chain: &[CertificateDer<'_>], at: Timestamp) -> Result<KeyInfo, Error> {
         let (holder, between) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
-        // The keys of servers are also valid for calling.
+        // The check for clients fits every key, because the keys of servers are also valid for calling.
         self.verifier.verify_client_cert(holder, between, unix_time(at))?;
         Ok(certificate::info(holder).ok_or(CertificateError::BadEncoding)?)
     }
@@ -116,7 +116,8 @@ pub(super) fn serving(
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(own.clone())));
     config.send_tls13_tickets = 0;
-    // A server without instructions for AES insists on ChaCha20. Otherwise the caller chooses the cipher.
+    // If its processor has no AES instructions, the server insists on ChaCha20. Otherwise the caller chooses
+    // the cipher.
     config.ignore_client_order = !has_aes();
     Ok(Arc::new(config))
 }
@@ -153,7 +154,7 @@ fn unix_time(at: Timestamp) -> UnixTime {
     UnixTime::since_unix_epoch(Duration::from_secs(u64::try_from(at.secs()).unwrap_or(0)))
 }
 
-/// What is wrong with a key, and what to do. The text continues "the key ...".
+/// What is wrong with a key, and what to do. The text completes a sentence that begins with "the key".
 pub(in crate::net) fn explain(error: &Error) -> &'static str {
     use rustls::AlertDescription as Alert;
     let alert = match error {

@@ -1,6 +1,7 @@
 //! Reads files that hold a secret.
 //!
-//! Holds: a file that other users may read or write is refused; so is a pipe or a huge file, at once.
+//! Holds: a file that other users may read or write is refused. A pipe or a huge file is refused too, without
+//! blocking.
 
 use std::fs::File;
 use std::io::Read;

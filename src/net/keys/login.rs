@@ -1,4 +1,4 @@
-//! Keys for HTTP: TLS without a certificate of the caller, and tokens in its place.
+//! Keys for HTTP: the caller shows no certificate in TLS, and sends a login token instead.
 //!
 //! A token is an end time, signed by a key, with the certificates of that key. Holds: every server can check
 //! a token without a shared secret; a token ends when its key does; a token works only for HTTP.
@@ -29,8 +29,8 @@ struct Token {
     chain: Vec<Vec<u8>>,
 }
 
-/// The text that a key signs for a token. The data that TLS signs begins with spaces, so a signature for one
-/// purpose is useless for the other.
+/// The text that a key signs for a token. The data that TLS signs begins with spaces and this text does not,
+/// so a signature made for TLS is useless for a token, and the other way round.
 fn message(until: Timestamp) -> Vec<u8> {
     format!("POHMELFS login until {}", until.0).into_bytes()
 }
@@ -63,7 +63,7 @@ impl Key {
         Ok(to_hex(&codec::encode(&token).map_err(KeyError::new)?))
     }
 
-    /// Checks a token of another key.
+    /// Checks a login token that the holder of another key has made.
     ///
     /// # Errors
     /// The reason why the token is refused.

@@ -15,9 +15,9 @@ pub(super) const WINDOW: usize = 1 << 20;
 /// How far the connection is established.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// The first packet arrives at this time.
+    /// The caller's request to connect reaches the listener's host at this time.
     Asking(u64),
-    /// The answer arrives at this time.
+    /// The answer reaches the caller at the time `at`.
     Answering { at: u64, refused: bool },
     /// Both ends know that the connection exists.
     Open,

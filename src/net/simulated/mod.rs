@@ -2,10 +2,10 @@
 //! connections and kill hosts.
 //!
 //! Only with the feature `simulation`: `tests/simulation` makes a [`Network`] for its thread; `socket` finds
-//! it there and returns its streams instead of TCP streams. Holds: the bytes of a connection arrive in order
-//! or not at all, as with TCP; a lost packet arrives later; a silent peer is given up after the time that the
-//! socket options allow; when a process is killed its kernel closes its connections, while a machine without
-//! power answers nothing. All random numbers come from `runtime`.
+//! the network there and returns simulated streams instead of TCP streams. Holds: the bytes of a connection
+//! arrive in order or not at all, as with TCP; a lost packet arrives later; a silent peer is given up after
+//! the time that the socket options allow; when a process is killed its kernel closes its connections, while
+//! a machine without power answers nothing. All random numbers come from `runtime`.
 //!
 //! Files in reading order: this one (the handle), `world` (hosts, links, the passing of time), `connection`
 //! (both ends of a connection), `stream` (the streams that the rest of `net` uses).

@@ -109,7 +109,7 @@ impl Stream {
     }
 }
 
-/// Waits until connection `id` is established. It was begun earlier.
+/// Waits until connection `id`, which `World::begin` has begun, is established.
 pub(super) async fn connect(world: &Arc<Mutex<World>>, id: u64) -> io::Result<Stream> {
     let stream = Stream::new(Endpoint { world: world.clone(), id, this: 0 });
     poll_fn(|cx| {

@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use super::*;
 use crate::data::store::{CrashKeeps, DirectoryState, Put};
 
-/// Puts, deletes and an adoption. Collects the acknowledged blocks in `acked`, and all blocks in `touched`.
+/// Calls `adopt`, then puts and deletes blocks. Collects the acknowledged blocks in `acked`, and all blocks
+/// in `touched`.
 fn story(store: &BlockStore, acked: &mut BTreeMap<BlockId, Bytes>, touched: &mut BTreeMap<BlockId, Bytes>) {
     let _ = store.adopt(crate::types::ClusterId(9));
     for (index, len) in (0..).zip([1, 700, 65_536, 70_000]) {
@@ -99,8 +100,8 @@ fn a_store_can_be_created_after_a_crash_during_its_creation() {
         disk.calls()
     };
     for keep in [CrashKeeps::Nothing, CrashKeeps::All, CrashKeeps::Some(1), CrashKeeps::Some(2)] {
-        // Each directory creates 256 folders in the same way: most of these calls need not be tried one by
-        // one.
+        // Each directory creates 256 folders in the same way: it is enough to crash at a sample of these
+        // calls.
         for stop in (0..calls).filter(|n| n % 256 < 30 || n % 37 == 0 || n + 40 > calls) {
             let disk = plain_disk();
             disk.stop_after(stop);

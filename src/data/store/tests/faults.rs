@@ -1,5 +1,5 @@
-//! Full, failing and read-only disks: errors are clean, nothing is left behind, and the other directories go
-//! on.
+//! Full, failing and read-only disks: errors are clean, nothing is left behind, and the other directories
+//! keep working.
 
 use rustix::io::Errno;
 

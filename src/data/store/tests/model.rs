@@ -30,7 +30,8 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Blocks of three sessions, so that ids of one session are not all neighbours.
+/// The id of block number `n`. The blocks alternate between three sessions, so that the ids of one session
+/// have gaps.
 fn block(n: u64) -> BlockId {
     id(n % 3, n)
 }

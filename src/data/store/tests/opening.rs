@@ -132,7 +132,7 @@ fn a_missing_directory_is_reported_and_not_created() {
     drop(store);
     // Mounted again: all blocks are there.
     assert_eq!(open(&disk, config(Spread::Spread, 2)).unwrap().list(None, 100).len(), 7);
-    // Lost for good: the operator says so once.
+    // If the directory is lost for good, the operator says so once, with `forget_missing`.
     drop(open(&disk, StoreConfig { forget_missing: true, ..moved.clone() }).unwrap());
     let store = open(&disk, moved).unwrap();
     assert!(store.usage().iter().all(|u| u.state == DirectoryState::Healthy), "{:?}", store.usage());

@@ -46,7 +46,8 @@ fn a_drain_outlasts_a_power_cut_at_every_call() {
     }
 }
 
-/// A failed read-back must not cost the old copy, and a directory that could not be listed is not empty.
+/// If the new copy cannot be read back, the old copy must stay. A directory that could not be listed must not
+/// count as empty.
 #[test]
 fn no_failed_call_retires_a_directory_whose_block_is_nowhere_else() {
     for (is_at_start, call) in (0..30).flat_map(|call| [(true, call), (false, call)]) {

@@ -1,4 +1,4 @@
-//! A directory that does not answer delays only calls to itself, and comes back with all its blocks.
+//! A directory that does not answer delays only the calls that use it, and comes back with all its blocks.
 
 use std::time::Duration;
 
@@ -78,7 +78,7 @@ fn an_abandoned_write_does_no_harm() {
         while !store.directories[1].is_slow() {
             std::thread::sleep(Duration::from_millis(5));
         }
-        // A question for the space of the directory waits too, but not as long.
+        // Asking for the space of the directory hangs too, but times out sooner than the write.
         disk.hang_below(Path::new("/b"), true);
         assert!(store.capacity().block_count <= 1, "the write may end meanwhile");
         writing.join().unwrap().unwrap();
