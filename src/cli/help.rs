@@ -1,6 +1,6 @@
 //! Short help (`-h`): the flags that matter to a command, one sentence for each, and a few examples.
 //!
-//! Holds: it is derived from the long help (`--help`), which stays complete.
+//! Holds: the short help is derived from the long help (`--help`), which stays complete.
 
 use std::ffi::OsString;
 
@@ -31,8 +31,8 @@ const COLUMNS: usize = 80;
 /// Parses a command line. As in clap, a request for help is returned as an error.
 pub(super) fn parse<T: Parser>(words: &[OsString]) -> Result<T, clap::Error> {
     let parsed = T::try_parse_from(words);
-    // For `fs ls` and `fs du`, `-h` means sizes with units, as in coreutils. It means help only if it is the
-    // last word and follows the command directly.
+    // For `fs ls` and `fs du`, `-h` means sizes with units, as in coreutils. There it means help only if the
+    // command line ends with `ls -h` or `du -h`.
     let lone_h = matches!(words, [.., name, flag] if flag == "-h" && (name == "ls" || name == "du"));
     let is_help = |e: &clap::Error| {
         matches!(e.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand)
@@ -46,7 +46,8 @@ pub(super) fn parse<T: Parser>(words: &[OsString]) -> Result<T, clap::Error> {
     parsed
 }
 
-/// `top` is the first word of the command, after the name of the program.
+/// Shortens the `-h` help of `command` and its subcommands. `top` is the first word of the command, after the
+/// name of the program.
 fn shorten(mut command: Command, top: Option<&str>, lone_h: bool) -> Command {
     if let Some(long) = command.get_after_help().map(ToString::to_string) {
         command = command.after_help(first_examples(&long)).after_long_help(long);

@@ -1,8 +1,8 @@
 //! Ctrl-C for commands that have something to clean up: a directory in the cluster, a half-written file.
 //!
 //! Such a command does its work within [`unless_interrupted`] and cleans up afterwards, whether the work
-//! succeeded or not. The signal simply kills all other commands. Holds: the exit code is the one that a shell
-//! reports for the signal.
+//! succeeded or not. A command that does not use this module is simply killed by the signal. Holds: the exit
+//! code is the one that a shell reports for the signal.
 
 use tokio::signal::unix::{SignalKind, signal};
 

@@ -30,7 +30,7 @@ struct Output {
     format: Format,
     /// Lines lost since the last line that was written.
     lost_count: u64,
-    /// Why the last of them was lost.
+    /// The error that caused the most recent loss of a line.
     reason: String,
     /// Only a part of the last line was written.
     is_cut: bool,
@@ -108,7 +108,7 @@ impl Write for Line {
 }
 
 /// A filter for libraries that log more than an operator wants to read. For example, openraft warns at each
-/// heartbeat to a server that is down; `net` and the status report that once.
+/// heartbeat to a server that is down; `net` and the status already report such a server, once.
 const QUIET: &str = "openraft=error,sled=warn,hyper=warn,raft_log=warn";
 
 /// Starts logging to standard error, at `level` unless `--log` says otherwise. A panic becomes a line of the
@@ -209,7 +209,7 @@ mod tests {
             log("before");
             *room.lock() = 2;
             (0..3).for_each(|_| log("lost"));
-            // Enough for a lost line, but not for the line that reports the lost ones.
+            // There is room for the line "lost", but not for the report of lost lines that must precede it.
             *room.lock() = 20;
             log("lost");
             *room.lock() = usize::MAX;

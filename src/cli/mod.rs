@@ -1,6 +1,7 @@
 //! The command line: servers, status, health, and the commands for files.
 //!
-//! `main.rs` calls [`main`]. The one folder that uses every role. Holds:
+//! `main.rs` calls [`main`]. This is the only folder that uses the code of the client and of both kinds of
+//! server. Holds:
 //!
 //! - An error is one line on standard error that says what happened and what to do.
 //! - The exit code is 0 for success, 1 for a failure, 2 for an invalid command line or configuration.
@@ -334,15 +335,15 @@ fn tool(
 /// Runs a command and returns without waiting for background work that the command did not await.
 fn run_to_end<T>(runtime: tokio::runtime::Runtime, command: impl Future<Output = T>) -> T {
     let result = runtime.block_on(command);
-    // A thread may still read standard input and wait for somebody to type. It must not keep a failed command
-    // from ending.
+    // A thread may still read standard input and wait for somebody to type. That thread must not keep a
+    // failed command from ending.
     runtime.shutdown_background();
     result
 }
 
 fn runtime(global: &Global) -> Result<tokio::runtime::Runtime, Failure> {
-    // At least two, so that one may wait for a cold read of the disk. More threads than processors made a
-    // lookup slower: their wake-ups cost more than they gained.
+    // Use at least two threads, so that one can work while another waits for the disk. With more threads than
+    // processors, a lookup was slower: waking the threads cost more than they gained.
     let threads = global.threads.map_or_else(|| crate::runtime::processor_count().max(2), usize::from);
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads)
@@ -430,7 +431,8 @@ mod tests {
         assert!(count > 15, "{count} were found");
     }
 
-    /// The configuration knows the variables of all flags, so a server does not warn of them as unknown keys.
+    /// The configuration knows the environment variables of all flags, so a server does not warn of them as
+    /// unknown keys.
     #[test]
     fn variables_of_flags_are_known_to_the_configuration() {
         fn walk(command: &clap::Command) -> usize {

@@ -13,7 +13,7 @@ use indicatif::{HumanCount, MultiProgress, ProgressBar, ProgressDrawTarget, Prog
 use crate::client::{BlockReader, BlockWriter};
 use crate::runtime::{self, Buffer};
 
-/// A shorter command shows no progress: the line would only flicker.
+/// A command that takes less time than this shows no progress: the line would only flicker.
 const QUIET: Duration = Duration::from_secs(1);
 /// A line is drawn this often even if nothing moves, so that a stall shows as a falling rate.
 const TICK: Duration = Duration::from_millis(200);

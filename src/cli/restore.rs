@@ -186,7 +186,7 @@ impl Cluster {
         Ok(status.cluster)
     }
 
-    /// A data server of the dump must not have the id or the name of a metadata server of this cluster.
+    /// Fails if a data server of the dump has the id or the name of a metadata server of this cluster.
     fn look_for_conflicts(&self, data: &[DataNode], status: &ClusterStatus) -> Result<(), Failure> {
         let ids: BTreeSet<_> = status.meta.iter().map(|m| m.node).collect();
         let names: BTreeSet<&str> = status.meta.iter().map(|m| m.name.as_str()).collect();

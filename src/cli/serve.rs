@@ -130,7 +130,7 @@ fn serve(
     tracing::info!(%role, %name, version = %identity.version, config = %config.display(), "server starts");
     let runtime = runtime(global)?;
     let ended = runtime.block_on(run(identity, http, start));
-    // Threads that wait for a disk that does not answer are left behind after this time.
+    // A thread may wait for a disk that does not answer. After `THREADS_END_MAX`, stop waiting for it.
     runtime.shutdown_timeout(THREADS_END_MAX);
     match &ended {
         Ok(_) => tracing::info!(%role, %name, "server stopped"),
@@ -157,7 +157,7 @@ async fn run(
         started = start() => started.map_err(Failure::new)?,
         () = stop.asked() => return Ok(ExitCode::SUCCESS),
     };
-    // The role was never set before, so `set` cannot fail.
+    // `switch.role` is still empty, so `set` cannot fail.
     let _ = switch.role.set(role.source());
     let failed = tokio::select! {
         () = stop.asked() => None,

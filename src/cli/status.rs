@@ -79,7 +79,8 @@ pub(super) fn channels(servers: &[NodeAddress], key: Option<&Key>) -> Vec<(NodeA
     servers.iter().map(open).collect()
 }
 
-/// The first answer that names a leader; otherwise the last answer without one.
+/// Asks all servers for the status of the cluster. Returns the first answer that names a leader, or the last
+/// answer if none does.
 pub(super) async fn ask(channels: &[(NodeAddress, Channel)]) -> Result<ClusterStatus, Failure> {
     let request = codec::encode(&MetaRequest::Status).map_err(Failure::new)?;
     let mut answers: FuturesUnordered<_> =
@@ -173,7 +174,8 @@ fn render(status: &ClusterStatus, width: Option<u16>) -> String {
     out
 }
 
-/// The text after a restore: which blocks are kept, until when, and what to do before that time.
+/// The note that is shown during the grace after a restore: which blocks are kept, until when, and what to do
+/// before that time.
 fn in_grace(grace: &GraceStatus, servers: usize) -> String {
     let time = |secs| text::time(Timestamp::from_parts(secs, 0));
     format!(

@@ -144,8 +144,8 @@ pub(super) fn shown(bytes: &[u8]) -> String {
 }
 
 /// Prints one error message to standard error. Names in the message may hold any bytes, so bytes that could
-/// control a terminal are escaped. Line breaks stay, because a configuration error uses them to mark its
-/// place.
+/// control a terminal are escaped. Line breaks stay, because the message for a mistake in a configuration
+/// takes several lines to show where the mistake is.
 pub(super) fn complain(message: &str) {
     let lines: Vec<String> = message.trim_end().split('\n').map(|line| shown(line.as_bytes())).collect();
     note(&format!("pohmelfs: {}\n", lines.join("\n")));

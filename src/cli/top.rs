@@ -1,8 +1,8 @@
 //! `pohmelfs top`: shows the activity of each client and server, live.
 //!
-//! Holds: a frame fits its terminal; a pipe gets plain frames, one after the other; no old figures stay on
-//! the screen when the cluster stops answering. The command sets no mode of the terminal, so any signal may
-//! end it.
+//! Holds: a frame (the lines of one update) fits the terminal; a pipe gets plain frames, one after the other;
+//! no old figures stay on the screen when the cluster stops answering. The command sets no mode of the
+//! terminal, so any signal may end it.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -204,7 +204,7 @@ fn cut(line: &str, width: usize) -> String {
 fn figures(rates: Option<Rates>) -> [Cell; 4] {
     #[expect(clippy::cast_possible_truncation, reason = "fractions of a byte do not matter")]
     let bytes = |rate: f32| match HumanBytes(rate as u64).to_string() {
-        // From 1000 to 1023 of a unit, the decimals would not fit, so they are cut out.
+        // A value such as `1023.00 KiB` is too wide for the column, so its decimals are cut out.
         text if text.len() > RATES[2].len() => text[..4].to_owned() + &text[7..],
         text => text,
     };

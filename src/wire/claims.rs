@@ -1,4 +1,5 @@
-//! Requests about claims on files. The leader answers each with a list of claims, and each may be repeated.
+//! Requests about claims on files. The leader answers each request with a list of claims. Each request may be
+//! repeated.
 
 use std::time::Duration;
 
@@ -9,8 +10,8 @@ use crate::types::{Claim, SessionId};
 /// A request about at most [`Claim::BATCH_MAX`] claims. New variants go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClaimsRequest {
-    /// A writer waits until other clients need files that this session has claimed. The answer has these
-    /// claims.
+    /// A writer waits until other clients need files that this session has claimed. The answer lists the
+    /// claims on those files.
     Watch(SessionId),
     /// A reader waits until these claims have ended. The answer lists the claims that have not ended yet.
     Recall(Vec<Claim>),

@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::DumpStamp;
 
-/// A request for a dump. A copy of the state exists only on the server that made it. New variants go to the
-/// end.
+/// A request for a dump. All requests for one dump must go to the same server, because only that server has
+/// the copy of the state. New variants go to the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DumpRequest {
     /// Make a copy of the whole current state.
@@ -27,8 +27,8 @@ pub enum DumpRequest {
         /// Number of the copy.
         dump: u64,
     },
-    /// Like `Begin`, but copies what this server has applied, without asking others: for when a majority is
-    /// lost for good. The most recent changes may be missing.
+    /// Like `Begin`, but copies what this server has applied, without asking other servers. It is meant for a
+    /// cluster that has lost its majority for good. The most recent changes may be missing.
     BeginAsIs,
 }
 
@@ -39,8 +39,8 @@ pub enum DumpReply {
     Begun {
         /// Number of the copy on this server.
         dump: u64,
-        /// Identifies the state. After `Begin` it is linearizable: it has everything acknowledged before the
-        /// request.
+        /// Identifies the copied state. If the request was `Begin`, that state has every update that was
+        /// acknowledged before the request.
         stamp: DumpStamp,
         /// Number of its blocks.
         block_count: u32,
@@ -62,7 +62,8 @@ pub const DUMP_IDLE_SECS: u64 = 300;
 /// Progress of a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreProgress {
-    /// Ids given out after the restore begin here. Set when the restore was first begun.
+    /// The lowest number for new ids after the restore. It is set when the restore is begun for the first
+    /// time.
     pub floor: u64,
     /// Number of blocks of the dump that have arrived.
     pub next: u32,
@@ -70,7 +71,7 @@ pub struct RestoreProgress {
     pub is_done: bool,
 }
 
-/// Why a step of a restore was refused. It changed nothing. New variants go to the end.
+/// Why a step of a restore was refused. A refused step changes nothing. New variants go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum RestoreRefusal {
     /// The cluster is not empty.
@@ -106,7 +107,7 @@ pub enum RestoreRefusal {
         /// Number of parts that have arrived.
         next: u32,
     },
-    /// The end came before all parts, or the records are not those of the dump.
+    /// The final step came before all parts had arrived, or the records are not those of the dump.
     #[error(
         "{records} records have come and do not add up to the {wanted} of the dump: run `pohmelfs restore` again with the same file; if that \
          does not help, stop the metadata servers, and start them with empty directories"

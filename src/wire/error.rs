@@ -1,10 +1,10 @@
 //! [`RpcError`]: an exchange failed. It says what happened, where to try again, and whether the request may
 //! have taken effect.
 //!
-//! Made by `net` and by the handlers of both roles, read by the retry loop of the client. Holds: each variant
-//! answers these three questions; codes never change their meaning; a caller gets these answers even from an
-//! unknown error of a newer peer. Not here: answers about the namespace, which are `FsError` and travel
-//! inside a reply.
+//! Made by `net` and by the handlers of metadata and data servers, read by the retry loop of the client.
+//! Holds: each variant answers these three questions; codes never change their meaning; a caller gets these
+//! answers even from an unknown error of a newer peer. Not here: answers about the namespace, which are
+//! `FsError` and travel inside a reply.
 
 use std::time::Duration;
 
@@ -122,7 +122,7 @@ pub enum RpcError {
     /// The server runs but cannot answer yet.
     #[error("the server is not ready ({reason}): ask another or wait")]
     NotReady {
-        /// What it waits for.
+        /// What the server waits for.
         reason: String,
     },
     /// The leader changed while the request was on its way into the log.
@@ -159,7 +159,8 @@ pub enum RpcError {
         /// Why the level is not higher, and what to do.
         reason: String,
     },
-    /// The request exceeds a limit of the server: either for one caller, or for the total that it keeps.
+    /// The request exceeds a limit of the server: on what one caller may ask, or on how much the server keeps
+    /// in all. A data server also answers so while a directory or another server that it needs is silent.
     #[error("{peer} refuses this for now ({reason}): ask less often, or again later")]
     TooMany {
         /// The server that refuses.
@@ -187,7 +188,7 @@ const WRONG_SERVICE: u16 = 2013;
 const BAD_KEY: u16 = 2014;
 
 impl RpcError {
-    /// The error for a call that reached `found` at `peer`, instead of the expected kind of server.
+    /// The error for a call that reached the wrong kind of server at `peer`. `found` says what answers there.
     #[must_use]
     pub fn wrong_service(peer: &NodeAddress, found: &str) -> Self {
         let text = format!(
@@ -248,8 +249,8 @@ impl RpcError {
         matches!(self, Self::Busy { .. } | Self::TooMany { .. })
     }
 
-    /// True if the peer has the wrong cluster, service or key, or forwarded the request to a server that
-    /// reports this. Then one address is wrong, but other addresses may be right.
+    /// True if the peer has the wrong cluster, service or key, or has forwarded the request and got such an
+    /// error back. Then one address is wrong, but other addresses may be right.
     #[must_use]
     pub const fn is_by_stranger(&self) -> bool {
         matches!(self, Self::WrongCluster { .. }) || self.is_wrong_service() || self.is_bad_key()
@@ -354,7 +355,7 @@ impl<'de> Deserialize<'de> for RpcError {
             0 => RetryClass::Never,
             1 => RetryClass::SameNode,
             3 => RetryClass::RefreshMap,
-            // A retry class of a newer version. Asking another node does the least harm.
+            // Only a newer version knows this retry class. Asking another node does the least harm.
             _ => RetryClass::OtherNode,
         };
         let applied = if applied == 0 { Applied::No } else { Applied::Maybe };

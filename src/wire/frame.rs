@@ -13,9 +13,9 @@
 //! ```
 //!
 //! Holds: a length is compared with its limit before memory is allocated for it; bytes are handed out only
-//! after their checksum (crc32c) was verified, except payloads after [`Decoder::leave_payloads`]; a payload
-//! is a slice of the buffer into which it was read, never a copy. The header is the same in every protocol
-//! version, so that peers without a common version can still tell each other why they disconnect.
+//! after their checksum (crc32c) was verified, except payloads once [`Decoder::leave_payloads`] was called; a
+//! payload is a slice of the buffer into which it was read, never a copy. The header is the same in every
+//! protocol version, so that peers without a common version can still tell each other why they disconnect.
 
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -32,7 +32,7 @@ const _: () = assert!(META_LEN_MAX as u64 == codec::ENCODED_LEN_MAX);
 /// The maximum length of a payload, in bytes: one block, plus room for bytes that precede it.
 pub const PAYLOAD_LEN_MAX: u32 = crate::types::BLOCK_LEN_MAX + (64 << 10);
 /// Maximum number of requests with [`Flags::WAITS`] at a time on one connection. If the programs of a mount
-/// wait for more locks than this, the mount asks for the others again and again.
+/// wait for more locks than this, the mount polls for the remaining locks.
 pub const WAITS_MAX: u32 = 4096;
 /// Kind of the first frame in each direction. Kinds of messages start at 0x100.
 pub const KIND_HELLO: u16 = 1;
@@ -158,7 +158,8 @@ fn foreign(bytes: &[u8]) -> FrameError {
 }
 
 impl Header {
-    /// A header for these parts; `None` if one of them is longer than the protocol allows.
+    /// The header for a frame with `meta` and `payload`; `None` if one of them is longer than the protocol
+    /// allows.
     #[must_use]
     pub fn over(version: u16, kind: u16, flags: Flags, id: u64, meta: &[u8], payload: &[u8]) -> Option<Self> {
         Self::knowing(version, kind, flags, id, meta, payload, None)
@@ -259,8 +260,8 @@ impl Header {
     }
 }
 
-/// A complete frame. Its checksums are verified, except that of the payload after
-/// [`Decoder::leave_payloads`]. Both parts are slices of the buffer into which they were read.
+/// A complete frame. Its checksums are verified; that of the payload is not if [`Decoder::leave_payloads`]
+/// was called. `meta` and `payload` are slices of the buffer into which they were read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {
     /// Its header.

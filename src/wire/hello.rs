@@ -1,9 +1,9 @@
 //! The first frame in each direction on every connection. It says who speaks, for which cluster, and in which
 //! protocol versions.
 //!
-//! `net` sends it on both sides; the server checks it with [`Hello::admit`]. Holds: until the hellos agree,
-//! nothing but a hello is answered. The codec of the messages is not used here: the layout is fixed by hand,
-//! because every future version must understand it:
+//! `net` sends it on both sides; the server checks it with [`Hello::admit`]. Holds: until the hellos of both
+//! ends agree, nothing but a hello is answered. The codec of the messages is not used here: the layout is
+//! fixed by hand, because every future version must understand it:
 //!
 //! ```text
 //!    0      1       2       4      6       8         12         14   16        24        40
@@ -29,8 +29,8 @@ use super::{PROGRAM_VERSION_LEN_MAX, Program, RpcError};
 
 /// The newest protocol version this build speaks.
 pub const PROTOCOL_VERSION: u16 = 2;
-/// The oldest protocol version this build speaks. If a peer agrees on this version, we send it no message
-/// that later versions added.
+/// The oldest protocol version this build speaks. If a connection uses this version, this build sends no
+/// message on it that later versions added.
 pub const PROTOCOL_VERSION_FIRST: u16 = 1;
 /// Longest name in a hello, in bytes.
 pub const HELLO_NAME_LEN_MAX: usize = 128;
@@ -178,7 +178,8 @@ pub struct Greeting {
     pub hello: Hello,
     /// What the connection carries.
     pub class: Class,
-    /// From a server: how many requests the caller may have in flight. From a caller: how many it would like.
+    /// From a server: how many requests the caller may have in flight. From a caller: how many requests it
+    /// would like to have in flight.
     pub credits: u32,
 }
 
@@ -187,7 +188,8 @@ const HAS_CLUSTER: u16 = 1;
 const HAS_NODE: u16 = 2;
 
 impl Greeting {
-    /// Longest greeting, in bytes. A newer version may append to it, so a reader accepts more than it writes.
+    /// Longest greeting, in bytes. A newer version may append fields, so this limit is higher than the length
+    /// of any greeting that this build writes.
     pub const LEN_MAX: u32 = 4096;
 
     /// The bytes of the greeting: the meta of a hello frame.

@@ -12,8 +12,8 @@ use crate::types::{ClusterId, Level, NodeAddress, NodeId};
 /// Maximum number of members (voters and learners together). Seven voters survive three failures; each
 /// further voter slows down every commit.
 pub const MEMBERS_MAX: usize = 7;
-/// Maximum number of log entries that a learner may lack when it becomes a voter: about what arrives in a
-/// moment under load.
+/// Maximum number of log entries that a learner may lack when it becomes a voter: about as many as a busy
+/// cluster appends in a moment.
 pub const PROMOTE_LAG_MAX: u64 = 500;
 
 /// A change that an operator asks for. It is idempotent, so it may be sent again. New variants go to the end.
@@ -182,7 +182,7 @@ pub enum Refusal {
         /// Number of log entries that it lacks.
         lag: u64,
     },
-    /// The server came with an empty disk or was just started, and has not caught up.
+    /// The server has an emptied or new disk, or was just started, and has not caught up.
     #[error(
         "metadata server {node} has not caught up yet: send the command again in a while (`pohmelfs cluster promote {node} --wait` waits for it)"
     )]

@@ -37,7 +37,7 @@ pub mod kind {
     pub const DATA: u16 = 0x300;
 }
 
-/// An update, with the numbers that make a resend harmless.
+/// An update, with the numbers by which the server recognizes a resend and applies the update only once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpdateRequest {
     /// The session that sends the update; 0 for [`Update::OpenSession`].
@@ -63,7 +63,7 @@ pub enum MetaRequest {
         cred: Cred,
         /// The question itself.
         query: Query,
-        /// Epoch of the caller's cluster map; if it is not the newest, the answer carries addresses.
+        /// Epoch of the caller's cluster map. If that map is old, the answer has addresses of data servers.
         epoch: Epoch,
         /// How new the answer has to be.
         reading: Reading,
@@ -79,8 +79,8 @@ pub enum MetaRequest {
     },
     /// A data server is alive. Answered by [`MetaReply::Heartbeat`].
     Heartbeat(NodeReport),
-    /// The reclaim queue of one data server's groups. Answered by [`MetaReply::ReclaimList`], from the
-    /// leader.
+    /// Asks for the blocks in the reclaim queue that belong to the groups of one data server. Answered by
+    /// [`MetaReply::ReclaimList`], from the leader.
     ReclaimList {
         /// The data server whose groups are meant.
         node: NodeId,
@@ -105,7 +105,7 @@ pub enum MetaRequest {
     },
     /// Blocks that extents refer to, in order of their ids. Answered by [`MetaReply::Blocks`].
     Blocks {
-        /// Only blocks of groups with this member; none: all blocks.
+        /// Only blocks whose group includes this data server. `None`: all blocks.
         node: Option<NodeId>,
         /// Only blocks after this one.
         after: Option<BlockId>,
@@ -122,7 +122,7 @@ pub enum MetaRequest {
     Accepted,
     /// Change the set of metadata servers, or the leader. Answered by [`MetaReply::Members`].
     Members(MembersRequest),
-    /// The whole state, block by block. Answered by [`MetaReply::Dump`].
+    /// Fetch a copy of the whole state, block by block. Answered by [`MetaReply::Dump`].
     Dump(DumpRequest),
     /// A part of a dump whose state this cluster should take over. Answered by [`MetaReply::Restore`].
     Restore(RestoreStep),
@@ -137,8 +137,8 @@ pub enum MetaRequest {
     /// Query the namespace and get a short lease on the answer. Answered by [`MetaReply::Leased`], from the
     /// leader.
     Lease(LeaseRequest),
-    /// A data server still runs, although another one has since registered under its id. Answered by
-    /// [`MetaReply::Done`].
+    /// A data server reports that it still runs, although another one has since registered under its id.
+    /// Answered by [`MetaReply::Done`].
     Replaced {
         /// The id that both use.
         node: NodeId,
@@ -158,7 +158,7 @@ pub enum MetaRequest {
     /// Get the records from which the client can answer a query itself. Answered by [`MetaReply::Records`],
     /// from the leader.
     Records(RecordsRequest),
-    /// Wait for recalls. Answered by [`MetaReply::Watched`] once there is one, from the leader.
+    /// Wait for recalls. The leader answers with [`MetaReply::Watched`] once there is a recall.
     Watch {
         /// The client that keeps records.
         holder: Holder,
@@ -208,7 +208,7 @@ pub struct Trouble {
 /// [`Query::Steps`] and [`Query::Here`]: their names, their attributes, and the permission to search.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseRequest {
-    /// The session that keeps the answer; its own updates do not wait for the lease. 0: none.
+    /// The session that keeps the answer, or 0 for none. Updates of this session do not wait for the lease.
     pub session: SessionId,
     /// The user with whose rights the query runs.
     pub cred: Cred,
@@ -218,7 +218,7 @@ pub struct LeaseRequest {
     pub span_ms: u32,
 }
 
-/// How a client identifies itself and the recalls it knows, so that the leader can recall its records.
+/// Tells the leader which client keeps records, and which recalls that client has received and carried out.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holder {
     /// A random id, chosen by the client, and chosen again after it has forgotten all records.
@@ -227,7 +227,8 @@ pub struct Holder {
     pub life: u64,
     /// The number of the last recall that the client has carried out. All earlier recalls are done too.
     pub seen: u64,
-    /// The last recall that the client has received. Kernels may still keep recalled answers for a moment.
+    /// The number of the last recall that the client has received. It may be higher than `seen`, because a
+    /// recall is carried out only when no kernel can still keep a recalled answer.
     pub told: u64,
     /// The newest format level whose records the client can read.
     pub level: Level,
@@ -264,7 +265,7 @@ pub struct RecordsRequest {
     pub cred: Cred,
     /// The question itself.
     pub query: Query,
-    /// Epoch of the client's records of groups. If it is the newest, the answer leaves these records out.
+    /// The epoch of the client's copy of the groups. If it is the newest, the answer omits the groups.
     pub epoch: Epoch,
 }
 
@@ -327,10 +328,11 @@ pub enum Reading {
 /// Maximum number of blocks in one request or reply.
 pub const BLOCKS_MAX: usize = 4096;
 
-/// Longest request to a metadata server, in bytes. The server closes the connection that brings a longer one.
+/// Longest request to a metadata server, in bytes. A longer one makes the server close the connection.
 pub const META_REQUEST_LEN_MAX: u32 = 1 << 20;
 
-/// Keeps a session alive. The answer may ask about orphans; the client then sends a new keep-alive at once.
+/// Keeps a session alive. If the answer asks whether the session has certain orphans open, the client replies
+/// at once with a new keep-alive.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeepAlive {
     /// The session to keep.
@@ -357,9 +359,9 @@ pub enum MetaReply {
         epoch: Epoch,
         /// Addresses of the data servers named in the answer; empty if the caller's map is the newest.
         addresses: Vec<(NodeId, NodeAddress)>,
-        /// The answer shows every update up to this index. After [`Reading::Beside`], `Some` means that the
-        /// caller must compare log ends, and `None` that the answer is exact already. Older servers set it
-        /// only after `Beside`.
+        /// The answer shows every update up to this index. For [`Reading::Beside`], `None` means that the
+        /// answer is exact, and `Some` that it is exact if no log of a listed server goes beyond this index.
+        /// Older servers set this field only for `Beside`.
         as_of: Option<LogIndex>,
     },
     /// To `KeepAlive`.
@@ -397,7 +399,7 @@ pub enum MetaReply {
     Blocks {
         /// The blocks, in order of their ids.
         blocks: Vec<BlockRef>,
-        /// Where the next page begins; none: this was the last page.
+        /// The value of `after` for the next page. `None`: this was the last page.
         next: Option<BlockId>,
     },
     /// To `Check`.
@@ -436,8 +438,8 @@ pub enum MetaReply {
     Leased {
         /// The answer. It shows every update acknowledged before the question.
         result: FsResult<QueryReply>,
-        /// Length of the lease in milliseconds, counted from the moment the request was sent. Until then, no
-        /// update of another session that changes what the answer says is acknowledged. 0: no lease.
+        /// Length of the lease in milliseconds, counted from the moment the request was sent. While it lasts,
+        /// an update of another session is not acknowledged if it changes the answer. 0: no lease.
         span_ms: u32,
     },
     /// To `FilesFree`: the approximate number; none: not known yet.
@@ -473,7 +475,7 @@ pub enum MetaReply {
     /// To `Query`, in place of `Answered`, if the answer includes claimed files and the caller supports
     /// claims.
     Claimed {
-        /// The answer. It lacks the unpublished writes under `claims`.
+        /// The answer. It lacks the writes that the holders of `claims` have not published yet.
         reply: QueryReply,
         /// The claims on the files in the answer.
         claims: Vec<Claim>,
@@ -551,8 +553,8 @@ pub enum PeerRequest {
     Pulse(Process),
 }
 
-/// One run of a metadata server. If a machine was copied, two processes run under one id and differ in
-/// `life`.
+/// Identifies a process of a metadata server. If a machine was copied, two processes run under one id and
+/// differ in `life`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Process {
     /// Its id.
@@ -574,7 +576,7 @@ pub struct Pulse {
     pub disk: Option<DiskRoom>,
     /// The address at which the answering server calls the asking one.
     pub calls: NodeAddress,
-    /// True if another process answers at that address under the same id.
+    /// True if the process that answers at `calls` is not the asking one, but has the same id.
     pub is_double: bool,
     /// True if, as far as this server knows, most metadata servers have a full disk.
     pub are_full: bool,
@@ -587,7 +589,8 @@ pub struct DiskRoom {
     pub disk: u64,
     /// Free space.
     pub free: u64,
-    /// The free space that this server needs in order to remove files. With less, no new files are made.
+    /// The free space that this server needs in order to remove files. If most metadata servers have less
+    /// than their reserve, no new files are made.
     pub reserve: u64,
 }
 
@@ -643,7 +646,7 @@ pub enum DataRequest {
     },
     /// Status of this server as JSON, as its HTTP endpoint gives it. Answered by [`DataReply::Status`].
     Status,
-    /// Drain one directory of this server, or ask about that. Answered by [`DataReply::Directory`].
+    /// Start, call off or look at the drain of one directory. Answered by [`DataReply::Directory`].
     Directory {
         /// Its path on the server.
         path: String,

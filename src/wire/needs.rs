@@ -18,7 +18,7 @@ pub enum Need {
     Read,
     /// A key that is not read-only.
     Write,
-    /// A key that is not confined, because servers do not check which inodes the request uses.
+    /// A key that is not confined. A request needs such a key if servers do not check which inodes it uses.
     WholeRead,
     /// A key that is neither confined nor read-only.
     WholeWrite,
@@ -124,7 +124,7 @@ impl Need {
             Update::OpenSession(_) | Update::CloseSession | Update::Unlock(_) | Update::CancelLock(_) => {
                 Self::Read
             }
-            // A client sends an empty change to learn the outcome of an earlier update.
+            // This update changes nothing. A client sends it to learn the outcome of an earlier update.
             Update::SetAttrs(set) if set.set == SetAttr::default() => Self::Read,
             // Linux gives these locks for a file that is open only for reading.
             Update::Lock(lock) if !lock.write || lock.owner.kind == LockKind::Flock => Self::Read,
@@ -240,7 +240,7 @@ pub fn uses_of(request: &MetaRequest) -> Option<Vec<(InodeId, Use<'_>)>> {
     match request {
         MetaRequest::Update(request) => Some(request.update.uses()),
         MetaRequest::Query { query, .. } => Some(Vec::from_iter(query.uses())),
-        // A key may read the policies of the directories above its own, as it may read their attributes.
+        // A key may read the policies of the directories above its own, just as it may read their attributes.
         MetaRequest::Policy(inode) => Some(vec![(*inode, Use::Walk(&[]))]),
         MetaRequest::Claims(ClaimsRequest::Recall(claims)) => {
             // An answer may name grants on inodes that the key cannot use, such as the directories above the

@@ -13,7 +13,7 @@ pub enum OwnerRequest {
     Records {
         /// The owner.
         session: SessionId,
-        /// At most [`OwnerUpdate::TAKE_MAX`](crate::types::OwnerUpdate::TAKE_MAX).
+        /// The inodes, at most [`OwnerUpdate::TAKE_MAX`](crate::types::OwnerUpdate::TAKE_MAX).
         inodes: Vec<InodeId>,
         /// If true, the answer also has the cluster-wide records that updates and queries read.
         with_cluster: bool,
@@ -31,7 +31,7 @@ pub enum OwnerReply {
     Met {
         /// The answer. It lacks the changes that the owners have not written back.
         result: FsResult<QueryReply>,
-        /// The grants that the query has met, and the claims on the files in the answer.
+        /// The grants on the inodes that the query has read, and the claims on the files in the answer.
         claims: Vec<Claim>,
         /// Current epoch of the cluster map.
         epoch: Epoch,

@@ -15,7 +15,7 @@ pub const PROGRAM_VERSION_LEN_MAX: usize = 64;
 /// A program.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Program {
-    /// Its version, for people. Empty: it did not say.
+    /// The program's version, for people. Empty if its hello names no version.
     pub version: String,
     /// The format levels that it knows.
     pub levels: LevelRange,

@@ -27,28 +27,28 @@ pub enum RightsRequest {
 }
 
 impl RightsRequest {
-    /// True if the request goes through the log.
+    /// True if the request changes the state, and so goes through the raft log.
     #[must_use]
     pub const fn changes(&self) -> bool {
         matches!(self, Self::Revoke(_) | Self::Replace(_))
     }
 }
 
-/// The revoked keys and the signing key: together they say which keys and tokens are valid.
+/// The revoked keys and the signing keys: together they say which keys and tokens are valid.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trust {
     /// The revoked keys, in order.
     pub revoked: Vec<KeySerial>,
     /// The generation of the signing key; 0 if there is none.
     pub generation: u64,
-    /// The signing keys, only for servers.
+    /// The signing keys. Only a server gets them.
     pub signing: Option<Signing>,
 }
 
 /// Appends tokens to an encoded request.
 ///
 /// # Errors
-/// When they are too many for the codec.
+/// There are too many tokens for the codec.
 pub fn attach(mut request: Vec<u8>, tokens: &[Token]) -> Result<Vec<u8>, codec::CodecError> {
     if !tokens.is_empty() {
         codec::encode_into(&tokens, &mut request)?;

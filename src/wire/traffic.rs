@@ -34,8 +34,8 @@ impl RequestKind {
     /// All kinds, in the order of their numbers.
     pub const ALL: [Self; 4] = [Self::Query, Self::Update, Self::Read, Self::Write];
 
-    /// The kind of an encoded request in a frame of kind `frame`; none for housekeeping. Only the first byte
-    /// is read: the position of the variant (`docs/protocol.md`).
+    /// The kind of an encoded request in a frame of kind `frame`; `None` for requests that are not counted.
+    /// Only the first byte is read, which is the position of the variant in its enum (`docs/protocol.md`).
     #[must_use]
     pub const fn of(frame: u16, request: &[u8]) -> Option<Self> {
         match (frame, request) {
@@ -102,7 +102,7 @@ impl RequestTally {
 
     /// Microseconds within which 99 of 100 requests were answered, interpolated within their bucket.
     fn p99(&self) -> Option<u64> {
-        // Counted in hundredths of a request.
+        // `rank` is in hundredths of a request.
         let mut rank = u128::from(self.count()) * 99;
         let mut lower = 0;
         for (count, upper) in self.buckets.iter().zip(BUCKET_MICROS) {
@@ -127,7 +127,7 @@ impl Tallies {
         self.combine(other, u64::saturating_add);
     }
 
-    /// The requests that came after `earlier`.
+    /// The requests that were counted since these tallies had the values `earlier`.
     #[must_use]
     pub fn since(&self, earlier: &Self) -> Self {
         let mut rest = self.clone();
@@ -244,7 +244,7 @@ impl Rates {
         self.write_bytes += other.write_bytes;
     }
 
-    /// One figure by which clients are ranked: a sector of 64 KiB weighs as much as a request.
+    /// The figure by which clients are ranked: 64 KiB read or written count as much as one query or update.
     fn weight(self) -> f32 {
         self.queries + self.updates + (self.read_bytes + self.write_bytes) / 65_536.0
     }

@@ -19,9 +19,9 @@ pub struct Report {
     pub capacity: Capacity,
     /// Bytes of its blocks; mirrored copies count once.
     pub stored: u64,
-    /// The last comparison that has ended since the server was last away, if any.
+    /// The server's newest finished comparison. `None` if it has finished none since it was last away.
     pub compared: Option<Comparison>,
-    /// The epoch of the server's cluster map, but only if the server holds no block and accepts none.
+    /// If the server holds no block and accepts none: the epoch of its cluster map. Otherwise `None`.
     pub empty_at: Option<Epoch>,
     /// Its workers.
     pub workers: Vec<Progress>,
@@ -32,7 +32,7 @@ pub struct Report {
 pub struct Comparison {
     /// The epoch of the server's map when the comparison began.
     pub epoch: Epoch,
-    /// The groups of which it still lacks blocks.
+    /// The groups of which the server still lacks blocks.
     pub incomplete: Vec<GroupId>,
 }
 
@@ -51,14 +51,15 @@ pub struct Progress {
     pub elapsed_ms: u64,
     /// Errors since the server started.
     pub error_count: u64,
-    /// The last of them; empty: none.
+    /// The text of the last error; empty if there was none.
     pub last_error: String,
 }
 
 /// The leader's answer to a report.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Duties {
-    /// The leader waits for a comparison that begins with a map of this epoch or a newer one.
+    /// The leader waits until the data server has compared its blocks with the namespace. A comparison counts
+    /// only if it began with a cluster map of this epoch or a newer one.
     pub compare_at: Epoch,
     /// Maximum number of bytes per second to fetch.
     pub rate_max: u64,
@@ -66,16 +67,17 @@ pub struct Duties {
     pub paused: BTreeSet<Job>,
 }
 
-/// Where a data server's stored block belongs.
+/// Says where a block belongs. The data server that asks has the block in one of its directories.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Home {
-    /// The server keeps it: it is a member of the block's group, or that group has too few members.
+    /// The asking server keeps the block: the server is a member of the block's group, or that group has too
+    /// few members.
     Here,
-    /// Other servers keep it.
+    /// The block belongs on other servers.
     Elsewhere {
         /// The block.
         block: BlockRef,
-        /// The stayers of its group.
+        /// The stayers of the block's group; for a shard, only the shard's keeper.
         stayers: Vec<NodeId>,
     },
     /// The block has no group yet, and may still be published.
@@ -118,7 +120,8 @@ pub enum Ordered {
     Done,
     /// There was nothing to change.
     Already,
-    /// The leader gathers the figures that it needs: send the order again in a moment.
+    /// The leader still gathers the figures that it needs, or could not commit the order just now. Send the
+    /// order again in a moment.
     Later,
     /// Nothing was changed. The text says why, and what to do.
     Refused(String),
@@ -129,9 +132,9 @@ pub enum Ordered {
 pub enum DirectoryOrder {
     /// Only report the progress of the drain.
     Look,
-    /// Its blocks move to the other directories of the server.
+    /// Move the directory's blocks to the other directories of the server.
     Drain,
-    /// Its drain is called off.
+    /// Call off the drain of the directory.
     Keep,
     /// As `Drain`, but the blocks go to the directory at this path, as long as that directory can take them.
     Replace(String),
@@ -142,9 +145,9 @@ pub enum DirectoryOrder {
 pub struct DirectoryDrain {
     /// A drain had been ordered before this request.
     pub was_leaving: bool,
-    /// The directory is empty, and the server will not miss it.
+    /// The directory is empty, and the server can start without it.
     pub is_retired: bool,
-    /// Blocks in it.
+    /// Number of blocks that are left in the directory.
     pub left_count: u64,
     /// Their bytes.
     pub left_len: u64,

@@ -35,7 +35,7 @@ pub(super) struct DataArgs {
     json: bool,
 }
 
-/// The output of `--json` is a list of two such lines.
+/// The result of storing the files, or of reading them. `--json` prints a list of both results.
 #[derive(Debug, Serialize)]
 struct DataLine {
     #[serde(flatten)]
@@ -65,7 +65,7 @@ async fn measure(client: &Client, dir: &str, args: &DataArgs) -> Result<Vec<Data
         DataLine { line, bytes, bytes_per_second: bytes as f64 / took.as_secs_f64() }
     };
 
-    // Each byte is stored, then read.
+    // The bar counts each byte twice: when it is stored, and when it is read.
     let bar = &progress::bytes(Some(2 * bytes));
     let begin = runtime::now();
     let put = files.iter().enumerate().map(|(i, path)| async move {
@@ -91,8 +91,8 @@ async fn measure(client: &Client, dir: &str, args: &DataArgs) -> Result<Vec<Data
     Ok(vec![put, get])
 }
 
-/// A source of bytes that cannot be compressed, and that cost less to make than to send: xorshift64, eight
-/// bytes at a time.
+/// A source of bytes that cannot be compressed. It uses xorshift64, eight bytes at a time, so that making the
+/// bytes costs less than sending them.
 struct Noise {
     state: u64,
     left: u64,

@@ -2,8 +2,8 @@
 //!
 //! Calls go to all metadata servers in turn, so most creates arrive at a follower, and followers answer most
 //! lookups. Each caller works in a directory of its own, as programs usually do; with `--shared` all work in
-//! one. Lookups are measured first, on 10,000 names in all. After the creates, the servers write to their
-//! databases for as long as the creates took, which would slow the lookups down.
+//! one. The lookups use 10,000 names in all. They are measured before the creates, because after the creates
+//! the servers write to their databases for as long as the creates took, which would slow the lookups down.
 
 use std::time::Duration;
 
@@ -166,7 +166,7 @@ where
     Ok(samples)
 }
 
-/// Counts the operations that begin after the warm-up and end before `end`.
+/// The time of one measurement, without the warm-up. An operation counts only if it lies within this time.
 struct Window {
     begin: Instant,
     end: Instant,

@@ -46,8 +46,8 @@ pub(super) async fn run(global: &Global, args: &BenchArgs) -> Result<ExitCode, F
     Ok(ExitCode::SUCCESS)
 }
 
-/// Maximum number of attempts to remove the directory. During the first attempts, requests that were in
-/// flight when a bench was interrupted may still create files in the directory.
+/// Maximum number of attempts to remove the directory of a bench. During the first attempts, requests that
+/// were in flight when a bench was interrupted may still create files in the directory.
 const REMOVALS_MAX: usize = 10;
 /// Pause between two of these attempts.
 const REMOVAL_PAUSE: Duration = Duration::from_millis(100);
@@ -81,8 +81,8 @@ async fn in_own_directory<R>(
             text::complain(&format!("{dir} was not removed: {by_hand}"));
             return Err(interrupted);
         }
-        // If the bench failed too, the bench's error is returned below, and the removal's error is only
-        // printed.
+        // The removal's error is returned only if the bench succeeded. Otherwise the next arm prints it, and
+        // the bench's error is returned below.
         Ok(Err(e)) if matches!(outcome, Ok(Ok(_))) => {
             return Err(Failure::new(format!(
                 "the measurement succeeded, but {dir} cannot be removed: {e}; {by_hand}"

@@ -1,8 +1,8 @@
 //! `pohmelfs check`: checks the invariants of the namespace, and each block on each data server of its group.
 //!
-//! Holds: a block that is overwritten while the check runs is not a problem; bad replicas are compared with
-//! the namespace again before they are reported; a block is lost only if no replica can be read. Memory does
-//! not grow with the number of blocks, because they come in pages.
+//! Holds: a block that is overwritten while the check runs is not reported; a bad replica is reported only if
+//! an extent still refers to its block; a block is lost only if no replica can be read. Memory does not grow
+//! with the number of blocks, because they come in pages.
 
 mod files;
 mod shards;
@@ -30,18 +30,18 @@ use crate::wire::message::{BlockFate, DataReply, DataRequest, MetaReply, MetaReq
 /// blocks.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(600);
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(120);
-/// Blocks per page and per request to a data server. With `--deep` a request has fewer, because the server
-/// reads up to 4 MiB for each.
+/// Blocks per page and per request to a data server. With `--deep` a request has only `VERIFY_DEEP` blocks,
+/// because the server reads up to 4 MiB for each block.
 const PAGE: u32 = 2048;
 const VERIFY_DEEP: usize = 16;
 /// Requests to data servers at the same time.
 const VERIFY_IN_FLIGHT: usize = 8;
 /// Maximum number of times that a page with problems is checked again because groups have moved.
 const REPEATS_MAX: u32 = 3;
-/// Maximum number of problems that the report lists. The count includes all problems.
+/// Maximum number of problems that the report lists. Further problems are only counted.
 const LISTED_MAX: usize = 1000;
-/// Maximum number of harmed blocks whose files the check looks for: some ten MiB of memory. Half of this
-/// limit is reserved for unreadable blocks.
+/// Maximum number of harmed blocks whose files the check looks for. That many take tens of MiB of memory.
+/// Half of this limit is reserved for unreadable blocks.
 const HARMED_MAX: usize = 1 << 20;
 
 #[derive(Clone, Debug, Args)]
@@ -74,7 +74,7 @@ struct Report {
     problem_count: u64,
     problems: Vec<String>,
     harmed: BTreeMap<BlockId, Harm>,
-    /// Paths of the files that have these blocks.
+    /// Paths of the files that use the blocks in `harmed`.
     files: BTreeMap<Harm, Vec<Vec<u8>>>,
 }
 
@@ -288,7 +288,8 @@ async fn check_page(
             && !(*state == ReplicaState::Missing && is_moving(map, block, good_count))
     });
     if !deep {
-        // Without `--deep`, no bytes of these replicas were read yet.
+        // A replica that counts as corrupt may still be readable. Without `--deep` nothing has read its bytes
+        // yet, so read them now, unless the block is known to be readable.
         let doubtful = bad
             .iter()
             .filter(|(_, block, state)| *state == ReplicaState::Corrupt && !readable.contains(&block.id));
@@ -404,8 +405,8 @@ async fn ask(
         return Ok(states.into_iter().map(|state| (state, state == ReplicaState::Good)).collect());
     }
     let read = verify(client, node, blocks, true).await?;
-    // Ask for the states after the reads, because a read may have repaired the replica. If the server does
-    // not answer, use the results of the reads.
+    // The deep check has read the replicas. Now ask for their states, because a read may have repaired a
+    // replica. If the server does not answer, use the results of the deep check.
     let known = verify(client, node, blocks, false).await.unwrap_or_else(|_| read.clone());
     let replica = |(read, known)| match read {
         ReplicaState::Good => (known, true),

@@ -21,7 +21,7 @@ use crate::wire::upkeep::{Order, Ordered};
 pub(super) const LOOK: Duration = Duration::from_millis(300);
 /// Shortest time between two lines about the progress of a drain.
 pub(super) const TELL: Duration = Duration::from_secs(2);
-/// A drain counts as called off if the leader's status has lacked the drain for this long.
+/// A drain counts as called off if the leader's status has not listed the drain for this long.
 const UNORDERED_MAX: Duration = Duration::from_secs(3);
 /// The command stops waiting if no metadata server has answered for this long.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(60);
@@ -84,8 +84,8 @@ pub(super) async fn take_out(
                     let end = format!("data server {} is removed, and its machine can be wiped", server.name);
                     return tell(&ordered, &end, json);
                 }
-                // The leader's part of the status may be newer than the list of servers, so a finished drain
-                // may look called off for a moment.
+                // The leader's part of the status may be newer than the list of servers, so for a moment a
+                // finished drain may look as if it was called off.
                 let is_unordered =
                     status.upkeep.as_ref().is_some_and(|upkeep| !upkeep.draining.contains(&node.0));
                 unordered_count = if is_unordered { unordered_count + 1 } else { 0 };

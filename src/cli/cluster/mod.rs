@@ -34,7 +34,7 @@ pub use operator::{Operator, Outcome};
 pub(super) use orders::{WorkersArgs, workers};
 pub(super) use policy::{PolicyArgs, policy};
 
-/// Maximum number of times that the list of members is read while it does not show the change.
+/// After a change, the list of members is read again until it shows the change, at most this many times.
 const LOOKS_MAX: usize = 30;
 /// Longest wait of `replace` for a new metadata server, without `--timeout`.
 const CATCH_UP_MAX: Duration = Duration::from_secs(600);
@@ -328,8 +328,8 @@ async fn replace(
 }
 
 /// Names the servers that prevent a higher format level, as far as the answering server knows. The command
-/// checks this before it asks the leader, because a program without format levels would not understand that
-/// request.
+/// checks this before it asks the leader to raise the level, because a program that is older than format
+/// levels would not understand that request.
 fn keeps_level(status: &ClusterStatus) -> Option<String> {
     if status.level == 0 {
         return Some(format!(
@@ -376,8 +376,8 @@ impl Printer {
                 return orders::refuse(&reason, self.json);
             }
         };
-        // The change succeeded even if the list cannot be read. The server that sends the list may learn of
-        // the change a moment later.
+        // Read the list of members until it shows the change: the server that sends the list may learn of the
+        // change a moment later than the leader. The change has succeeded even if the list cannot be read.
         let mut members = self.operator.look().await;
         for _ in 0..LOOKS_MAX {
             if members.as_ref().is_ok_and(|status| shows(status, wanted)) {

@@ -1,4 +1,5 @@
-//! Changes of the members, as an operator makes them: each consists of small requests that can be sent again.
+//! Changes of the members, as an operator makes them. Each change consists of small requests that can be sent
+//! again.
 //!
 //! Used by `pohmelfs cluster`, and by `tests/simulation` in virtual time. Holds: a refusal is an answer, not
 //! a failure; after a failure the outcome is unknown, and the same call can be repeated.
@@ -31,7 +32,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(15);
 const LOOK: Duration = Duration::from_millis(500);
 /// Longest wait for a leader before the first request is sent: several elections.
 const LEADERLESS_MAX: Duration = Duration::from_secs(10);
-/// Longest wait for a leader that counts all blocks before it judges an order.
+/// Longest wait for the answer to an order. The leader may have to count all blocks before it can decide.
 const COUNT_MAX: Duration = Duration::from_secs(300);
 /// Pause between two attempts while no server knows a leader.
 pub(super) const PAUSE: Duration = Duration::from_millis(100);
@@ -64,8 +65,8 @@ impl Operator {
         Ok(Self::with_key(&global.servers()?, global.key()?))
     }
 
-    /// Adds a waiting server as a learner. With `promote`, waits at most that long for the learner to catch
-    /// up, then makes the learner a voter.
+    /// Adds a waiting server as a learner. If `promote` gives a duration, waits at most that long for the
+    /// learner to catch up, then makes the learner a voter.
     ///
     /// # Errors
     /// The outcome is unknown.
@@ -81,7 +82,8 @@ impl Operator {
         }
     }
 
-    /// Makes a learner a voter. With `wait`, waits at most that long for it to catch up.
+    /// Makes a learner a voter. If `wait` gives a duration, waits at most that long for the learner to catch
+    /// up.
     ///
     /// # Errors
     /// The outcome is unknown.
@@ -149,8 +151,8 @@ impl Operator {
                 "no metadata leader is known: start metadata servers until a majority runs",
             ));
         };
-        // The answering server may not know the last election yet. So ask the server that it named as leader,
-        // which is now first in the list and knows whether it still leads.
+        // The answering server may not know the last election yet. So ask the server that was named as
+        // leader, which knows whether it still leads. That server is now first in `channels`.
         let told = status::ask(&self.channels[..1]).await;
         let from = told.ok().and_then(|status| status.leader).unwrap_or(leader);
         let request = MembersRequest::TransferLeader { from, to };
@@ -161,8 +163,8 @@ impl Operator {
     /// The status of the cluster, from a server that knows a leader if there is one.
     pub(super) async fn look(&mut self) -> Result<ClusterStatus, Failure> {
         let status = status::ask(&self.channels).await?;
-        // Add new members to the list, because the servers given at first may be removed. The leader comes
-        // first, so that no server has to forward the request.
+        // Add new members to `channels`, because the servers that were given at first may leave the cluster.
+        // The leader comes first, so that no server has to forward the request.
         for member in status.meta.iter().filter(|m| m.role == "voter" && m.reachable) {
             let address = NodeAddress(member.address.clone());
             if !self.channels.iter().any(|(known, _)| *known == address) {
@@ -242,7 +244,7 @@ impl Operator {
         )))
     }
 
-    /// Repeats a request until `node` has caught up, and prints its progress.
+    /// Repeats a request until `node` has caught up, and prints the progress of `node`.
     async fn wait_for(
         &mut self,
         request: &MembersRequest,

@@ -215,8 +215,9 @@ async fn change(operator: &mut Operator, dir: InodeId, old: Policy, new: Policy)
     if dir != ROOT_INODE || replica_count.or(durable_min).is_none() {
         return operator.order(order(old, new)).await;
     }
-    // For the root, replicas and write rule form a separate order, which changes groups and rewrites no file.
-    // That order is sent last: if it is refused, the order for the other values is cheap to take back.
+    // For the root directory, the number of replicas and the write rule go into a separate order, which
+    // changes groups and rewrites no file. That order is sent last: if it is refused, the order for the other
+    // values is cheap to take back.
     let new = Policy { replica_count: None, durable_min: None, ..new };
     let first = operator.order(order(old, new)).await?;
     if !matches!(first, Ordered::Done | Ordered::Already) {

@@ -27,7 +27,7 @@ const MAGIC: &[u8; 8] = b"PHMLDUMP";
 const VERSION: u32 = 1;
 /// Longest header in bytes: a stamp and the version of the program.
 const HEADER_LEN_MAX: usize = 64 << 10;
-/// Bytes of a block's head after its length.
+/// Number of bytes in a block's head that follow the field `len`.
 const HEAD_REST: usize = 12;
 /// Bytes of the trailer after its leading 0.
 const TRAILER_REST: usize = 32;
@@ -159,7 +159,7 @@ impl<W: Write> DumpWriter<W> {
 /// A block of a dump.
 #[derive(Debug)]
 pub(crate) struct Block {
-    /// From 0.
+    /// The number of the block, from 0.
     pub(crate) number: u32,
     /// The records, packed as on the wire.
     pub(crate) packed: Bytes,
@@ -370,8 +370,8 @@ mod tests {
         }
     }
 
-    /// The bytes of a dump never change, because dumps are kept for years. The blocks are compressed: a newer
-    /// compressor may produce other bytes, but dumps with these bytes must stay readable.
+    /// The file format never changes, because dumps are kept for years. Only the compressed blocks may come
+    /// out differently with a newer compressor; even then, dumps with the recorded bytes must stay readable.
     #[test]
     fn the_bytes_of_a_dump_never_change() {
         crate::golden::check("dump_file", vec![("a dump of five records".into(), whole())]);

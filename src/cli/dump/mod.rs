@@ -2,7 +2,7 @@
 //!
 //! One metadata server makes a copy of its state and sends it block by block. If that server dies, the next
 //! one is asked and the file is started again. Holds: the file gets its name only when it is complete and
-//! durable; the sum of its records is the state hash of the server.
+//! durable; the state hash of the file's records equals that of the server.
 //! Not here: the file format (`file`), and reading a dump back (`cli/restore`).
 
 pub(super) mod contents;
@@ -234,7 +234,7 @@ impl Write for Output {
     }
 }
 
-/// Writes the dump from one server.
+/// Fetches the state from one server, and writes the dump.
 async fn attempt(channel: &Channel, as_it_is: bool, target: &mut Target<'_>) -> Result<Contents, Failed> {
     let begin = if as_it_is { DumpRequest::BeginAsIs } else { DumpRequest::Begin };
     let begun = super::progress::waiting("the server copies its state", ask(channel, begin, COPY_TIMEOUT));

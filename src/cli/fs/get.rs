@@ -47,7 +47,7 @@ pub(super) async fn run(client: &Client, args: &GetArgs) -> Result<ExitCode, Fai
         to_output(client, &args.source, !io::stdout().is_terminal()).await?;
         return Ok(ExitCode::SUCCESS);
     }
-    // After a signal, files that still have a temporary name are removed.
+    // A signal drops the copy, which removes the files that still have a temporary name.
     unless_interrupted(copy(client, args)).await?
 }
 
@@ -117,8 +117,8 @@ async fn copy(client: &Client, args: &GetArgs) -> Result<ExitCode, Failure> {
     failures.end()
 }
 
-/// Copies a file from a listing. A confined key needs a token for each file. In a large tree the client may
-/// have dropped the token from the listing; a lookup then fetches a new token.
+/// Copies a file that was found in a listing. A confined key needs a token for each file. In a large tree the
+/// client may have dropped the token that came with the listing; a lookup then fetches a new token.
 async fn get_listed(
     client: &Client,
     entry: &Entry,
@@ -175,7 +175,7 @@ fn replace(local: &Path, make: impl FnOnce(&Path) -> io::Result<()>) -> io::Resu
     let temp = temp_name(local);
     make(&temp)?;
     std::fs::rename(&temp, local)?;
-    // Renaming one hard link over another one of the same file does nothing, so both names are left.
+    // If `temp` and `local` are hard links to the same file, the rename does nothing, and `temp` is left.
     if temp.symlink_metadata().is_ok() { std::fs::remove_file(&temp) } else { Ok(()) }
 }
 

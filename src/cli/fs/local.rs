@@ -1,7 +1,8 @@
-//! Local files, as `put` reads them and `get` writes them: in whole blocks, without copies in between.
+//! Local files, as `put` reads them and `get` writes them: in whole blocks, without copying the bytes in
+//! memory.
 //!
 //! All reads and writes run on threads for blocking work. Holds: bytes are read and written in order, each
-//! once; after `end` the file is durable.
+//! once; when `end` returns, the file is durable.
 //! Not here: names and attributes (`get`, `put`).
 //!
 //! The disk starts to write each block at once, while later blocks are still in flight, instead of writing
@@ -43,7 +44,7 @@ impl LocalFile {
     /// Creates a file for writing; it must not exist yet.
     pub(super) async fn create(path: &Path) -> io::Result<Self> {
         let path = path.to_owned();
-        // Readable only by the owner until it is filled; its final mode comes last.
+        // Only the owner may read the file until it is filled; `get` then sets the final mode.
         let create = move || File::options().write(true).create_new(true).mode(0o600).open(path);
         let file = runtime::blocking("create local file", create).await?;
         Ok(Self { file: Arc::new(file), at: 0 })
@@ -90,8 +91,8 @@ impl BlockWriter for LocalFile {
 fn write(file: &File, bytes: &[u8], at: u64) -> io::Result<()> {
     file.write_all_at(bytes, at)?;
     if bytes.len() >= BEGIN_MIN {
-        // This advice says that the pages are no longer needed, so the kernel starts to write them, without
-        // waiting.
+        // This advice says that the pages are no longer needed, so the kernel starts to write them. The call
+        // does not wait for the disk.
         let len = NonZeroU64::new(bytes.len() as u64);
         if let Err(error) = rustix::fs::fadvise(file, at, len, Advice::DontNeed) {
             tracing::debug!(%error, "the system decides when to write");

@@ -94,7 +94,7 @@ pub(super) async fn run(client: &Client, args: &LsArgs) -> Result<ExitCode, Fail
     let mut given = Vec::new();
     for path in &args.paths {
         let attr = match client.resolve(path, !args.directory).await {
-            // It may be a symlink that leads nowhere.
+            // The path may name a symlink that leads nowhere.
             Err(e) if e.is_not_found() => client.lstat(path).await,
             resolved => resolved.map(|resolved| resolved.found.attr),
         };

@@ -209,8 +209,8 @@ async fn dispatch(client: &Client, command: &FsCommand) -> Result<ExitCode, Fail
 async fn remove_tree(client: &Client, path: &Path) -> Result<(), ClientError> {
     let mut count = 0;
     if progress::is_watched() {
-        // `spot` refuses the root. Call it first, so that a removal of `/` fails before the whole cluster is
-        // counted.
+        // `spot` fails for the root directory. Call `spot` first, so that a removal of `/` fails before the
+        // whole cluster is counted.
         client.spot(path).await?;
         // Skip a directory that cannot be listed: the removal reports it later.
         let failed = |e: ClientError| if e.fs().is_some() { Ok(()) } else { Err(e) };
@@ -262,8 +262,8 @@ async fn require_dir(client: &Client, path: &Path) -> Result<(), Failure> {
     }
 }
 
-/// Converts an error into a failure. An I/O error, such as a broken pipe, loses the wrapper that adds its
-/// path.
+/// Converts an error into a failure. If it is an I/O error wrapped with a path, the path is dropped, so that
+/// a broken pipe, for example, is recognized as one.
 fn unwrap_io(e: ClientError) -> Failure {
     match e {
         ClientError::At { source, .. } if matches!(*source, ClientError::Io(_)) => (*source).into(),
@@ -271,7 +271,7 @@ fn unwrap_io(e: ClientError) -> Failure {
     }
 }
 
-/// Counts the failures of a command that continues after them; each is printed to standard error.
+/// Counts failures that do not stop a command, and prints each of them to standard error.
 #[derive(Debug, Default)]
 struct Failures(u64);
 
@@ -283,8 +283,8 @@ impl Failures {
         }
     }
 
-    /// Notes an error that concerns one path. Returns an error of the cluster instead of noting it, because
-    /// that error would repeat for every path, each time after a timeout.
+    /// Notes an error that concerns one path. An error that concerns the whole cluster is returned instead,
+    /// because that error would repeat for every path, each time after a timeout.
     fn refused(&mut self, error: ClientError) -> Result<(), ClientError> {
         if error.fs().is_none() {
             return Err(error);
@@ -293,7 +293,8 @@ impl Failures {
         Ok(())
     }
 
-    /// The value, or `None` after [`Failures::refused`].
+    /// Returns the value in `result`. An error goes to [`Failures::refused`]; if it is only noted there,
+    /// returns `None`.
     fn unless_refused<T>(&mut self, result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
         result.map(Some).or_else(|error| self.refused(error).map(|()| None))
     }
@@ -303,10 +304,10 @@ impl Failures {
     }
 }
 
-/// The mode of a copy. `theirs` and `ours` are user and group of the original and of the copy. If a file's
-/// owner changes, its setuid or setgid bit is dropped: otherwise the copy would run with the rights of
-/// whoever made it, and anybody can set these bits on a program of their own. (cp(1) without
-/// `--preserve=ownership` does the same. On a directory, setgid grants no rights.)
+/// The mode of a copy. `theirs` is the user and group of the original, `ours` those of the copy. The copy of
+/// a file loses setuid if the user differs, and setgid if the group differs: otherwise the copy would run
+/// with the rights of whoever made it, and anybody can set these bits on a program of their own. (cp(1)
+/// without `--preserve=ownership` does the same. On a directory, setgid grants no rights.)
 fn mode_of_copy(mode: u32, is_dir: bool, theirs: (u32, u32), ours: (u32, u32)) -> u32 {
     let mut mode = mode;
     if !is_dir && theirs.0 != ours.0 {

@@ -1,6 +1,6 @@
 //! `put`: copies local files and trees to the cluster.
 //!
-//! The local tree is listed first, for the length of the progress bar and to find hard links. Holds:
+//! The local tree is listed first, to learn the total for the progress bar and to find hard links. Holds:
 //! directories are made before their contents, and get their times last; a file that fails does not stop the
 //! others.
 
@@ -48,7 +48,7 @@ pub(super) struct PutArgs {
 struct Source {
     local: PathBuf,
     metadata: Metadata,
-    /// The target's directory: an existing inode, or an earlier entry of the list.
+    /// The directory in the cluster that gets the copy: an existing inode, or the copy of an earlier source.
     parent: Parent,
     name: Vec<u8>,
 }
@@ -236,7 +236,7 @@ async fn mkdir(
 ) -> Result<Option<InodeId>, ClientError> {
     let Some(parent) = parent else { return Ok(None) };
     let name = name_of(source)?;
-    // Writable by the owner until it is filled; `finish_dirs` sets the final mode.
+    // The owner may write to the directory until it is filled; `finish_dirs` sets the final mode.
     match client.mkdir_at(parent, name.clone(), source.metadata.mode() & MODE_BITS | 0o700).await {
         Ok(attr) => Ok(Some(attr.inode)),
         Err(e) if e.is_exists() => {
@@ -265,7 +265,7 @@ async fn put_one(
     parent: Option<InodeId>,
     bar: &ProgressBar,
 ) -> Result<Option<InodeId>, ClientError> {
-    // The parent directory failed, which was already reported.
+    // The parent directory could not be made; that failure was already reported.
     let Some(parent) = parent else { return Ok(None) };
     put_here(client, source, parent, bar).await.map(|attr| Some(attr.inode)).map_err(|e| e.at(&source.local))
 }

@@ -1,7 +1,7 @@
 //! `du` and `df`: how much space directories and users take, and how much is left.
 //!
-//! Holds: within one argument of `du`, a file with several names and a block of several files count once,
-//! under the first path in the order of names.
+//! Holds: within one argument of `du`, a file with several names counts once, and so does a block that
+//! several files share. Each is counted under its first path in the order of names.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
@@ -98,7 +98,8 @@ enum Copies {
 }
 
 impl Sum {
-    /// `blocks` has the stored bytes of each block.
+    /// Counts a file or directory. `blocks` says for each block how many bytes it takes on data servers, and
+    /// how it is stored.
     fn add(&mut self, attr: &Attr, blocks: &[(u64, Copies)]) {
         if attr.kind == FileKind::Dir {
             self.dirs += 1;
@@ -225,7 +226,7 @@ fn show(sums: &Sums, args: &DuArgs) -> Result<(), Failure> {
     out.end()
 }
 
-/// Bytes of all replicas and shards, also of blocks that are retained for a dump.
+/// The total bytes of all replicas and shards, including those of blocks that are retained for a dump.
 async fn stored(client: &Client) -> Result<u64, Failure> {
     let (map, mut sum, mut after) = (client.map(), 0, None);
     loop {

@@ -30,19 +30,20 @@ pub(in crate::cli) const FOLDER: &str = "pohmelfs-keys";
 pub(in crate::cli) const ADMIN: &str = "admin";
 /// How long a key is valid by default. The time is long, because a server whose key expires is cut off.
 pub(super) const DAYS: u16 = 1826;
-/// A key becomes valid this many days before it was made, so that a clock may be wrong by a day.
+/// A key's validity begins this many days before the key is made, so that the key also works on a machine
+/// whose clock is wrong by a day.
 const EARLY_DAYS: i64 = 2;
 const DAY_SECS: i64 = 86_400;
 const AUTHORITY: &str = "authority.secret";
 const LIST: &str = "keys.json";
 
-/// One key of the list.
+/// One key of the list in `keys.json`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Entry {
     pub(super) key: KeyInfo,
     /// The names under which browsers reach a server.
     pub(super) hosts: Vec<String>,
-    /// How long each of its certificates is valid.
+    /// Number of days for which each certificate of this key is valid.
     pub(super) days: u16,
     pub(super) revoked: bool,
 }
@@ -75,8 +76,8 @@ impl Folder {
     pub(in crate::cli) fn init(path: &Path, hosts: &[Host]) -> Result<Vec<PathBuf>, Failure> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(at(path))?;
         let lock = lock(path)?;
-        // A list without an authority means that the authority was moved away. A new authority would not fit
-        // the listed keys, so none is made, and `read` reports the missing file.
+        // If the list of keys exists without the authority's file, that file was moved away. A new authority
+        // would not fit the listed keys, so none is made, and `read` reports the missing file.
         if !path.join(AUTHORITY).exists() && !path.join(LIST).exists() {
             save_authority(path, &Authority::new()?)?;
         }
@@ -176,7 +177,7 @@ impl Folder {
         )
     }
 
-    /// The first step of a change of the authority.
+    /// The first step of a change of the authority: makes a new authority, whose keys work with the old keys.
     pub(super) fn with_new_authority(self) -> Result<Self, Failure> {
         if self.authority.has_former() {
             return Err(Failure::usage(
@@ -189,7 +190,7 @@ impl Folder {
         Ok(Self { authority, ..self })
     }
 
-    /// The second step of a change of the authority.
+    /// The second step of a change of the authority: keys issued from now on do not trust the old authority.
     pub(super) fn without_old_authority(self) -> Result<Self, Failure> {
         if !self.authority.has_former() {
             return Err(Failure::usage(
@@ -212,7 +213,8 @@ fn save_authority(path: &Path, authority: &Authority) -> Result<(), Failure> {
     write_secret(&path.join(AUTHORITY), authority.to_text().as_bytes(), None)
 }
 
-/// Replaces `file` durably by one that only its owner may read: the user `owner`, or else the caller.
+/// Replaces `file` durably by one that only its owner may read. The new file belongs to the user `owner` if
+/// given, and otherwise to the caller.
 pub(in crate::cli) fn write_secret(file: &Path, bytes: &[u8], owner: Option<u32>) -> Result<(), Failure> {
     let new = file.with_file_name(format!(".new-{:016x}", runtime::random_u64()));
     let mut opened = File::options().write(true).create_new(true).mode(0o600).open(&new).map_err(at(file))?;

@@ -84,7 +84,8 @@ pub(in crate::cli) fn run(global: &Global, args: &ConfigArgs) -> Result<ExitCode
     text::end(text::print(&output), ExitCode::SUCCESS)
 }
 
-/// Lists every key. The verdict comes last, so that it stays on the screen.
+/// The text of `config check`: every key of the configuration with its value, then the verdict. The verdict
+/// comes last, so that it stays on the screen.
 fn understood(machine: &Machine) -> String {
     let mut text =
         format!("{}\n# The configuration is fine. It runs:\n", machine.to_toml(Detail::All).trim_start());

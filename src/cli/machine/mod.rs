@@ -1,6 +1,6 @@
 //! The commands that set a machine up and run its servers: `try`, `init`, `config` and `serve`.
 //!
-//! Each server is a process of its own (`process`), so that it fails alone.
+//! Each server is a process of its own (`process`), so that a failure of one server does not end another.
 //! Not here: what happens within such a process (`cli/serve`).
 
 pub(super) mod configure;

@@ -1,8 +1,8 @@
 //! A server as a child process of `serve` or `try`.
 //!
 //! Holds: a server stops when its parent ends, even by `kill -9`. The server gets the signals of a terminal
-//! only through its parent. Otherwise it would get each signal twice, and the second would end the server
-//! before it hands over.
+//! only through its parent. Otherwise it would get each signal twice, and the second signal would end the
+//! server before it has stopped gracefully.
 
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -33,7 +33,7 @@ pub(super) fn this_program() -> Command {
 /// In the child: asks the kernel for a SIGTERM when `parent` ends.
 pub(in crate::cli) fn end_with(parent: i32) -> Result<(), Failure> {
     rustix::process::set_parent_process_death_signal(Some(Signal::TERM))
-        // Without a name, `top` shows this process as `exe`.
+        // Name the process. Otherwise top(1) would show it as `exe`.
         .and_then(|()| rustix::thread::set_name(c"pohmelfs"))
         .map_err(|e| Failure::new(format!("cannot tie this server to process {parent}: {e}")))?;
     if Pid::as_raw(rustix::process::getppid()) != parent {
@@ -100,7 +100,7 @@ impl Process {
     }
 }
 
-/// Stops all servers in order. A further signal, or too long a wait, kills them.
+/// Stops all servers gracefully. Kills them if a further signal comes, or if they take too long.
 pub(super) async fn stop_all(processes: &mut [Process], stop: &mut Stop) -> Result<(), Failure> {
     let in_order = async {
         // Data servers go first, so that they do not wait for metadata servers that are gone.

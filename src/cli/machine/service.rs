@@ -91,13 +91,13 @@ impl Schedule {
     }
 }
 
-/// Returns only with a failure.
+/// Starts the servers, and starts each again when it has ended. Returns only with a failure.
 async fn keep_running(processes: &mut [Process]) -> Result<ExitCode, Failure> {
     for process in processes.iter_mut() {
         process.start()?;
         if process.server.part == Part::Data {
-            // `forget_missing` holds for the first start only: an automatic restart must not give up a
-            // missing directory.
+            // Turn `forget_missing` off for all later starts: an automatic restart must not give up a missing
+            // directory.
             process.command.arg("--set=forget_missing=false");
         }
     }

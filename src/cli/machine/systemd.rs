@@ -18,7 +18,7 @@ use crate::{net, runtime};
 const UNIT: &str = "pohmelfs.service";
 const KEY_FILE: &str = "/etc/pohmelfs/server.key";
 const USER: &str = "pohmelfs";
-/// A server that answers and is not ready after this time probably waits for other machines.
+/// If a server answers but is still not ready after this time, it probably waits for other machines.
 const READY_WAIT: Duration = Duration::from_secs(2);
 /// Longest wait for a server's first answer. A server answers before it opens its disks, so this is enough
 /// even on a very busy machine.

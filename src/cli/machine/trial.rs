@@ -1,7 +1,7 @@
 //! `pohmelfs try`: a whole cluster on this machine, until it is stopped.
 //!
-//! Holds: the addresses are printed only when files can be written. A server that ends is not started again
-//! until SIGUSR1, so that the user can watch the cluster without that server.
+//! Holds: the addresses are printed only when the cluster can store files. A server that ends is not started
+//! again until this process gets SIGUSR1, so that the user can watch the cluster without that server.
 
 use std::fs;
 use std::io::IsTerminal;
@@ -77,7 +77,7 @@ struct Trial {
 }
 
 impl Trial {
-    /// Returns when all servers have ended.
+    /// Starts the cluster, and returns when all servers have ended.
     async fn run(&mut self, global: &Global, args: &TryArgs) -> Result<(), Failure> {
         let mut again = signal(SignalKind::user_defined1())?;
         for server in self.dir.servers(args.servers, args.port, !args.no_keys)? {

@@ -8,7 +8,7 @@
 //! try.pid                                          locked while the cluster runs
 //! ```
 //!
-//! Holds: the directory is deleted only if it was made here as a temporary one. Files on a mount are never
+//! Holds: the directory is deleted only if this module made it as a temporary one. Files on a mount are never
 //! deleted.
 
 use std::fs::{self, File, TryLockError};
@@ -22,8 +22,8 @@ use crate::cli::keys::folder::{ADMIN, FOLDER, Folder};
 use crate::config::{Machine, Part, Plan, Server};
 use crate::{net, runtime};
 
-/// Ports are drawn below the range that Linux gives to outgoing connections, so that the drawn ports are
-/// still free at the next start.
+/// The range from which ports are drawn at random. It lies below the range that Linux gives to outgoing
+/// connections, so that the drawn ports are still free at the next start.
 const PORTS: std::ops::Range<u64> = 10_000..32_000;
 /// Maximum number of random draws of ports. Even if a tenth of all ports is in use, one of these draws
 /// succeeds.
@@ -186,7 +186,8 @@ impl TrialDir {
             // Empty `try.pid`, because another process may get this process id later.
             return self.lock.set_len(0).map_err(cannot("empty try.pid in", &self.path));
         }
-        // Removing the mount point fails while something is mounted there.
+        // Remove the mount point first. That fails while something is mounted there, so that no files on a
+        // mount are deleted.
         match fs::remove_dir(self.mount_point()) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 Err(cannot("delete", &self.mount_point())(error))

@@ -19,7 +19,7 @@ use super::{Failure, MountArgs};
 pub(super) struct Outcome {
     /// Why nothing is mounted. `None`: the mount succeeded, and the directory answers.
     pub(super) failure: Option<String>,
-    /// The directory of another mount, if that mount's program also serves the new mount.
+    /// If the program of an existing mount also serves the new mount: the directory of the existing mount.
     pub(super) shares_with: Option<String>,
     /// Warnings for the person who mounts.
     pub(super) warnings: Vec<String>,
@@ -75,7 +75,7 @@ pub(super) fn start(args: &MountArgs, log_file: Option<PathBuf>) -> Result<ExitC
     Ok(ExitCode::SUCCESS)
 }
 
-/// In the child: starts a session of its own, so that signals of the terminal do not reach it.
+/// In the child: calls setsid(2), so that signals of the terminal do not reach the child.
 pub(super) fn detach() {
     if let Err(error) = rustix::process::setsid() {
         tracing::warn!(%error, "cannot detach from the terminal: its signals reach this program");

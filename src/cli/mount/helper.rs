@@ -1,9 +1,9 @@
 //! `mount.pohmelfs SOURCE DIR [-sfnvN] [-o OPTIONS]`: the helper that mount(8) runs for the type `pohmelfs`.
 //!
-//! The helper is the same binary under other names. A mount that is not in fstab has the type
-//! `fuse.pohmelfs`, and to change its options mount(8) runs the helper of that type. SOURCE is
-//! `HOST:PORT,HOST:PORT`. It may end in `:/PATH`, the directory of the cluster that becomes the root of the
-//! mount. A host without a port gets the default port.
+//! The helper is this binary under another name. It has a second name, `mount.fuse.pohmelfs`, because a mount
+//! that is not in fstab has the type `fuse.pohmelfs`, and mount(8) runs the helper of that type to change the
+//! options of such a mount. SOURCE is `HOST:PORT,HOST:PORT`. It may end in `:/PATH`, the directory of the
+//! cluster that becomes the root of the mount. A host without a port gets the default port.
 
 use std::ffi::OsString;
 
@@ -37,7 +37,7 @@ fn translate(args: Vec<OsString>) -> Vec<OsString> {
             Some("-f") => out.push("--fake".into()),
             // Automounters pass this flag so that unknown options are ignored.
             Some("-s") => out.push("--sloppy".into()),
-            // Do not write mtab; be verbose. Neither has a meaning here.
+            // `-n` (do not write mtab) and `-v` (be verbose) have no meaning here.
             Some("-n" | "-v") => {}
             _ => plain.push(arg),
         }

@@ -173,8 +173,8 @@ async fn serve(dir: &Path, tell: bool, options: MountOptions) -> Result<ExitCode
     let mut starting = Box::pin(Service::start(dir, options));
     // Dropping an unfinished start leaves nothing mounted.
     let mut service = tokio::select! {
-        // If the start has finished and a signal has arrived too, take the start. The code below then
-        // unmounts the directory, and the command does not fail.
+        // If the start has finished and a signal has arrived too, choose the branch of the start. The code
+        // below then sees the signal and unmounts the directory, and the command does not fail.
         biased;
         started = &mut starting => started.map_err(Failure::new)?,
         _ = term.recv() => return Err(Failure::new("a signal stopped the mount: nothing is mounted")),
@@ -199,8 +199,8 @@ async fn serve(dir: &Path, tell: bool, options: MountOptions) -> Result<ExitCode
             _ = term.recv() => {
                 tracing::info!(signal = "SIGTERM", "asked to stop");
                 // A service manager sends SIGTERM to stop the mount on one directory, but this program may
-                // serve other directories too, and those stay mounted. That holds only in the background: in
-                // the foreground, the service manager waits for this process to end.
+                // serve other directories too, and those stay mounted. They stay only in the background mode:
+                // in the foreground mode, the service manager waits for this process to end.
                 if tell && !std::mem::replace(&mut is_asked, true) && service.let_go().await {
                     tracing::info!("this program serves the other directories until they are unmounted; a second SIGTERM unmounts them");
                     continue;

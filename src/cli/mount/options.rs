@@ -82,7 +82,7 @@ const PASSED_OVER: &[&str] = &[
     "nomand",
     "silent",
     "loud",
-    // Shown in the table of mounts; mount(8) passes them on when it mounts something again.
+    // The table of mounts shows the following options, so mount(8) passes them on at a remount.
     "user_id",
     "group_id",
     "default_permissions",

@@ -72,7 +72,8 @@ impl From<crate::types::FsError> for StatusError {
     }
 }
 
-/// What a server of either role shows about itself. `http` knows the roles only through this trait.
+/// What a server of either role shows about itself. `http` knows metadata and data servers only through this
+/// trait.
 pub trait StatusSource: Send + Sync + 'static {
     /// The status of this server. Cheap enough to ask every second; never waits for another server.
     fn server(&self) -> BoxFuture<'_, ServerStatus>;
