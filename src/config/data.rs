@@ -40,7 +40,7 @@ pub struct DataConfig {
     /// host there is replaced by the host of `advertise`.
     #[serde(default)]
     pub http_advertise: String,
-    /// Whether the page lists files. Unless the server requires keys, everybody who reaches the HTTP port
+    /// Whether the web page lists files. Unless the server requires keys, everybody who reaches the HTTP port
     /// then sees all names, sizes and owners.
     #[serde(default)]
     pub http_files: bool,
@@ -69,13 +69,13 @@ pub struct DataConfig {
     /// server, so that it is a domain of its own.
     #[serde(default)]
     pub domain: String,
-    /// Set this for one start only. True: directories that this server used before and that are missing now
-    /// are lost for good, and new ones may take their places. False: an empty directory counts as the mount
+    /// True: directories that this server used before and that are missing now are lost for good, and new
+    /// ones may take their places. Set it for one start only. False: an empty directory counts as the mount
     /// point of a disk that is not mounted.
     #[serde(default)]
     pub forget_missing: bool,
     /// The number of bytes that must stay free on the filesystem of each directory. New blocks do not use
-    /// them.
+    /// this space.
     #[serde(default = "DataConfig::default_reserve_bytes")]
     pub reserve_bytes: u64,
     /// Timers of this server.

@@ -43,7 +43,7 @@ pub struct MetaConfig {
     /// host there is replaced by the host under which others reach this server.
     #[serde(default)]
     pub http_advertise: String,
-    /// Whether the page lists files. Unless the server requires keys, everybody who reaches the HTTP port
+    /// Whether the web page lists files. Unless the server requires keys, everybody who reaches the HTTP port
     /// then sees all names, sizes and owners.
     #[serde(default)]
     pub http_files: bool,
@@ -115,8 +115,8 @@ pub struct Peer {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct MetaTimers {
-    /// Time between two heartbeats of the leader. With 50 here and elections after 200 to 400 ms, replacing a
-    /// killed leader takes about 0.8 s on two cores.
+    /// Time between two heartbeats of the leader. With heartbeats every 50 ms and elections after 200 to 400
+    /// ms, replacing a killed leader takes about 0.8 s on two cores.
     pub heartbeat_ms: u64,
     /// Shortest time that a follower waits for a leader before it stands for election.
     pub election_ms_min: u64,
@@ -193,7 +193,7 @@ pub struct MetaLimits {
     pub keep_entries: u64,
     /// The maximum size of the log on disk; on a small disk, the limit is an eighth of that disk. If the log
     /// is larger, the server removes the entries that a snapshot covers. If that is not enough, it builds a
-    /// snapshot at once. An entry has at most 512 KiB, under load usually 5 to 50 KB.
+    /// snapshot at once. An entry has at most 512 KiB. Under load, most have 5 to 50 KiB.
     pub log_bytes: u64,
 }
 

@@ -356,7 +356,7 @@ pub enum Query {
     },
     /// The intermediate sizes for truncating a file to `size`. The client truncates to the largest of them
     /// first, then to the next smaller one, and so on. Each step then frees no more extents than one command
-    /// can handle.
+    /// can handle; the first step also frees all ranges that are reserved beyond the end of the file.
     Cuts {
         /// Which file.
         inode: InodeId,

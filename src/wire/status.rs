@@ -602,9 +602,9 @@ pub struct GroupTotals {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct Totals {
-    /// Bytes that files can use in all. Replicas count once.
+    /// Bytes that files can use in all. A byte counts once, however many replicas it has.
     pub total: u64,
-    /// Bytes that are still free. Replicas count once.
+    /// Bytes that are still free. A byte counts once, however many replicas it has.
     pub free: u64,
     /// Bytes that extents cover.
     pub used: u64,

@@ -74,7 +74,7 @@ pub(super) struct DfArgs {
     /// Show the bytes of all replicas and shards too. Lists all blocks of the cluster
     #[arg(long)]
     stored: bool,
-    /// Count Size and Free with this path's number of replicas [default: /, or the key's directory]
+    /// Show the space for files in this directory, with its policy [default: /, or the key's directory]
     path: Option<PathBuf>,
 }
 

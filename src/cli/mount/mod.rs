@@ -46,8 +46,8 @@ pub(crate) struct MountArgs {
     foreground: bool,
     /// Mount options, separated by commas: ro, suid, dev, noexec, sync, allow_other, subdir=PATH, transport=,
     /// memory=, timeout=, connect_timeout=SECONDS (longest wait for a cluster that does not answer yet;
-    /// default 10), log=FILE, fsname=NAME (shown as the source), separate (a filesystem of its
-    /// own), writeback (changes are durable after fsync or a second), nowriteback, long_cookies,
+    /// default 10), log=FILE, fsname=NAME (shown as the source), separate (a filesystem of its own),
+    /// writeback (changes are durable after fsync, or else within a second), nowriteback, long_cookies,
     /// noatime, nodiratime, key=FILE, remount, and those that only mount(8) reads
     #[arg(long = "options", short = 'o', value_name = "OPTIONS")]
     options: Vec<String>,
@@ -58,8 +58,8 @@ pub(crate) struct MountArgs {
     /// more memory [default: 256M]
     #[arg(long, value_name = "SIZE", value_parser = options::size)]
     memory: Option<usize>,
-    /// Longest time of an operation, in seconds. If no server answers, the operation fails after it [default:
-    /// 30]
+    /// Longest time of an operation, in seconds. If no server answers, the operation fails after this time
+    /// [default: 30]
     #[arg(long, value_name = "SECONDS", value_parser = options::seconds)]
     timeout: Option<Duration>,
     /// Without effect since format level 3: names and attributes are kept for as long as nobody else changes

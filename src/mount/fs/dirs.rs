@@ -184,14 +184,10 @@ impl MountFs {
         }
         let mut reader = dir.reader.lock().await;
         let Reader { places, at, ahead } = &mut *reader;
+        // A reader that has not seeked continues after its last cookie, not after its place. Continuing after
+        // the place could skip names that were created since.
         if *at != offset || offset == 0 {
-            // A reader that has not seeked continues after its last cookie, not after its place. Continuing
-            // after the place could skip names that were created since.
-            let after = if *at == offset && offset > DOT_DOT {
-                ahead.after
-            } else {
-                places.cookie(offset).ok_or(Errno::INVAL)?
-            };
+            let after = places.cookie(offset).ok_or(Errno::INVAL)?;
             *at = offset.max(DOT_DOT);
             *ahead = Ahead { after: after.max(DOT_DOT), ..Ahead::default() };
         }

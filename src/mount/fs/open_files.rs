@@ -101,7 +101,7 @@ impl OpenFile {
 
     /// False once a lock that was taken through this opener is lost. The opener's writes then fail, because
     /// they could overwrite those of the next lock holder. As with NFS, they fail until the program locks
-    /// again or closes the file.
+    /// again, unlocks the whole file, or closes it.
     pub(super) fn keeps_locks(&self) -> bool {
         self.locked.lock().is_none_or(|lost| lost == self.file.locks_lost())
     }

@@ -3,7 +3,7 @@
 //! Any code may call a [`Notifier`], including handlers, because it only adds to a queue. A separate thread
 //! writes the notifications, because a notification may need a kernel lock, and the call that holds this lock
 //! may be waiting for a handler.
-//! Holds: the queue is bounded. Only [`Notifier::drop_pages`] waits for the kernel. The kernel may have to
+//! Holds: the queue is bounded. Only the drops of cached pages wait for the kernel. The kernel may have to
 //! wait for answers to other requests before it can finish such a drop, so each drop gets its own thread.
 
 use std::sync::Arc;

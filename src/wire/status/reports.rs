@@ -67,7 +67,7 @@ pub struct HistoryPoint {
     pub latency: Latency,
     /// Bytes that extents cover.
     pub used: u64,
-    /// Bytes that are still free. Replicas count once.
+    /// Bytes that are still free. A byte counts once, however many replicas it has.
     pub free: u64,
 }
 
