@@ -319,7 +319,7 @@ async fn openapi_json() -> Response {
     json(StatusCode::OK, &openapi())
 }
 
-/// This document as a web page.
+/// The OpenAPI document as a web page.
 #[utoipa::path(get, path = "/docs", tag = "pages", responses((status = 200, content_type = "text/html")))]
 async fn docs_page() -> Response {
     html(docs::render(&openapi()))

@@ -244,7 +244,8 @@ fn uses(view: &dyn View, stored: &[BlockId]) -> Result<Vec<BlockUse>, ViewError>
     namespace::block_refs(view, &Vec::from_iter(stored.iter().map(|id| id.whole())))
 }
 
-/// Where the replica or shard `stored` of `block` belongs, if `node` may give it up; otherwise none.
+/// `stored` is a replica or shard of `block`. Returns the servers that should keep it, or `None` if `node`
+/// may not give it up.
 fn elsewhere(map: &ClusterMap, node: NodeId, stored: BlockId, block: BlockRef) -> Option<Home> {
     let group = map.groups.get(&block.group)?;
     let (width, is_member) = (map.width(block.group.class()), group.members.contains(&node));

@@ -113,8 +113,9 @@ impl Identity {
         self.told.level
     }
 
-    /// Makes the file `founding` in a directory that has no cluster yet, unless `levels` has only the first
-    /// level. Returns true if that file exists and the directory is still at the first level.
+    /// Makes the file `founding` if the directory has no cluster yet and this program knows a format level
+    /// above the first (`levels`). Returns true if that file exists and the directory is still at the first
+    /// level.
     ///
     /// # Errors
     /// When the disk fails.

@@ -322,10 +322,9 @@ pub(super) fn checked(extent: &Extent, base: u64) -> Result<Extent, FsError> {
     Ok(Extent { offset, len: extent.len, source: extent.source.clone() })
 }
 
-/// EIO unless a session may publish this block: either extents refer to the block already, or it is a new
-/// block of this session. Other blocks may be deleted at any moment: an unreferenced block of another
-/// session, and a block in the reclaim queue. `block.group` is the tag that will be stored (`routes`);
-/// `group` is the group that the client has named.
+/// Returns EIO unless the session may publish this block. It may if extents already refer to the block, or if
+/// the block is a new one of this session. Data servers may delete any other block at any moment.
+/// `block.group` is the tag that will be stored (`routes`); `group` is the group that the client has named.
 pub(super) fn admit(records: &Overlay<'_>, session: SessionId, block: &BlockRef, group: GroupId) -> Step<()> {
     let good = if let Some(known) = read::<Block>(records, &keys::block(block.id))? {
         known.agrees(block)

@@ -159,8 +159,8 @@ pub struct Buffer {
 }
 
 impl Buffer {
-    /// A buffer of `len` bytes with arbitrary contents. The byte at index `at` lies `page_offset` bytes after
-    /// the start of a page of memory.
+    /// Returns a buffer of `len` bytes with arbitrary contents. Aligns the buffer so that its byte `at` lies
+    /// `page_offset` bytes after the start of a page of memory.
     #[must_use]
     pub fn new(len: usize, at: usize, page_offset: usize) -> Self {
         let steps = len.saturating_sub(BESIDE_MAX).div_ceil(STEP);

@@ -22,7 +22,8 @@ pub enum Job {
     Rewrite,
     /// Fetches the blocks that a data server lacks.
     CatchUp,
-    /// Deletes a data server's replicas after the stayers of their group have read their own.
+    /// Deletes a replica from a data server once each stayer of the group has proved that it can read the
+    /// block.
     HandOver,
     /// Deletes blocks that no file refers to.
     Reclaim,

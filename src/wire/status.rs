@@ -254,7 +254,7 @@ pub struct HeardStatus {
     pub read_rate: u64,
     /// Bytes written per second.
     pub write_rate: u64,
-    /// True if the server has compared its blocks with those it should hold, since it was last away.
+    /// True if, after its last absence, the server has compared its blocks with those that it should hold.
     pub compared: bool,
     /// Blocks known to be missing on the server. The count may be too low until `compared` is true.
     pub lacking: u64,
@@ -336,7 +336,7 @@ pub struct DataStatus {
     pub read_rate: u64,
     /// Bytes written per second, over the last few seconds.
     pub write_rate: u64,
-    /// True if the server has compared its blocks with those it should hold, since it was last away.
+    /// True if, after its last absence, the server has compared its blocks with those that it should hold.
     pub compared: bool,
     /// Blocks known to be missing on the server. The count may be too low until `compared` is true.
     pub lacking: u64,
@@ -560,8 +560,8 @@ pub struct DataNodeStatus {
     pub read_rate: u64,
     /// Bytes written per second at its last heartbeat.
     pub write_rate: u64,
-    /// True if the server has compared its blocks with those it should hold, since it was last away. Absent
-    /// while the leader has no heartbeat from the server.
+    /// True if, after its last absence, the server has compared its blocks with those that it should hold.
+    /// Absent while the leader has no heartbeat from the server.
     pub compared: Option<bool>,
     /// Blocks known to be missing on the server at its last heartbeat. The count may be too low until
     /// `compared` is true.

@@ -51,7 +51,8 @@ Examples:
         #[arg(long)]
         json: bool,
     },
-    /// Print a line for each directory: `meta` or `data`, and its path. The service waits for their disks
+    /// Print a line for each directory: `meta` or `data`, and its path. systemd then starts the service only
+    /// after these paths are mounted
     #[command(hide = true, after_help = "Examples:\n  pohmelfs config directories --config host1.toml")]
     Directories(FileArgs),
 }

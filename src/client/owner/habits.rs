@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::runtime::Instant;
 use crate::types::{InodeId, ROOT_INODE};
 
-/// This many changes of an inode in a row are sent one by one; the next change takes the inode.
+/// The client sends this many changes of an inode in a row one by one. At the next change it takes the inode.
 const CHANGES_MIN: u32 = 3;
 /// Changes are in a row if they follow each other within this time.
 const GAP_MAX: Duration = Duration::from_secs(1);

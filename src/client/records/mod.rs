@@ -306,7 +306,8 @@ impl KeptRecords {
             .filter(|reply| !alone.meets_claim(owned, reply, session))
     }
 
-    /// Forgets inodes that this client now owns, because no recall reports their changes.
+    /// Drops the cached records of inodes that this client now owns. No recall reports the changes of an
+    /// owned inode, so these records would become stale.
     pub(super) fn forget(&self, inodes: &[InodeId]) {
         let mut state = self.state.write();
         for inode in inodes {

@@ -546,8 +546,8 @@ impl Directory {
         has_table && self.call(BLOCK_PATIENCE, look).unwrap_or(false)
     }
 
-    /// Removes a block; it is no error if the block is not there. A block that stays in a silent directory is
-    /// found when the directory is taken back.
+    /// Removes a block; it is no error if the block is not there. If the directory does not answer, the call
+    /// succeeds and the block may stay. The store finds the block when it uses the directory again.
     pub(super) fn unlink(&self, block: &StoredBlock) -> io::Result<()> {
         if self.crew.is_silent() {
             return Ok(());

@@ -350,8 +350,8 @@ impl BlockStore {
     #[must_use]
     pub fn cluster(&self) -> Option<ClusterId> {
         let records = self.records.lock();
-        // The record with the most moves decides, because a directory that could not be written when the
-        // server moved to another cluster still names the older one.
+        // The record that lists the most earlier clusters decides. A directory still names the old cluster if
+        // the server could not write to it when the server changed clusters.
         let moved = records.iter().flatten().filter(|record| !record.formerly.is_empty());
         let furthest = moved.max_by_key(|record| record.formerly.len()).and_then(|record| record.cluster);
         furthest.or_else(|| records.iter().flatten().find_map(|record| record.cluster))

@@ -88,8 +88,8 @@ pub struct Options {
 }
 
 impl Options {
-    /// The number of entries in each ring that are reserved for requests other than waits for locks. So an
-    /// unlock always finds a free entry, however many requests wait.
+    /// Requests that wait for locks leave this many entries of each ring to other requests. So an unlock
+    /// always finds a free entry, however many requests wait.
     pub const RING_RESERVE: u16 = 64;
 
     /// True if the root of the mount is not the root of the filesystem.

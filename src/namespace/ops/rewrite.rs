@@ -90,9 +90,9 @@ fn swap(txn: &mut Txn<'_>, at: Timestamp, named: BlockRef, pieces: &[SwapPiece])
         }
     }
 
-    // A clone since the plan voids the swap: the clone keeps the old blocks, so the bytes would be stored
-    // twice. A grant on a file voids the swap too: the owner has a copy of the extents, and would go on
-    // reading the old blocks.
+    // The swap is void if a file was cloned after the plan was made: the clone keeps the old blocks, so the
+    // bytes would be stored twice. A grant on a file voids the swap too: the owner has a copy of the extents,
+    // and would go on reading the old blocks.
     if is_void || runs.is_empty() {
         if txn.records.get(&keys::block(block.id))?.is_none() {
             txn.records.put(&keys::reclaim(block.id), &Reclaim { group: block.group })?;

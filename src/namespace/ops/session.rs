@@ -30,7 +30,8 @@ const PRUNE_BATCH: u64 = 16;
 /// If at most this many request ids are pruned, their replies are deleted one by one. That is cheaper than a
 /// scan for the ids that have a reply.
 const PRUNE_SINGLY_MAX: u64 = 4 * PRUNE_BATCH;
-/// Maximum number of replies that a session can have: the unanswered ones, and those that are not pruned yet.
+/// A session keeps at most this many replies: those that its client may still lack, and the older ones that
+/// are not pruned yet.
 pub(crate) const KEPT_MAX: u64 = REPLIES_MAX + PRUNE_BATCH;
 /// Shortest ttl, in milliseconds. Four keep-alives within such a ttl are no burden, even from each of
 /// thousands of sessions.
