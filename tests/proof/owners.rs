@@ -133,3 +133,34 @@ async fn a_tree_is_removed_past_owners_and_leases() {
     assert_eq!(owner.write_back_use().lost, 0);
     assert_eq!(cluster.check().await, Vec::<String>::new());
 }
+
+/// `rm *` removes files in the order of their names, not in that of a listing.
+#[tokio::test(flavor = "multi_thread")]
+async fn files_that_are_removed_in_any_order_are_taken_in_bulk() {
+    let cluster = Cluster::start(1, 1).await;
+    cluster.at_level(3).await;
+    let (maker, remover) = (cluster.client().await, cluster.client().await);
+    maker.start_write_back();
+    maker.mkdir("/d", 0o755).await.unwrap();
+    for n in 0..3000 {
+        write(&maker, &format!("/d/{n}"), b"text").await;
+    }
+    sync(&maker).await;
+    until("the end of the maker's grant", async || match maker.write_back_use().owned {
+        0 => Ok(()),
+        owned => Err(format!("{owned} inodes")),
+    })
+    .await;
+
+    let entry_count = async || cluster.nodes[0].status().await.unwrap().meta.unwrap().applied;
+    let before = entry_count().await;
+    remover.start_write_back();
+    for n in 0..3000 {
+        remover.unlink(format!("/d/{n}")).await.unwrap();
+    }
+    sync(&remover).await;
+    let used = entry_count().await - before;
+    assert!(used < 500, "3,000 removals took {used} log entries");
+    assert_eq!(maker.stat("/d").await.unwrap().size, 0);
+    assert_eq!(cluster.check().await, Vec::<String>::new());
+}

@@ -20,7 +20,7 @@ use super::{State, SyncMark, WriteBackUse};
 use crate::namespace;
 use crate::runtime::{self, Instant};
 use crate::types::{
-    Cookie, Cred, FileKind, InodeId, LogIndex, Name, OwnerUpdate, Query, QueryReply, Update, UpdateReply,
+    Cred, FileKind, InodeId, LogIndex, Name, OwnerUpdate, Query, QueryReply, Update, UpdateReply,
     UpdateResult,
 };
 use crate::wire::Applied;
@@ -232,23 +232,34 @@ impl Core {
             // If the lookup fails, send the update as usual: it then reports the error itself.
             inodes.extend(self.inode_behind(parent, name).await.ok()?);
         }
-        let root = Cred::root();
-        let listing = Query::ReadDir { inode: first, after: Cookie(0), limit: 1024, with_attrs: false };
         let neighbours = match update {
-            Update::Unlink(unlink) if removes_tree && !unlink.dir => match self.query(&root, listing).await {
-                Ok(QueryReply::Page { entries, .. }) => entries,
-                _ => return None,
-            },
+            Update::Unlink(unlink) if removes_tree && !unlink.dir => self.next_files_to_take(first).await?,
             _ => Vec::new(),
         };
         let state = self.owner.state.read();
         if !inodes.iter().all(|inode| may_have(&state, *inode)) {
             return None;
         }
-        inodes.extend(neighbours.iter().filter(|entry| entry.kind != FileKind::Dir).map(|entry| entry.inode));
+        inodes.extend(neighbours);
         inodes.retain(|inode| !owns(&state, *inode) && may_have(&state, *inode));
         inodes.truncate(OwnerUpdate::TAKE_MAX);
         Some(inodes)
+    }
+
+    /// The next files of a directory that a program is emptying; `None` if the listing fails. Each call
+    /// continues where the last one ended. So the client soon owns all files, in whatever order the program
+    /// removes them.
+    async fn next_files_to_take(&self, dir: InodeId) -> Option<Vec<InodeId>> {
+        let after = self.owner.state.read().habits.taken_up_to(dir);
+        // The same take includes the directory, and the file that is being removed.
+        let limit = u32::try_from(OwnerUpdate::TAKE_MAX - 2).ok()?;
+        let listing = Query::ReadDir { inode: dir, after, limit, with_attrs: false };
+        let Ok(QueryReply::Page { entries, end }) = self.query(&Cred::root(), listing).await else {
+            return None;
+        };
+        let last = entries.last().filter(|_| !end).map(|entry| entry.cookie);
+        self.owner.state.write().habits.takes_up_to(dir, last);
+        Some(entries.iter().filter(|entry| entry.kind != FileKind::Dir).map(|entry| entry.inode).collect())
     }
 
     /// Returns when all steps that are in the log now are durable, or lost.

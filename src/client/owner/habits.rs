@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::runtime::Instant;
-use crate::types::{InodeId, ROOT_INODE};
+use crate::types::{Cookie, InodeId, ROOT_INODE};
 
 /// The client sends this many changes of an inode in a row one by one. At the next change it takes the inode.
 const CHANGES_MIN: u32 = 3;
@@ -45,6 +45,8 @@ impl Row {
 pub(super) struct Habits {
     changes: BTreeMap<InodeId, Row>,
     removals: Row,
+    /// For each directory that a program is emptying, the last entry that the client has tried to take.
+    taken_up_to: BTreeMap<InodeId, Cookie>,
     avoided_until: BTreeMap<InodeId, Instant>,
     paused_until: Option<Instant>,
     unpacked_until: Option<Instant>,
@@ -74,6 +76,22 @@ impl Habits {
             self.removals = Row::default();
         }
         is_removal && self.removals.add(1, now) > REMOVALS_MIN
+    }
+
+    /// The entry of `dir` after which the client takes the next files; 0 means the start.
+    pub(super) fn taken_up_to(&self, dir: InodeId) -> Cookie {
+        self.taken_up_to.get(&dir).copied().unwrap_or(Cookie(0))
+    }
+
+    /// Notes the last entry of `dir` that the client tries to take. `None`: no entries follow.
+    pub(super) fn takes_up_to(&mut self, dir: InodeId, last: Option<Cookie>) {
+        if self.taken_up_to.len() >= INODES_MAX {
+            self.taken_up_to.clear();
+        }
+        match last {
+            Some(last) => self.taken_up_to.insert(dir, last),
+            None => self.taken_up_to.remove(&dir),
+        };
     }
 
     pub(super) fn avoid(&mut self, inode: InodeId, now: Instant) {
