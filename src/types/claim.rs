@@ -12,7 +12,8 @@ use super::{InodeId, SessionId};
 pub struct Claim {
     /// The session that writes.
     pub session: SessionId,
-    /// The client's number for the claim. With it, a delayed end of one claim cannot end the next claim.
+    /// The client's number for the claim. The request to end a claim names this number. So if that request is
+    /// delayed, it cannot end a newer claim on the same file.
     pub number: u64,
     /// The file.
     pub inode: InodeId,
@@ -33,7 +34,7 @@ impl Claim {
         Self { session, number: number | Self::GRANT, inode }
     }
 
-    /// True if this stands for a grant.
+    /// True if this `Claim` stands for a grant (see [`Claim::GRANT`]), and not for a claim on a file.
     #[must_use]
     pub const fn is_grant(&self) -> bool {
         self.number & Self::GRANT != 0

@@ -45,8 +45,8 @@ impl StorageClass {
         if matches!(count, 1..=5) { Some(Self(count)) } else { None }
     }
 
-    /// An erasure code. None unless there are 2 to 8 data shards and 1 to 4 parity shards. With these limits,
-    /// a group always has room for four leavers.
+    /// An erasure code. None unless there are 2 to 8 data shards and 1 to 4 parity shards. A group then has
+    /// at most 12 stayers, so its limit of 16 members leaves room for four leavers.
     #[must_use]
     pub const fn coded(data_count: u8, parity_count: u8) -> Option<Self> {
         match (data_count, parity_count) {

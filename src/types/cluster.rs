@@ -49,8 +49,8 @@ pub struct NodeLoad {
     pub read_rate: u64,
     /// Bytes written per second.
     pub write_rate: u64,
-    /// True if the server, since it was last away, has checked for every block that it should hold whether it
-    /// has the block.
+    /// True if the server has compared its stored blocks with all those that it should hold. Only a
+    /// comparison after the server's last absence counts.
     pub compared: bool,
     /// The number of blocks that the server lacks, among those that it has checked so far.
     pub lacking: u64,
@@ -232,7 +232,8 @@ impl ClusterMap {
         self.data.get(stayers.get(usize::from(shard.id.shard_number()?))?)
     }
 
-    /// What `node` stores for a block: the block itself, or its shard. None if it keeps no shard of it.
+    /// What `node` stores for a block: the block itself or, if the block is coded, one shard. `None` if the
+    /// block is coded and `node` keeps none of its shards.
     #[must_use]
     pub fn share(&self, block: BlockRef, node: NodeId) -> Option<BlockRef> {
         if block.code().is_none() {

@@ -26,7 +26,8 @@ impl Cred {
     /// capabilities, the user namespace and all groups of a caller.
     ///
     /// From format level 3 on, the cluster acts as if root had asked, and new inodes belong to `uid` and
-    /// `gid`. Below that level it also checks the rights of `uid`, `gid` and the first 255 of `groups`.
+    /// `gid`. Below that level, the cluster does its own check too, with the rights of `uid`, `gid` and the
+    /// first 255 of `groups`.
     ///
     /// As a mark, the number 4294967295 is appended to the supplementary groups. No real group can have this
     /// number, so older programs ignore the mark.

@@ -13,9 +13,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{ClusterId, LogIndex, StateHash, Tally, Timestamp};
 
-/// Maximum number of bytes of packed records in one block of a dump, which is sent as a whole. Each block of
-/// a dump comes from a block of a snapshot. That block ends with the record that brings it to 256 KiB, and no
-/// record is nearly as long as the other 256 KiB of this limit.
+/// Maximum length of the packed records in one block of a dump, in bytes. Such a block is sent as a whole. It
+/// comes from one block of a snapshot, which takes records until it has reached 256 KiB. The last record may
+/// go past that mark, but every record is far shorter than 256 KiB. So 512 KiB are always enough.
 pub const DUMP_BLOCK_LEN_MAX: usize = 512 << 10;
 
 /// Which state a dump contains.
@@ -56,7 +56,7 @@ pub enum RestoreStep {
     End {
         /// Hash of the dump's state.
         dump: StateHash,
-        /// The floor of the restore that ends.
+        /// The floor of the restore that this step ends.
         floor: u64,
     },
 }
@@ -70,10 +70,10 @@ pub const fn first_inode(floor: u64) -> u64 {
 /// The highest floor. Inode ids have 48 bits, so this floor leaves about a trillion of them for new inodes.
 pub const FLOOR_MAX: u64 = 0xff << 48;
 
-/// A floor that no other restore has: the seconds of the clock, followed by `dice`, 24 random bits. So with
-/// each second, floors rise by 16 million session ids and 65,536 inode ids. That keeps them above the ids in
-/// use: on average over its life, a cluster gives out fewer ids per second, and a clock shows each second
-/// only once.
+/// Makes a floor that no other restore has. Its upper bits are the seconds of `clock`, and its lower 24 bits
+/// come from the random number `dice`. So the floor rises by 16 million session ids and 65,536 inode ids each
+/// second. On average over its life, a cluster gives out fewer ids per second than that, and a clock shows
+/// each second only once. So a new floor is above all ids in use.
 ///
 /// None if the clock shows a time before 1970 or after the middle of 2105.
 #[must_use]
@@ -92,7 +92,7 @@ pub const fn floor_secs(floor: u64) -> i64 {
 /// Appends a record to packed records.
 pub fn pack_record(out: &mut BytesMut, key: &[u8], value: &[u8]) {
     for len in [key.len(), value.len()] {
-        // Keys and values are far shorter than this.
+        // The conversion cannot fail: keys and values are far shorter than `u32::MAX` bytes.
         out.put_u32_le(u32::try_from(len).unwrap_or(u32::MAX));
     }
     out.put_slice(key);

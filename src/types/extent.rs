@@ -36,7 +36,7 @@ pub enum ExtentSource {
     Block {
         /// The block.
         block: BlockRef,
-        /// The first of the extent's bytes in the block.
+        /// The offset in the block at which the extent's bytes begin.
         block_offset: u32,
     },
     /// In the extent itself: as many bytes as it is long.

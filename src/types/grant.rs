@@ -17,7 +17,7 @@ pub enum OwnerUpdate {
     Take {
         /// Which grant.
         grant: u64,
-        /// At most [`OwnerUpdate::TAKE_MAX`].
+        /// The inodes to add, at most [`OwnerUpdate::TAKE_MAX`].
         inodes: Vec<InodeId>,
         /// How many ids to reserve for new inodes, in place of the grant's unused ids. With 0, the grant
         /// keeps its unused ids.
@@ -29,7 +29,7 @@ pub enum OwnerUpdate {
         grant: u64,
         /// A new block with the contents of several files. No other batch refers to it.
         block: Option<BlockRef>,
-        /// At most [`OwnerUpdate::STEPS_MAX`], in order.
+        /// The steps in order, at most [`OwnerUpdate::STEPS_MAX`].
         steps: Vec<Logged>,
     },
 }
@@ -77,7 +77,7 @@ pub enum Logged {
     Change {
         /// The time that the owner gave the update.
         at: Timestamp,
-        /// Its caller.
+        /// The user who asked for the update.
         cred: Cred,
         /// The encoded [`Update`](super::Update). It is kept as bytes, so that updates cannot nest without a
         /// bound.
@@ -110,7 +110,8 @@ impl Logged {
 pub enum OwnerOutcome {
     /// The whole update took effect.
     Done {
-        /// The time of the cluster, which the owner's clock follows.
+        /// The time of the cluster. The owner uses it to set the clock from which its updates get their
+        /// times.
         at: Timestamp,
         /// The unused ids for new inodes.
         ids: Range<u64>,

@@ -2,8 +2,8 @@
 //!
 //! A program knows a range of levels ([`LevelRange::OURS`]). The level that a cluster works at is a record of
 //! the namespace, so it changes at the same log index on every voter. Holds: a command above the cluster's
-//! level is not proposed (`meta/membership/levels`); and `apply` looks at the level before it treats an older
-//! command in a new way.
+//! level is not proposed (`meta/membership/levels`); and if a new level changes what an older command does,
+//! `apply` checks the cluster's level first.
 //!
 //! ```text
 //! level 1  everything older than levels
@@ -37,8 +37,8 @@ impl Level {
     pub const RIGHTS: Self = Self(3);
     /// From this level on, a session may own inodes, and one update may remove many names.
     pub const OWNERS: Self = Self(3);
-    /// From this level on, the client's kernel may have checked a caller's rights, and a rename may leave a
-    /// whiteout.
+    /// From this level on, the cluster trusts a client whose kernel has checked the rights of a caller. Also
+    /// from this level on, a rename may leave a whiteout.
     pub const CALLERS: Self = Self(3);
     /// From this level on, directories have policies, and files are rewritten.
     pub const POLICIES: Self = Self(3);
@@ -83,7 +83,8 @@ impl LevelRange {
         (self.first..=self.last).contains(&level)
     }
 
-    /// The error message, with advice, for a program that knows these levels and finds `level`.
+    /// The error message, with advice, for a program that finds data of the unknown level `level`. `self` is
+    /// the range of levels that the program knows.
     #[must_use]
     pub fn unknown(self, level: Level) -> String {
         format!(
@@ -93,7 +94,7 @@ impl LevelRange {
     }
 }
 
-/// For a program that does not state its levels.
+/// The default is the range that is assumed for a program that does not state its levels.
 impl Default for LevelRange {
     fn default() -> Self {
         Self::BEFORE

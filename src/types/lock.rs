@@ -1,4 +1,5 @@
-//! Advisory locks of files: `flock(2)`, and the record locks of `fcntl(2)`, by process and by open file.
+//! Advisory locks of files: `flock(2)`, and the record locks of `fcntl(2)`. A record lock is owned by a
+//! process or by an open file.
 
 use serde::{Deserialize, Serialize};
 

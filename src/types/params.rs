@@ -13,8 +13,8 @@ use super::{
 pub struct Accessed {
     /// The inode.
     pub inode: InodeId,
-    /// The access time that the reader found. If the inode's access time has changed since, it is not
-    /// overwritten.
+    /// The inode's access time before the read, as the reader saw it. The update sets the new time only if
+    /// the inode still has this one.
     pub before: Timestamp,
     /// The time of the read.
     pub at: Timestamp,
@@ -172,9 +172,9 @@ pub struct Publish {
 /// What `fallocate(2)` does with a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FallocateMode {
-    /// Reserve holes as zeros; the file grows to the end of the range.
+    /// Reserve the holes in the range, which still read as zeros; the file grows to the end of the range.
     Allocate,
-    /// Reserve holes as zeros; the size stays (`FALLOC_FL_KEEP_SIZE`).
+    /// Reserve the holes in the range, which still read as zeros; the size stays (`FALLOC_FL_KEEP_SIZE`).
     AllocateKeepSize,
     /// Make a hole; the size stays (`FALLOC_FL_PUNCH_HOLE`).
     Punch,

@@ -25,7 +25,7 @@ pub enum Erasure {
     Off,
     /// Cold files are coded.
     On {
-        /// The code.
+        /// The storage class that names the erasure code.
         class: StorageClass,
         /// A file is cold this long after its last modification.
         cold_ms: u64,
@@ -33,7 +33,8 @@ pub enum Erasure {
 }
 
 impl Policy {
-    /// Shortest full block. Each block costs records in the namespace, and a file on several data servers.
+    /// The lowest allowed `block_len`. Smaller blocks would cost too much: each block needs records in the
+    /// namespace, and a file on each of several data servers.
     pub const BLOCK_LEN_MIN: u32 = 64 << 10;
 
     /// This policy, with its missing values taken from `above`.
@@ -64,7 +65,7 @@ impl Policy {
         }
     }
 
-    /// Tests each value by itself.
+    /// Tests that each value is in its allowed range. Combinations of values are not tested.
     ///
     /// # Errors
     /// Says which value no cluster can have, and what to choose.
@@ -121,7 +122,8 @@ pub enum FilesOrder {
         /// Its own policy from now on.
         new: Policy,
     },
-    /// A dump begins. The dump needs the blocks that files have now, even after the files are rewritten.
+    /// A dump begins. The dump refers to the blocks that files have now, so these blocks must be retained
+    /// when the files are rewritten.
     Dumping,
 }
 
@@ -134,14 +136,14 @@ pub enum RewriteStep {
     Swap {
         /// The new block. It is durable, and the session that wrote it is still open.
         block: BlockRef,
-        /// At most [`RewriteStep::ITEMS_MAX`], in the order of files and offsets.
+        /// The copied ranges, sorted by file and offset; at most [`RewriteStep::ITEMS_MAX`].
         pieces: Vec<SwapPiece>,
     },
-    /// Each pair names a directory and one of its entries. The file of that entry follows the directory's
-    /// policy from now on, if that policy is safer than the file's present one.
+    /// Each pair names a directory and a file in it, by the cookie of the file's entry. If the directory's
+    /// policy is safer than the file's present policy, the file follows the directory's policy from now on.
     Adopt(Vec<(InodeId, Cookie)>),
-    /// Frees some of the blocks that are retained for dumps, among those whose retention began before this
-    /// time.
+    /// Frees blocks that have been retained for dumps since before this time. One step may free only some of
+    /// them.
     Release(Timestamp),
 }
 
@@ -155,13 +157,14 @@ impl RewriteStep {
 pub struct SwapPiece {
     /// The file.
     pub inode: InodeId,
-    /// The file's clone counter when the copy was planned. If the counter has changed, the swap is void.
+    /// The file's clone counter when the copy was planned. The counter grows with each clone from or to the
+    /// file. If the counter has changed, the swap is void, because the file now shares blocks.
     pub clone_count: u64,
     /// First byte of the range.
     pub offset: u64,
     /// Length of the range in bytes. When it was copied, the range lay within one extent.
     pub len: u64,
-    /// The identity of the bytes that were copied.
+    /// What the range held when it was copied. This tells whether the range has changed since.
     pub was: Copied,
     /// Where the copy begins in the new block.
     pub block_offset: u32,

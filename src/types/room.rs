@@ -1,7 +1,7 @@
 //! How many things fit if each is stored in several copies.
 //!
-//! A data server uses it for the space of its directories (`data/store`), the namespace for the space of the
-//! data servers (`namespace/query`).
+//! A data server uses this module to sum up the space of its directories (`data/store`). The namespace uses
+//! it to sum up the space of the data servers (`namespace/query`).
 //! Holds: an item counts only if there is room for all its copies, however much room there is elsewhere.
 
 /// A place that stores copies.

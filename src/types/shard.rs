@@ -11,8 +11,9 @@
 
 use super::{BlockId, BlockRef, Checksum, Code};
 
-/// The highest byte of `index` in the id of a shard; the next byte is the shard's number. Sessions count
-/// their blocks upwards, and never reach such an index.
+/// Marks a [`BlockId`] as the id of a shard: the highest byte of `index` has this value, and the next byte is
+/// the shard's number. No whole block has the mark, because a session counts its blocks upwards and never
+/// gets that far.
 const MARK: u8 = 0xec;
 const INDEX_MASK: u64 = (1 << 48) - 1;
 /// The erasure code works on runs of this many bytes. Each run is coded independently of the others.

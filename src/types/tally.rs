@@ -52,8 +52,8 @@ impl Tally {
     }
 }
 
-/// xxh3 of key length, key and value in one buffer: copying a short record costs less than hashing in several
-/// steps.
+/// The xxh3 hash of the key's length, the key and the value. The three are first copied into one buffer,
+/// because for a short record the copy costs less than hashing in several steps.
 fn record_hash(key: &[u8], value: &[u8]) -> u128 {
     let len = 8 + key.len() + value.len();
     let fill = |out: &mut [u8]| {

@@ -2,8 +2,8 @@
 //! a block.
 //!
 //! Metadata servers sign them, clients keep them, and all servers verify them (decision 0030). Holds: a token
-//! is valid for one client's key. It ends when the cluster has replaced its signing key twice; no clock is
-//! involved. Debug output never shows a signing key.
+//! is valid only with one client's key. The token expires when the cluster has replaced its signing key
+//! twice; no clock is involved. Debug output never shows a signing key.
 
 use std::fmt;
 
@@ -23,8 +23,9 @@ pub enum Scope {
     Bytes {
         /// The block.
         block: BlockId,
-        /// The block's group, which says how the block is coded. If a request could name a group with another
-        /// code, a server would compute the range from shards that hold other bytes.
+        /// The block's group, which says how the block is coded. The token must fix the group too. Otherwise
+        /// a request could name a group with another erasure code, and the server would then read from shards
+        /// that hold bytes outside the allowed range.
         group: GroupId,
         /// The first byte.
         from: u32,
@@ -99,7 +100,7 @@ pub struct Signing {
 }
 
 impl Signing {
-    /// The signing keys that follow `old`: `current` signs from now on, and the current key of `old` becomes
+    /// The signing keys after a replacement. The key `current` signs from now on, and `old.current` becomes
     /// the previous key.
     #[must_use]
     pub fn after(old: Option<&Self>, current: SigningKey) -> Self {
@@ -118,7 +119,7 @@ impl Signing {
         scopes.into_iter().map(sign).collect()
     }
 
-    /// True if the token was made for `key`, and has not ended.
+    /// True if the token was made for `key`, with the current signing key or the previous one.
     #[must_use]
     pub fn verifies(&self, key: KeySerial, token: &Token) -> bool {
         let signed_with = match self.generation.checked_sub(token.generation) {
@@ -141,7 +142,7 @@ pub enum RightsStep {
     /// Replaces the signing key. The step changes nothing unless the current key has the generation `after`,
     /// so the step may be repeated.
     Replace {
-        /// The generation to replace; 0 if there is none yet.
+        /// The generation of the signing key to replace; 0 if the cluster has no signing key yet.
         after: u64,
         /// The new key.
         key: SigningKey,
@@ -149,6 +150,7 @@ pub enum RightsStep {
 }
 
 impl RightsStep {
-    /// Maximum number of revoked keys. Each data server fetches the whole list every second.
+    /// Maximum number of revoked keys. The list must stay small, because each data server fetches all of it
+    /// every second.
     pub const REVOKED_MAX: usize = 16_384;
 }

@@ -56,7 +56,7 @@ pub enum Update {
         /// The client's number for the claim.
         number: u64,
     },
-    /// As `Make`; a new regular file is claimed from the start.
+    /// Like `Make`. If the update makes a new regular file, the session also gets a claim on that file.
     MakeClaimed {
         /// What to make.
         make: MakeNode,
@@ -161,7 +161,8 @@ impl Update {
     #[must_use]
     pub fn subject(&self) -> Option<InodeId> {
         match self {
-            // A client sends an empty change to learn the outcome of an earlier update.
+            // An empty `SetAttrs` changes no inode. A client sends it only to learn the outcome of an earlier
+            // update.
             Self::SetAttrs(set) => (set.set != super::SetAttr::default()).then_some(set.inode),
             Self::SetXattr(SetXattr { inode, .. })
             | Self::RemoveXattr(RemoveXattr { inode, .. })
@@ -212,9 +213,11 @@ pub enum UpdateReply {
         /// The granted ttl, in milliseconds.
         ttl_ms: u32,
     },
-    /// Lock: the lock is held. CancelLock: no request with this id is waiting, because the lock was granted.
+    /// Answer to `Lock`: the caller holds the lock now. Answer to `CancelLock`: nothing was cancelled,
+    /// because the lock had already been granted.
     Locked,
-    /// Lock: other locks conflict with it, so the request waits; ask with [`Query::LockWaits`].
+    /// Answer to `Lock`: other locks conflict, so the request waits in a queue. [`Query::LockWaits`] tells
+    /// whether it still waits.
     LockQueued {
         /// Id of the request that waits.
         request: RequestId,
@@ -228,7 +231,7 @@ pub enum UpdateReply {
         /// Remaining bytes of the range, for another update.
         rest: u64,
     },
-    /// Owner.
+    /// Answer to [`Update::Owner`].
     Owner(super::OwnerOutcome),
     /// UnlinkMany: for each name that was removed, the inode that had it.
     Unlinked(Vec<InodeId>),
@@ -336,8 +339,8 @@ pub enum Query {
         /// Id of the request.
         request: RequestId,
     },
-    /// As [`Query::Walk`], but answered with every inode on the path: for a mount, whose kernel asks for one
-    /// name after the other.
+    /// Like [`Query::Walk`], but the answer has every inode on the path. A mount needs them all, because its
+    /// kernel asks for one name after the other.
     Steps {
         /// Where the path begins.
         start: InodeId,
@@ -363,8 +366,8 @@ pub enum Query {
         /// The final size.
         size: u64,
     },
-    /// The inode where a path begins, followed by the answer to [`Query::Steps`]. A kernel that checks
-    /// permissions asks for the attributes of a directory before it asks for a name in it.
+    /// Like [`Query::Steps`], but the answer begins with the inode `start`. A mount needs that inode too: a
+    /// kernel that checks permissions asks for the attributes of a directory before it looks up a name there.
     Here {
         /// Where the path begins.
         start: InodeId,
@@ -380,7 +383,7 @@ impl Query {
     pub const READDIR_MAX: u32 = 4096;
     /// Maximum number of extents in one answer.
     pub const EXTENTS_MAX: u32 = 4096;
-    /// Number of extents between two sizes of [`Query::Cuts`].
+    /// Number of extents that one step of a truncation frees, from one size of [`Query::Cuts`] to the next.
     pub const CUT_EXTENTS: usize = 4096;
     /// Maximum number of sizes in one answer to [`Query::Cuts`].
     pub const CUTS_MAX: usize = 16;
@@ -392,9 +395,9 @@ impl Query {
 pub struct Found {
     /// Attributes.
     pub attr: Attr,
-    /// For a regular file, the members of the group of its first block; if the file has no blocks, the
-    /// members of the group that is proposed for its blocks. Their addresses are in the map whose `epoch`
-    /// comes with the answer.
+    /// For a regular file: the data servers of the group that holds the file's first block. If the file has
+    /// no blocks yet, these are the servers of the group that is proposed for new blocks of the file. Their
+    /// addresses are in the cluster map; the answer names the `epoch` of that map.
     pub servers: Vec<NodeId>,
 }
 
@@ -409,7 +412,7 @@ pub struct DirEntry {
     pub inode: InodeId,
     /// Kind of the inode.
     pub kind: super::FileKind,
-    /// Attributes and servers, if asked for `with_attrs`.
+    /// Attributes and data servers; present only if the query has set `with_attrs`.
     pub found: Option<Found>,
 }
 
@@ -488,7 +491,7 @@ pub enum QueryReply {
         found: Found,
         /// Number of names that are left (0: the walk reached the end).
         rest: u32,
-        /// Directory that contains the last consumed name (`start` if none was consumed).
+        /// The directory that contains the last name that the walk resolved; `start` if it resolved no name.
         parent: InodeId,
     },
     /// ReadLink.
@@ -522,21 +525,22 @@ pub enum QueryReply {
     /// LockWaits: false if the lock was granted or the request was cancelled.
     Waits(bool),
     /// Answer to `Steps`: an inode for each name, up to the first name that cannot be resolved. If the very
-    /// first name cannot be resolved, the query fails with that name's error. Answer to `Here`: the inode
-    /// where the path begins, followed by the same inodes; no name causes an error.
+    /// first name cannot be resolved, the query fails with that name's error. Answer to `Here`: the same
+    /// list, with the inode where the path begins in front. `Here` does not fail on a name, not even on the
+    /// first.
     Steps(Vec<Seen>),
-    /// List.
+    /// Answer to [`Query::List`].
     Listed {
         /// Entries in cookie order.
         entries: Vec<Listed>,
         /// True if no entries follow.
         end: bool,
     },
-    /// Cuts.
+    /// Answer to [`Query::Cuts`].
     Cuts {
-        /// Ascending; empty if one step is enough.
+        /// The intermediate sizes, the smallest first; empty if the file can be truncated in one step.
         sizes: Vec<u64>,
-        /// False if more sizes follow after the last one.
+        /// True if `sizes` is complete. False if there are further sizes, which this answer leaves out.
         end: bool,
     },
 }

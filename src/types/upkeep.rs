@@ -65,9 +65,9 @@ impl Job {
 /// How a data server is taken out.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Drain {
-    /// The server that gets the blocks of the drained server, as many as it can take.
+    /// The server that replaces the drained server. It gets as many of the blocks as it can take.
     pub successor: Option<NodeId>,
-    /// If the server is down, the cluster does not wait for its return.
+    /// True: if the drained server is down, the cluster does not wait for its return.
     pub gives_up: bool,
 }
 
@@ -85,8 +85,8 @@ pub struct Orders {
 impl Orders {
     /// Maximum number of drains at a time: their record stays below 4 KiB.
     pub const DRAINS_MAX: usize = 128;
-    /// The lowest allowed `rate_max`. Even at this rate, fetching a block takes only some seconds, so a
-    /// raised limit takes effect soon.
+    /// The lowest allowed `rate_max`. Even at this rate, fetching a block takes only a few seconds. So if an
+    /// operator raises the limit, the new value takes effect soon.
     pub const RATE_MIN: u64 = 1 << 20;
 }
 
@@ -116,7 +116,7 @@ pub enum UpkeepStep {
     },
     /// A drained server becomes `Removed`.
     Remove {
-        /// As in `Regroup`.
+        /// The epoch of the map on which the step was decided. The step is refused if the epoch has changed.
         epoch: Epoch,
         /// The server.
         node: NodeId,

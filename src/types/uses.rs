@@ -13,9 +13,11 @@ pub enum Use<'r> {
     Walk(&'r [Name]),
     /// The request needs no permission, or the namespace checks the permission.
     Checked,
-    /// The request reads contents. The namespace checks nothing, because the client did so at `open`.
+    /// The request reads contents. The namespace checks no permission, because the client checked it at
+    /// `open`.
     Read,
-    /// The request changes contents. The namespace checks nothing here either.
+    /// The request changes contents. The namespace checks no permission, because the client checked it at
+    /// `open`.
     Write,
     /// The request takes a lock, which needs the permission to read or to write.
     Lock,
@@ -91,8 +93,8 @@ impl KeyUsers {
     /// The user and the group that a squashed root counts as.
     pub const NOBODY: u32 = 65_534;
 
-    /// The caller that the cluster sees if the client states `cred`. A client that is bound to users cannot
-    /// vouch for a caller ([`Cred::vouched`]), so its callers have no capabilities.
+    /// Turns the credentials that a client states into those that the cluster uses. A client whose key is
+    /// bound to users cannot vouch for a caller ([`Cred::vouched`]), so its callers have no capabilities.
     #[must_use]
     pub fn map(self, cred: &Cred) -> Cred {
         match self {

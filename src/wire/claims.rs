@@ -20,7 +20,7 @@ pub enum ClaimsRequest {
 }
 
 impl ClaimsRequest {
-    /// The maximum time that a request waits at the leader. It is half of the time for which a follower waits
-    /// for the leader's answer.
+    /// The maximum time that a request waits at the leader. A follower that forwards the request waits twice
+    /// as long for the leader's answer.
     pub const WAIT_MAX: Duration = Duration::from_millis(500);
 }

@@ -1,8 +1,8 @@
 //! Messages of a dump, which is fetched block by block, and the answers to a restore.
 //!
 //! Carried by `MetaRequest::Dump` and `MetaReply::Dump`, `MetaRequest::Restore` and `MetaReply::Restore`. The
-//! steps of a restore are in `types/dump.rs`, the file is in `cli/dump`. Holds: new variants go to the end,
-//! because their position is their encoding; each refusal says what to do.
+//! steps of a restore are in `types/dump.rs`; `cli/dump` reads and writes the dump file. Holds: new variants
+//! go to the end, because their position is their encoding; each refusal says what to do.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -35,7 +35,8 @@ pub enum DumpRequest {
 /// The answers. New variants go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DumpReply {
-    /// To `Begin`: the copy is made. It is kept until no request for it has come for [`DUMP_IDLE_SECS`].
+    /// To `Begin`: the copy is made. The server drops the copy after [`DUMP_IDLE_SECS`] without a request for
+    /// it.
     Begun {
         /// Number of the copy on this server.
         dump: u64,
@@ -55,8 +56,9 @@ pub enum DumpReply {
     TooMany,
 }
 
-/// Seconds that a copy is kept after the last request for it. The time is long, because a reader of standard
-/// output may be slow, and the copy costs only disk space.
+/// For a dump, a server makes a copy of its state, and keeps the copy for this many seconds after the last
+/// request for it. The time is long, because the dump may go through standard output to a slow reader, and
+/// the copy costs only disk space.
 pub const DUMP_IDLE_SECS: u64 = 300;
 
 /// Progress of a restore.

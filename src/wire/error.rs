@@ -159,8 +159,9 @@ pub enum RpcError {
         /// Why the level is not higher, and what to do.
         reason: String,
     },
-    /// The request exceeds a limit of the server: on what one caller may ask, or on how much the server keeps
-    /// in all. A data server also answers so while a directory or another server that it needs is silent.
+    /// The request exceeds a limit of the server: either a limit for one caller, or a limit on how much the
+    /// server keeps in all. A data server also gives this error if it needs a directory or another server
+    /// that does not answer.
     #[error("{peer} refuses this for now ({reason}): ask less often, or again later")]
     TooMany {
         /// The server that refuses.
@@ -249,8 +250,9 @@ impl RpcError {
         matches!(self, Self::Busy { .. } | Self::TooMany { .. })
     }
 
-    /// True if the peer has the wrong cluster, service or key, or has forwarded the request and got such an
-    /// error back. Then one address is wrong, but other addresses may be right.
+    /// True if a server belongs to another cluster, is the wrong kind of server, or has the wrong key. That
+    /// server is the peer itself, or a server to which the peer forwarded the request. Such an error shows
+    /// that one address is wrong; other addresses may be right.
     #[must_use]
     pub const fn is_by_stranger(&self) -> bool {
         matches!(self, Self::WrongCluster { .. }) || self.is_wrong_service() || self.is_bad_key()
@@ -322,7 +324,8 @@ struct Exact(#[serde(with = "RpcError")] RpcError);
 
 impl Serialize for RpcError {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        // An unknown error of a newer version has no exact form, so only its common fields are passed on.
+        // `Other` may stand for an unknown error of a newer version. It has no exact variant to send, so only
+        // the fields that every version understands are sent.
         let exact = match self {
             Self::Other { .. } => Vec::new(),
             known => codec::encode(&Exact(known.clone())).map_err(serde::ser::Error::custom)?,
@@ -355,7 +358,8 @@ impl<'de> Deserialize<'de> for RpcError {
             0 => RetryClass::Never,
             1 => RetryClass::SameNode,
             3 => RetryClass::RefreshMap,
-            // Only a newer version knows this retry class. Asking another node does the least harm.
+            // The peer has a newer version, and sent a retry class that this version does not know. Asking
+            // another node does the least harm.
             _ => RetryClass::OtherNode,
         };
         let applied = if applied == 0 { Applied::No } else { Applied::Maybe };

@@ -29,7 +29,8 @@ pub const HEADER_LEN: usize = 44;
 #[allow(clippy::cast_possible_truncation, reason = "checked below")]
 pub const META_LEN_MAX: u32 = codec::ENCODED_LEN_MAX as u32;
 const _: () = assert!(META_LEN_MAX as u64 == codec::ENCODED_LEN_MAX);
-/// The maximum length of a payload, in bytes: one block, plus room for bytes that precede it.
+/// The maximum length of a payload, in bytes: the longest block, plus 64 KiB for bytes that may come before
+/// the block.
 pub const PAYLOAD_LEN_MAX: u32 = crate::types::BLOCK_LEN_MAX + (64 << 10);
 /// Maximum number of requests with [`Flags::WAITS`] at a time on one connection. If the programs of a mount
 /// wait for more locks than this, the mount polls for the remaining locks.
@@ -72,7 +73,7 @@ impl Flags {
     }
 }
 
-/// The fields of a header, without those that [`Header::encode`] adds.
+/// The fields of a header, except the magic and the header's own checksum, which [`Header::encode`] adds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
     /// Protocol version of the sender; in a hello, the newest that it speaks.
@@ -260,8 +261,9 @@ impl Header {
     }
 }
 
-/// A complete frame. Its checksums are verified; that of the payload is not if [`Decoder::leave_payloads`]
-/// was called. `meta` and `payload` are slices of the buffer into which they were read.
+/// A complete frame. The decoder has verified its checksums, with one exception: after
+/// [`Decoder::leave_payloads`], the payload is not verified. `meta` and `payload` are slices of the buffer
+/// into which they were read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {
     /// Its header.
@@ -325,8 +327,8 @@ impl Decoder {
         self.whole(header, body).map(Some)
     }
 
-    /// Completes the current frame with its whole body, if the body was not read into the buffer of
-    /// [`Decoder::next`].
+    /// Completes the current frame with `body`, which must be its whole body. Call this if the body was read
+    /// into a buffer of its own, and not into the buffer of [`Decoder::next`].
     ///
     /// # Errors
     /// Those of [`Decoder::next`], and [`FrameError::OutOfPlace`] if no body of this length is expected.

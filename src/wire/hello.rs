@@ -1,9 +1,9 @@
 //! The first frame in each direction on every connection. It says who speaks, for which cluster, and in which
 //! protocol versions.
 //!
-//! `net` sends it on both sides; the server checks it with [`Hello::admit`]. Holds: until the hellos of both
-//! ends agree, nothing but a hello is answered. The codec of the messages is not used here: the layout is
-//! fixed by hand, because every future version must understand it:
+//! `net` sends it on both sides; the server checks it with [`Hello::admit`]. Holds: a server answers no
+//! request before the hellos of both ends agree. A hello does not use the codec of the messages. Its layout
+//! is fixed by hand, because every future version must understand it:
 //!
 //! ```text
 //!    0      1       2       4      6       8         12         14   16        24        40
@@ -29,8 +29,8 @@ use super::{PROGRAM_VERSION_LEN_MAX, Program, RpcError};
 
 /// The newest protocol version this build speaks.
 pub const PROTOCOL_VERSION: u16 = 2;
-/// The oldest protocol version this build speaks. If a connection uses this version, this build sends no
-/// message on it that later versions added.
+/// The oldest protocol version this build speaks. On a connection with this version, this build sends only
+/// the messages that the version has.
 pub const PROTOCOL_VERSION_FIRST: u16 = 1;
 /// Longest name in a hello, in bytes.
 pub const HELLO_NAME_LEN_MAX: usize = 128;

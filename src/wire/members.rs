@@ -276,7 +276,7 @@ impl Refusal {
 /// A warning for the operator about the number of voters, if there is a reason for one.
 #[must_use]
 pub fn warning(voters: usize, silent: usize) -> Option<String> {
-    // A server that is not a member knows of no voters.
+    // `voters` is 0 on a server that is not a member. There is no warning then.
     let spare = voters.checked_sub(1)? / 2;
     if voters == 1 {
         return Some("one voter survives no failure: add two more".into());

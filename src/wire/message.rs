@@ -26,10 +26,9 @@ use super::upkeep::{DirectoryDrain, DirectoryOrder, Duties, Home, Order, Ordered
 pub mod kind {
     /// A [`super::MetaRequest`] to any metadata server.
     pub const META: u16 = 0x100;
-    /// First kind of consensus messages between metadata servers; all numbers up to [`RAFT_LAST`] belong to
-    /// them.
+    /// Consensus messages between metadata servers have the kinds from this number up to [`RAFT_LAST`].
     pub const RAFT_FIRST: u16 = 0x200;
-    /// Last kind of consensus messages.
+    /// The highest kind that a consensus message can have.
     pub const RAFT_LAST: u16 = 0x27f;
     /// A [`super::PeerRequest`] from one metadata server to another.
     pub const PEER: u16 = 0x280;
@@ -74,7 +73,7 @@ pub enum MetaRequest {
     Register {
         /// Identity and address of the data server.
         spec: NodeSpec,
-        /// The cluster written into its directories, if any yet.
+        /// The cluster id that is stored in the server's directories; `None` if they have no id yet.
         cluster: Option<ClusterId>,
     },
     /// A data server is alive. Answered by [`MetaReply::Heartbeat`].
@@ -117,8 +116,8 @@ pub enum MetaRequest {
     /// Status of the cluster as JSON, as the HTTP endpoint gives it. Answered by [`MetaReply::Status`].
     Status,
     /// Asks for the last index in the server's log, for [`Reading::Beside`]. Answered by
-    /// [`MetaReply::Accepted`]. A server that does not remember all entries it ever accepted refuses with
-    /// `NotReady`.
+    /// [`MetaReply::Accepted`]. A server refuses with `NotReady` if it may have forgotten entries that it
+    /// once accepted, for example because it started with an empty disk.
     Accepted,
     /// Change the set of metadata servers, or the leader. Answered by [`MetaReply::Members`].
     Members(MembersRequest),
@@ -137,10 +136,10 @@ pub enum MetaRequest {
     /// Query the namespace and get a short lease on the answer. Answered by [`MetaReply::Leased`], from the
     /// leader.
     Lease(LeaseRequest),
-    /// A data server reports that it still runs, although another one has since registered under its id.
+    /// A data server reports that it still runs, although a second server has registered under the same id.
     /// Answered by [`MetaReply::Done`].
     Replaced {
-        /// The id that both use.
+        /// The id that both data servers use.
         node: NodeId,
         /// The sender's address.
         address: NodeAddress,
@@ -221,14 +220,14 @@ pub struct LeaseRequest {
 /// Tells the leader which client keeps records, and which recalls that client has received and carried out.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holder {
-    /// A random id, chosen by the client, and chosen again after it has forgotten all records.
+    /// A random id that the client chooses. The client chooses a new id whenever it forgets all its records.
     pub client: u64,
     /// The random id that the leader chose ([`Terms::life`]); 0 before the leader's first answer.
     pub life: u64,
     /// The number of the last recall that the client has carried out. All earlier recalls are done too.
     pub seen: u64,
-    /// The number of the last recall that the client has received. It may be higher than `seen`, because a
-    /// recall is carried out only when no kernel can still keep a recalled answer.
+    /// The number of the last recall that the client has received. It may be higher than `seen`: a recall
+    /// counts as carried out only after the kernel's cached copies of the recalled answers have expired.
     pub told: u64,
     /// The newest format level whose records the client can read.
     pub level: Level,
@@ -276,7 +275,7 @@ pub struct RecordsReply {
     pub terms: Terms,
     /// The records, as they are stored.
     pub records: Records,
-    /// Inodes whose records are good for this question only, because other clients are changing them.
+    /// Inodes that other clients are changing. The client may use their records only for this one question.
     pub refused: Vec<InodeId>,
     /// Log index of the state that the records come from. That state shows every update acknowledged before
     /// the question.
@@ -312,10 +311,11 @@ impl ChangeRequest {
 /// How new the answer to a query must be. New variants go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reading {
-    /// The answer shows every update that was acknowledged before the question; the asked server makes sure.
+    /// The answer shows every update that was acknowledged before the question. The asked server ensures this
+    /// without the caller's help.
     Exact,
-    /// The answer comes from the server's own state, without proof that this is the newest (a stale read). It
-    /// carries the log index of that state, so a caller that knows which index it needs can check.
+    /// A stale read: the server answers from its own state, without proof that this state is the newest. The
+    /// answer carries the log index of that state, so the caller can compare it with the index that it needs.
     Stale,
     /// A majority read: as `Exact`, but with the caller's help. While it waits for the answer, the caller
     /// asks the listed servers how far their logs go ([`MetaRequest::Accepted`]). The asked server answers at
@@ -337,7 +337,8 @@ pub const META_REQUEST_LEN_MAX: u32 = 1 << 20;
 pub struct KeepAlive {
     /// The session to keep.
     pub session: SessionId,
-    /// Orphans that the previous answer asked about, each with whether this session has a handle on it.
+    /// The orphans that the previous answer asked about. The `bool` is true if this session has a handle on
+    /// the orphan.
     pub handles: Vec<(InodeId, bool)>,
 }
 
@@ -359,14 +360,15 @@ pub enum MetaReply {
         epoch: Epoch,
         /// Addresses of the data servers named in the answer; empty if the caller's map is the newest.
         addresses: Vec<(NodeId, NodeAddress)>,
-        /// The answer shows every update up to this index. For [`Reading::Beside`], `None` means that the
-        /// answer is exact, and `Some` that it is exact if no log of a listed server goes beyond this index.
-        /// Older servers set this field only for `Beside`.
+        /// The answer shows every update up to this log index. For [`Reading::Beside`], `None` means that the
+        /// answer is exact. `Some` means that the caller must check: the answer is exact if the logs of all
+        /// listed servers end at or before this index. Older servers set this field only for `Beside`.
         as_of: Option<LogIndex>,
     },
     /// To `KeepAlive`.
     KeptAlive {
-        /// Orphans that the session may hold: the next keep-alive says whether it does.
+        /// Orphans that the session may have open. In its next keep-alive, the client says which of them are
+        /// open.
         ask: Vec<InodeId>,
         /// Current epoch of the cluster map.
         epoch: Epoch,
@@ -438,8 +440,9 @@ pub enum MetaReply {
     Leased {
         /// The answer. It shows every update acknowledged before the question.
         result: FsResult<QueryReply>,
-        /// Length of the lease in milliseconds, counted from the moment the request was sent. While it lasts,
-        /// an update of another session is not acknowledged if it changes the answer. 0: no lease.
+        /// Length of the lease in milliseconds, counted from the moment the request was sent. If an update of
+        /// another session changes the answer, its acknowledgement waits until the lease has ended. 0: no
+        /// lease.
         span_ms: u32,
     },
     /// To `FilesFree`: the approximate number; none: not known yet.
@@ -481,7 +484,7 @@ pub enum MetaReply {
         claims: Vec<Claim>,
         /// Current epoch of the cluster map.
         epoch: Epoch,
-        /// As in `Answered`.
+        /// Has the same meaning as `as_of` in [`MetaReply::Answered`].
         as_of: Option<LogIndex>,
     },
     /// To `Rights`.
@@ -524,8 +527,8 @@ pub struct Kept {
 pub enum BlockFate {
     /// An extent refers to it.
     Referenced,
-    /// Nothing refers to the block yet. But the session that wrote it lives and may still publish it, or the
-    /// block was written before a restore whose grace is not over.
+    /// Nothing refers to the block, but it must be kept for now. Either the session that wrote the block is
+    /// alive and may still publish it, or the block was written before a restore whose grace is not over.
     Pending,
     /// The block is in the reclaim queue.
     Queued,
@@ -544,10 +547,11 @@ pub enum PeerRequest {
     /// Status of the asked server itself as JSON. Answered by [`MetaReply::Status`].
     Status,
     /// Asks for the last index in the server's log, committed or not. Answered by a [`LogIndex`]. A server
-    /// that does not remember all entries it ever accepted refuses with `NotReady`.
+    /// refuses with `NotReady` if it may have forgotten entries that it once accepted, for example because it
+    /// started with an empty disk.
     Accepted,
-    /// Identity of the asked server. Answered by an [`Introduction`], also by a server that belongs to no
-    /// cluster yet.
+    /// Identity of the asked server. Answered by an [`Introduction`]. A server answers even if it belongs to
+    /// no cluster yet.
     Introduce,
     /// The asked server's current condition. Answered by a [`Pulse`].
     Pulse(Process),
@@ -574,9 +578,9 @@ pub struct Pulse {
     pub clock: Timestamp,
     /// Its disk; none: not known yet.
     pub disk: Option<DiskRoom>,
-    /// The address at which the answering server calls the asking one.
+    /// The address that the answering server uses to reach the asking server.
     pub calls: NodeAddress,
-    /// True if the process that answers at `calls` is not the asking one, but has the same id.
+    /// True if a second process with the id of the asking server answers at the address `calls`.
     pub is_double: bool,
     /// True if, as far as this server knows, most metadata servers have a full disk.
     pub are_full: bool,
@@ -590,7 +594,7 @@ pub struct DiskRoom {
     /// Free space.
     pub free: u64,
     /// The free space that this server needs in order to remove files. If most metadata servers have less
-    /// than their reserve, no new files are made.
+    /// free space than their reserve, no new files can be made.
     pub reserve: u64,
 }
 
@@ -634,7 +638,8 @@ pub enum DataRequest {
         /// The blocks with their expected lengths and checksums, at most [`BLOCKS_MAX`].
         blocks: Vec<BlockRef>,
         /// True: read every byte, whichever directory has it. False: only check that the block is there with
-        /// the right length and checksum, is not known to be damaged, and is not in a failed directory.
+        /// the right length and checksum. A block fails that check too if it has known damage or is in a
+        /// failed directory.
         deep: bool,
     },
     /// The blocks stored on this server, in order. Answered by [`DataReply::List`].

@@ -18,7 +18,8 @@ pub enum Need {
     Read,
     /// A key that is not read-only.
     Write,
-    /// A key that is not confined. A request needs such a key if servers do not check which inodes it uses.
+    /// A key that is not confined. A request needs such a key if the servers do not check the request inode
+    /// by inode.
     WholeRead,
     /// A key that is neither confined nor read-only.
     WholeWrite,
@@ -88,7 +89,8 @@ impl Need {
             MetaRequest::Claims(ClaimsRequest::End(_)) => Self::Write,
             MetaRequest::Owner(OwnerRequest::WritesBack) => Self::WholeRead,
             MetaRequest::Owner(OwnerRequest::Records { .. }) => Self::WholeWrite,
-            // The reply has records, which may show files beyond the bounds of a key.
+            // The reply contains records, which may show files that a confined key must not see. So the key
+            // must not be confined.
             MetaRequest::Change(change) => Self::of_update(&change.update.update).whole(),
             MetaRequest::Records(_)
             | MetaRequest::Watch { .. }
@@ -126,7 +128,7 @@ impl Need {
             }
             // This update changes nothing. A client sends it to learn the outcome of an earlier update.
             Update::SetAttrs(set) if set.set == SetAttr::default() => Self::Read,
-            // Linux gives these locks for a file that is open only for reading.
+            // Linux allows shared locks and all `flock` locks even on a file that is open only for reading.
             Update::Lock(lock) if !lock.write || lock.owner.kind == LockKind::Flock => Self::Read,
             Update::Make(_)
             | Update::MakeClaimed { .. }
@@ -240,7 +242,8 @@ pub fn uses_of(request: &MetaRequest) -> Option<Vec<(InodeId, Use<'_>)>> {
     match request {
         MetaRequest::Update(request) => Some(request.update.uses()),
         MetaRequest::Query { query, .. } => Some(Vec::from_iter(query.uses())),
-        // A key may read the policies of the directories above its own, just as it may read their attributes.
+        // A key that is bound to a directory may read the attributes of the directories above that directory.
+        // So it may read their policies too.
         MetaRequest::Policy(inode) => Some(vec![(*inode, Use::Walk(&[]))]),
         MetaRequest::Claims(ClaimsRequest::Recall(claims)) => {
             // An answer may name grants on inodes that the key cannot use, such as the directories above the

@@ -35,7 +35,7 @@ pub enum OwnerReply {
         claims: Vec<Claim>,
         /// Current epoch of the cluster map.
         epoch: Epoch,
-        /// As in `Answered`.
+        /// Has the same meaning as `as_of` in `MetaReply::Answered`.
         as_of: Option<LogIndex>,
     },
 }

@@ -59,7 +59,7 @@ pub fn attach(mut request: Vec<u8>, tokens: &[Token]) -> Result<Vec<u8>, codec::
 /// Decodes a request and the tokens that follow it.
 ///
 /// # Errors
-/// [`RpcError::Refused`] if the bytes are not a request with or without tokens.
+/// [`RpcError::Refused`] if the bytes are neither a plain request nor a request followed by tokens.
 pub fn detach<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, Vec<Token>), RpcError> {
     codec::decode(bytes).map(|request| (request, Vec::new())).or_else(|error| {
         let carrying = codec::decode::<(T, Vec<Token>)>(bytes).ok();

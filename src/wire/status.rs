@@ -152,8 +152,9 @@ pub struct ProgramStatus {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct MetaStatus {
-    /// Its raft state: `leader`, `follower`, `candidate`, `learner`, `stopped`; or `blank`, `stranger`,
-    /// `joining`, `removed`.
+    /// Its raft state: `leader`, `follower`, `candidate`, `learner` or `stopped`. A server that is not a full
+    /// member shows `blank` (it does not know its part yet), `stranger` (the cluster does not know it),
+    /// `joining` (it came with an empty disk and does not vote yet) or `removed`.
     pub raft_state: String,
     /// Raft term.
     pub term: u64,

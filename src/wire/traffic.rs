@@ -1,7 +1,8 @@
 //! What clients ask of one server: counts, durations and rates, as JSON.
 //!
-//! `net` counts; `meta` adds up the figures of all servers. Holds: tallies can be added and subtracted, so a
-//! percentile of the cluster or of a span of time is never an average of percentiles.
+//! `net` counts; `meta` adds up the figures of all servers. Holds: tallies can be added and subtracted. So a
+//! percentile for the whole cluster, or for a span of time, is computed from the combined tallies, and never
+//! by averaging percentiles.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,8 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::message::kind;
 
-/// Upper bounds of the buckets of durations, in microseconds; one more bucket takes longer requests. The
-/// bounds never change, because buckets of different programs are added up.
+/// Upper bounds of the buckets of durations, in microseconds; a last bucket counts the requests that exceed
+/// all bounds. The bounds never change, because buckets of different programs are added up.
 pub const BUCKET_MICROS: [u64; 17] = [
     50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000,
     2_500_000, 5_000_000, 10_000_000,
@@ -89,7 +90,8 @@ pub struct RequestTally {
     pub micros: u64,
     /// Bytes of blocks.
     pub bytes: u64,
-    /// Requests that the server refused or could not answer. "No such file" is an answer.
+    /// Requests that the server refused or could not answer. An answer such as "no such file" does not count
+    /// as an error.
     pub errors: u64,
 }
 
@@ -173,13 +175,13 @@ impl Tallies {
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct Latency {
-    /// Of queries.
+    /// The latency of queries.
     pub query: Option<u64>,
-    /// Of updates.
+    /// The latency of updates.
     pub update: Option<u64>,
-    /// Of reads from blocks.
+    /// The latency of reads from blocks.
     pub read: Option<u64>,
-    /// Of writes of blocks.
+    /// The latency of writes of blocks.
     pub write: Option<u64>,
 }
 

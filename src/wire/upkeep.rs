@@ -21,7 +21,8 @@ pub struct Report {
     pub stored: u64,
     /// The server's newest finished comparison. `None` if it has finished none since it was last away.
     pub compared: Option<Comparison>,
-    /// If the server holds no block and accepts none: the epoch of its cluster map. Otherwise `None`.
+    /// Set only if the server is empty and accepts no new blocks. The value is the epoch of the server's
+    /// cluster map.
     pub empty_at: Option<Epoch>,
     /// Its workers.
     pub workers: Vec<Progress>,
@@ -32,7 +33,7 @@ pub struct Report {
 pub struct Comparison {
     /// The epoch of the server's map when the comparison began.
     pub epoch: Epoch,
-    /// The groups of which the server still lacks blocks.
+    /// The groups that have blocks which this server still lacks.
     pub incomplete: Vec<GroupId>,
 }
 
@@ -41,7 +42,7 @@ pub struct Comparison {
 pub struct Progress {
     /// The worker.
     pub name: String,
-    /// Blocks that are known to be left.
+    /// Number of blocks that the worker still has to handle, as far as it knows.
     pub left_count: u64,
     /// Blocks that are done.
     pub done_count: u64,
@@ -107,7 +108,7 @@ pub enum Order {
     Resume(Job),
     /// Each data server fetches at most this many bytes per second.
     Limit(u64),
-    /// The cluster has groups of this class from now on.
+    /// Form groups of this storage class, so that the cluster can store blocks in that class.
     Class(StorageClass),
     /// Change how files are stored.
     Files(FilesOrder),
