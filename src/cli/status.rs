@@ -285,7 +285,8 @@ fn meta_table(status: &ClusterStatus, width: Option<u16>) -> String {
 }
 
 /// The number of blocks that a data server still has to fetch. The cell is `?` while the leader has no
-/// heartbeat from the server. The number has a `+` until the server has compared its blocks.
+/// heartbeat from the server. A `+` after the number means "at least": the server has not yet compared its
+/// blocks with those that it should hold.
 fn lacks(server: &DataNodeStatus) -> Cell {
     number(match server.compared {
         None => "?".to_owned(),

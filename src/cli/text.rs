@@ -88,11 +88,11 @@ pub(super) fn print(text: &str) -> Result<(), Failure> {
     out.end()
 }
 
-/// The outcome of a command after it has printed its output. `code` is the command's result, so it stays the
-/// exit code even if standard output was closed early.
+/// The outcome of a command after it has printed its output. `said` is the result of printing, and `code` is
+/// the result of the command's work. `code` is returned even if standard output was closed early.
 ///
 /// # Errors
-/// Standard output cannot be written, although it was not closed.
+/// When writing to standard output failed for another reason than a close.
 pub(super) fn end(said: Result<(), Failure>, code: ExitCode) -> Result<ExitCode, Failure> {
     match said {
         Err(failure) if failure.code > 0 => Err(failure),
@@ -114,7 +114,8 @@ pub(super) async fn pause(length: Duration) -> Result<(), Failure> {
             Ok(stdout) => {
                 let _ = stdout.ready(Interest::ERROR).await;
             }
-            // Standard output is a file, which is never closed by a reader.
+            // Standard output cannot be watched because it is a file. A file has no reader that could go
+            // away.
             Err(_) => std::future::pending().await,
         }
     };
@@ -151,8 +152,9 @@ pub(super) fn complain(message: &str) {
     note(&format!("pohmelfs: {}\n", lines.join("\n")));
 }
 
-/// Adds a path to a JSON object. A path in UTF-8 goes unchanged into the field `path`. For any other path,
-/// `path` is escaped and readable, and `path_encoded` is exact, in the form that `/lookup?path=` takes.
+/// Adds a path to a JSON object. A path in UTF-8 goes unchanged into the field `path`. Any other path fills
+/// two fields: `path` gets an escaped form for people, and `path_encoded` gets the exact bytes, encoded as
+/// for `/lookup?path=`.
 pub(super) fn put_path(object: &mut serde_json::Value, path: &[u8]) {
     if let Ok(text) = std::str::from_utf8(path) {
         object["path"] = text.into();
@@ -205,8 +207,8 @@ pub(super) fn time(at: Timestamp) -> String {
     local(at).format("%F %T %z").to_string()
 }
 
-/// True if standard output is a file, or a device other than a terminal. A bar would then disturb neither the
-/// output on the screen nor a pager.
+/// True if standard output is a file, or a device other than a terminal. A progress bar then cannot disturb
+/// the output, because neither the screen nor a pager shows that output.
 pub(super) fn is_output_unseen() -> bool {
     use rustix::fs::{FileType, fstat};
     let kind = fstat(io::stdout()).map(|stat| FileType::from_raw_mode(stat.st_mode));

@@ -27,14 +27,14 @@ pub(super) fn run(args: &WatchdogArgs) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Ignores the signals that ask a server to stop, because a service manager or a terminal sends them to the
-/// watchdog too. The server uses the directory until the server ends, so the watchdog must end after the
-/// server.
+/// Ignores the signals that ask a server to stop. A service manager or a terminal sends these signals to the
+/// watchdog as well as to the server. But the watchdog must outlive the server, because the server uses the
+/// directory until its own end.
 fn hear_no_signals() -> std::io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
     let _inside = runtime.enter();
     for kind in [SignalKind::terminate(), SignalKind::interrupt(), SignalKind::hangup()] {
-        // tokio's handler stays installed after this drop, and then ignores the signal.
+        // The drop does not remove tokio's signal handler. The handler stays, and the signal has no effect.
         drop(signal(kind)?);
     }
     Ok(())

@@ -34,9 +34,9 @@ pub struct MountOptions {
     pub host: String,
     /// Always make a new filesystem, even if another mount of the cluster exists.
     pub separate: bool,
-    /// The names of the shared options that the user gave explicitly, spelled as in
-    /// [`settings`](super::status::MountStatus::settings). All mounts of a filesystem have the same shared
-    /// options; if the user did not give an option, the value of the first mount applies.
+    /// All mounts of a filesystem have the same values for some options. This list names those of them that
+    /// the user gave explicitly, spelled as in [`settings`](super::status::MountStatus::settings). For the
+    /// others, the values of the first mount apply.
     pub asked: Vec<&'static str>,
     /// Options of the transport.
     pub fuse: fuse::Options,

@@ -20,15 +20,16 @@ use crate::client::{Client, ClientError, ClientOptions};
 use crate::runtime::{self, Instant, Tasks};
 use crate::types::{Cred, FileKind, InodeId, ROOT_INODE};
 
-/// The age at which written bytes are published at the latest.
+/// Written bytes are published at the latest when they are this old.
 const FLUSH_AGE: Duration = Duration::from_secs(5);
 /// Takes the place of `FLUSH_AGE` in the write-back mode, where nothing stays unsent for more than a second.
 const WRITE_BACK_AGE: Duration = Duration::from_millis(500);
 
 /// After a signal that does not kill the process, an operation may continue for this long. Programs get
 /// signals all the time (timers, child processes) and do not expect `mkdir` to fail because of them. The
-/// cluster needs at most 3 s (measured) to replace a leader or to go on without a data server, so a signal
-/// does not turn either event into an error. After 5 s, a program that hangs can be interrupted.
+/// cluster needs at most 3 s (measured) to replace a leader or to go on without a data server. This time is
+/// longer, so an operation that waits for either event succeeds despite a signal. It is also short enough
+/// that a user can interrupt a program that hangs.
 const SIGNAL_GRACE: Duration = Duration::from_secs(5);
 
 /// Why mounting failed.
@@ -49,13 +50,13 @@ pub enum StartError {
 #[derive(Debug)]
 pub struct Service {
     behind: Behind,
-    /// If this mount has joined another mount, its own client, which is no longer needed.
+    /// A mount that has joined another mount no longer needs its own client. That client waits here until
     /// [`Service::close_spare_client`] closes it.
     spare: Option<Client>,
     warnings: Vec<String>,
 }
 
-/// The process that answers the kernel.
+/// Which process answers the kernel's requests for this mount.
 #[derive(Debug)]
 enum Behind {
     /// This process.
@@ -95,8 +96,9 @@ impl Service {
         started
     }
 
-    /// Closes the client of a mount that has joined another mount. Call this after [`Service::start`]. If
-    /// `start` did this itself, a signal could cancel `start` while the directory is already mounted.
+    /// Closes the client of a mount that has joined another mount. Call this after [`Service::start`]. The
+    /// close is not part of `start`, because a signal during the close would then cancel `start` although the
+    /// directory is already mounted.
     pub async fn close_spare_client(&mut self) {
         if let Some(client) = self.spare.take() {
             client.close().await;
@@ -163,7 +165,8 @@ impl Service {
         &self.warnings
     }
 
-    /// Returns when the directory was unmounted; if this process serves several directories, when all were.
+    /// Returns when the directory is unmounted. If this process serves several directories, waits until all
+    /// of them are unmounted.
     pub async fn gone(&self) {
         match &self.behind {
             Behind::Own(server) => server.mount.gone().await,

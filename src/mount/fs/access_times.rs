@@ -22,7 +22,7 @@ use crate::types::{Accessed, Attr, FileKind, InodeId, Level, Timestamp, Update};
 
 /// Time between two reports to the cluster.
 const PERIOD: Duration = Duration::from_secs(1);
-/// Any read renews an access time that is at least this old, in nanoseconds.
+/// If an access time is at least this many nanoseconds old, any read renews it.
 const AGE_MAX: i64 = 86_400 * Timestamp::NANOS;
 /// Maximum number of inodes in the table. While the table is full, reads of other inodes set no access time.
 const INODES_MAX: usize = 1 << 16;
@@ -39,12 +39,12 @@ pub enum Atime {
     All,
     /// Reads of files and symlinks.
     NoDirs,
-    /// None.
+    /// No read sets an access time.
     Off,
 }
 
 impl Atime {
-    /// The option of mount(8).
+    /// The name of this mode as an option of mount(8).
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -69,7 +69,7 @@ pub(super) struct AccessTimes {
     table: Mutex<HashMap<InodeId, Noted>>,
     /// Held while a batch is on its way.
     sending: tokio::sync::Mutex<()>,
-    /// True during [`REFUSED_PAUSE`].
+    /// True for the time [`REFUSED_PAUSE`] after the cluster has refused a report.
     is_refused: AtomicBool,
 }
 
@@ -107,8 +107,8 @@ impl AccessTimes {
         }
     }
 
-    /// Begins a period: forgets the reads that were reported in the last one. Returns the inodes whose reads
-    /// are not reported yet.
+    /// Begins a new period, and forgets the reads that were reported in the previous period. Returns the
+    /// inodes whose reads are not reported yet.
     fn unsent(&self) -> Vec<InodeId> {
         let mut table = self.table.lock();
         table.retain(|_, noted| !noted.is_sent);
@@ -187,8 +187,8 @@ impl MountFs {
     }
 
     /// Sends the reads that are not reported yet. If the mount owns an inode (write-back), reporting a read
-    /// would release that inode. So the report of such a read waits until the mount has released the inode
-    /// anyway, or until the mount ends.
+    /// would release that inode. So such a read is reported only after the mount has released the inode for
+    /// another reason, or when the mount ends.
     async fn report(&self, is_last: bool) -> Result<(), ClientError> {
         let (accesses, client) = (&self.shared.accesses, &self.shared.client);
         let mut inodes = accesses.unsent();

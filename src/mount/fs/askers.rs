@@ -2,8 +2,8 @@
 //!
 //! The kernel caches an answer only when the asking thread wakes up. If another thread changes a directory
 //! meanwhile, the kernel caches the old attributes of that directory, unless the mount tells it to forget
-//! them. A thread cannot make a change before it has received its own answer, so a program with one thread
-//! needs no such notification.
+//! them. The asking thread itself sleeps until its answer arrives, and cannot make such a change. So a
+//! program with one thread needs no such notification.
 //!
 //! Holds: in doubt, [`Askers::has_other_than`] is true.
 
@@ -31,7 +31,7 @@ struct State {
     other: Option<Instant>,
 }
 
-/// A guard for a request, which counts as running until the guard is dropped.
+/// A guard for a request. The request counts as running until the guard is dropped.
 pub(super) struct Asking<'a> {
     askers: &'a Askers,
     thread: u32,

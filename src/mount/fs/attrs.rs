@@ -18,11 +18,11 @@ const DEFAULT_LIST: &[u8] = b"system.posix_acl_default";
 
 /// The smallest unit of statfs.
 const STATFS_UNIT_MIN: u64 = 4096;
-/// The largest count that fits a 32-bit program without large-file support; with a larger count, its
-/// `statfs(2)` fails.
+/// The largest count that a 32-bit program without large-file support can receive. With a larger count, the
+/// program's `statfs(2)` fails.
 const COUNT_32_MAX: u64 = u32::MAX as u64;
-/// The number of free inodes that is reported if the metadata servers name no limit. More inode numbers than
-/// this are free, but programs must be able to add to this number without overflow.
+/// The number of free inodes that is reported if the metadata servers name no limit. The true number is
+/// larger, but it could overflow when a program adds to it.
 const FILES_FREE: u64 = 1 << 48;
 
 /// The capabilities of a program (`setcap(8)`).
@@ -73,7 +73,8 @@ struct ForOwner<'c> {
 }
 
 impl ForOwner<'_> {
-    /// True if the change was refused because the inode has another owner now, and should be sent once more.
+    /// True if the cluster refused the change because the inode has another owner now. This call then
+    /// switches to the caller's own rights, and the change should be sent once more.
     fn is_overtaken(&mut self, error: &ClientError) -> bool {
         let is_overtaken = self.is_owner && error.fs() == Some(FsError::NotOwner);
         if is_overtaken {
@@ -129,8 +130,10 @@ impl MountFs {
         ForOwner { caller, cred: self.client().cred().clone(), is_owner: false }
     }
 
-    /// True if `to` differs from the owner that the kernel knows, and the kernel's permission check still
-    /// holds: either the caller is root, or the inode still has the owner and group that the kernel knows.
+    /// True if the change gives the inode to another user, and may be sent as root. Two conditions must hold:
+    /// - `to` differs from the owner that the kernel knows;
+    /// - the kernel's permission check is still valid: the caller is root, or the inode still has the owner
+    ///   and group that the kernel knows.
     async fn gives_away(
         &self,
         caller: &Caller,
@@ -187,7 +190,8 @@ impl MountFs {
             }
         };
         let changed = if set.size.is_some() {
-            // The kernel has checked the permission to write, or the file was opened for writing.
+            // The mode of the file need not be checked again if the kernel's check is trusted (`acting` is
+            // `None`), or if the caller has opened the file for writing.
             let by_handle = self.acting.is_none() || handle.is_some();
             change(caller::cred(&caller::without_privileges(caller, kills)), by_handle).await
         } else if self.gives_away(&caller, inode, set.uid).await.map_err(|e| errno(&e))? {
@@ -225,8 +229,9 @@ impl MountFs {
 
     pub(super) async fn getxattr(&self, inode: InodeId, name: Bytes) -> Result<Answer, Errno> {
         let client = self.client();
-        // Check for unpublished writes before the query. If they are published meanwhile, the query runs
-        // twice, which is harmless.
+        // Publishing writes removes the file's capabilities. So if the file has capabilities and unpublished
+        // writes, publish the writes and ask again. Check for such writes before the first query, so that
+        // none is missed. If they are published meanwhile, the second query is needless but harmless.
         let unpublished = self.unpublished(inode).filter(|_| name == CAPABILITY);
         let mut value = client.getxattr_at(inode, name.clone()).await;
         if let (Some(file), Ok(_)) = (unpublished, &value) {
@@ -254,9 +259,9 @@ impl MountFs {
         Ok(Answer::Xattr(list.freeze()))
     }
 
-    /// Sets an extended attribute. `kills` matters for access lists: it is true if the file loses its setgid
-    /// bit because the caller is not in the file's group, and `None` if the kernel does not tell (before
-    /// Linux 5.13).
+    /// Sets an extended attribute. `kills` matters only for access lists. It is true if the file must lose
+    /// its setgid bit, because the caller is not in the file's group. It is `None` if the kernel does not
+    /// tell (before Linux 5.13).
     pub(super) async fn setxattr(
         &self,
         caller: Caller,
@@ -271,7 +276,8 @@ impl MountFs {
             KernelMode::Create => XattrMode::Create,
             KernelMode::Replace => XattrMode::Replace,
         };
-        // Publish earlier writes first: a later publish would take the new capabilities away.
+        // Publish earlier writes first. Publishing removes the file's capabilities, so it must not happen
+        // after the new capabilities are set.
         if let Some(file) = self.unpublished(inode).filter(|_| name == CAPABILITY) {
             file.flush().await.map_err(|e| errno(&e))?;
         }

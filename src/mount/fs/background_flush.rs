@@ -30,13 +30,13 @@ impl MountFs {
                 Some(inode) = running.next() => {
                     busy.remove(&inode);
                 }
-                // Nothing is lost: the next check finds the same files.
+                // If another branch ends first, no file is missed: the next check finds the same files.
                 () = runtime::sleep_until(next_look) => {
                     next_look = runtime::now() + period;
                     self.shared.files.all().iter().for_each(|open| open.reader.rest());
                     self.shared.client.trim(&self.shared.inodes.unpublished()).await;
-                    // First flush all files that the previous check found; otherwise some would never be
-                    // flushed.
+                    // Look for new due files only after all files from the previous check have begun their
+                    // flush. Otherwise some files would never be flushed.
                     if due.is_empty() {
                         due = self.due();
                     }

@@ -16,8 +16,8 @@ use crate::types::Cred;
 /// Pause between two checks whether a process that got a signal is being killed.
 const LOOK_PERIOD: Duration = Duration::from_millis(50);
 
-/// Pause between two checks whether a process is being killed, while the kernel has reported no signal for
-/// the process.
+/// Pause between two checks in `dying_unheard`, which notices a killed process even without an interrupt from
+/// the kernel.
 const UNHEARD_PERIOD: Duration = Duration::from_secs(2);
 
 /// A user id and group id that cannot exist, because `chown(2)` reads this number as "unchanged".
@@ -32,30 +32,31 @@ pub(super) fn cred(caller: &Caller) -> Cred {
     Cred { uid: caller.uid, gid: caller.gid, groups }
 }
 
-/// The caller's user and group, without supplementary groups. For requests whose outcome does not depend on
-/// those groups.
+/// The caller's user and group, without supplementary groups. Use this only if the supplementary groups
+/// cannot change the outcome of the request.
 pub(super) fn bare_cred(caller: &Caller) -> Cred {
     Cred { uid: caller.uid, gid: caller.gid, groups: Vec::new() }
 }
 
-/// Credentials for making a file: the caller owns the file, and the kernel has checked that the caller may
-/// make it.
+/// Credentials for making a file. The caller will own the file, and the kernel has already checked the
+/// caller's permission to make it.
 pub(super) fn maker(caller: &Caller) -> Cred {
     let Cred { uid, gid, groups } = cred(caller);
     Cred::vouched(uid, gid, groups)
 }
 
 /// Credentials for writing to a file with the permission bits `mode`. The credentials decide whether the file
-/// keeps setuid and setgid. Supplementary groups matter only if the file has setgid and lacks the execute bit
-/// for its group.
+/// keeps setuid and setgid. Supplementary groups matter only for a setgid file that its group may not
+/// execute.
 pub(super) fn writer(caller: &Caller, mode: u32) -> Cred {
     const SETGID: u32 = 0o2000;
     const GROUP_RUNS: u32 = 0o010;
     if mode & (SETGID | GROUP_RUNS) == SETGID { cred(caller) } else { bare_cred(caller) }
 }
 
-/// The caller of a write. `kills` says that the file must lose setuid and setgid. The cluster lets root keep
-/// these bits, so a root process that lacks the capability to keep them is sent as `NOBODY`.
+/// The identity under which a write is sent. `kills` says that the file must lose setuid and setgid. The
+/// cluster always lets root keep these bits. So if `kills` is true for a root process (it lacks the
+/// capability to keep them), the write is sent as `NOBODY`.
 pub(super) fn without_privileges(caller: Caller, kills: bool) -> Caller {
     if kills && caller.uid == 0 { Caller { uid: NOBODY, ..caller } } else { caller }
 }
@@ -68,9 +69,9 @@ pub(super) fn lister(caller: &Caller) -> Cred {
     if administers { Cred::root() } else { Cred { uid: NOBODY, gid: NOBODY, groups: Vec::new() } }
 }
 
-/// For a request with root's uid: true if the process with this `/proc` status may have `CAP_SYS_ADMIN`. If
-/// the process belongs to another user, the request comes from an overlay filesystem, which acts as root
-/// because root mounted it. The process's own capabilities do not matter then.
+/// Called for a request with root's uid. True if the request may use `CAP_SYS_ADMIN`; `status` is the `/proc`
+/// status of the calling process. If that process belongs to another user, the request comes from an overlay
+/// filesystem, which acts as root because root mounted it. The process's own capabilities do not matter then.
 fn may_administer(status: &str) -> bool {
     let ids = status.lines().find_map(|l| l.strip_prefix("Uid:"));
     // The last number is the filesystem user id, whose rights apply to files.
@@ -81,8 +82,8 @@ fn may_administer(status: &str) -> bool {
 fn groups(caller: &Caller) -> Vec<u32> {
     let status = status(caller.pid).unwrap_or_default();
     let mut groups = parse_groups(&status).unwrap_or_default();
-    // The group that the kernel sent goes to the front, so that it stays when a long list is truncated: a new
-    // file may get that group.
+    // A new file may get the group that the kernel sent. Put that group at the front, so that it stays when a
+    // long list is truncated.
     groups.splice(0..0, caller.groups.iter().copied());
     // The caller's own group is already in `gid`.
     groups.retain(|g| *g != caller.gid);

@@ -30,9 +30,9 @@ impl MountFs {
     /// Attributes for the kernel.
     pub(super) fn attr_out(&self, attr: &Attr) -> KernelAttr {
         self.tell_owner(Owner::of(attr));
-        // Programs that copy sparse files treat a file without blocks as one hole. Bytes written through a
-        // mapping may not have reached the mount yet, so a file that may have such bytes shows at least one
-        // page as used.
+        // Programs that copy sparse files treat a file with `st_blocks` of 0 as one large hole. Bytes written
+        // through a mapping may not have reached the mount yet. So if a file may have such bytes, report at
+        // least one page as used.
         let is_empty = attr.kind == FileKind::File && attr.used == 0 && attr.size > 0;
         let used = if is_empty && self.shared.inodes.may_be_dirty(attr.inode) { PAGE_LEN } else { attr.used };
         KernelAttr {

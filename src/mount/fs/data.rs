@@ -13,9 +13,9 @@ use super::{MountFs, caller};
 use crate::client::{File, SeekFor};
 use crate::types::{Cred, FallocateMode, FsError, RangeChange, Update};
 
-/// Holes are reported in units of this length, as on local filesystems. Unless each part of a sparse file
-/// ends at a multiple of 512 bytes, GNU tar and bsdtar pad the parts differently and misread each other's
-/// archives.
+/// Holes are reported in units of this length, as on local filesystems. GNU tar and bsdtar need each part of
+/// a sparse file to end at a multiple of 512 bytes. Otherwise they pad the parts differently and misread each
+/// other's archives.
 const HOLE_UNIT: u64 = 4096;
 
 const KEEP_SIZE: u32 = 1;
@@ -39,8 +39,9 @@ fn fallocate_mode(mode: u32) -> Result<FallocateMode, Errno> {
     }
 }
 
-/// A lower bound of the space that a range still needs, in a file of `size` bytes that takes `used` bytes. It
-/// is the larger of two amounts: the part of the range after the end of the file, and `len - used`.
+/// A lower bound of the space that a range of a file still needs. The file is `size` bytes long, and `used`
+/// bytes of it take space. The result is the larger of two amounts: the part of the range after the end of
+/// the file, and `len - used`.
 fn lacking(offset: u64, len: u64, size: u64, used: u64) -> u64 {
     let behind = offset.saturating_add(len).saturating_sub(offset.max(size));
     behind.max(len.saturating_sub(used))
@@ -53,8 +54,8 @@ fn writer(open: &OpenFile, caller: &Caller) -> Cred {
 }
 
 impl OpenFile {
-    /// The file, for a change by this opener. If the change has to wait, the client checks again after the
-    /// wait that this opener has lost no lock.
+    /// Returns the `File` through which this opener makes a change; fails with EIO if the opener has lost a
+    /// lock. If the change has to wait, the client checks for a lost lock again after the wait.
     pub(super) fn to_change(&self) -> Result<File, Errno> {
         if !self.keeps_locks() {
             return Err(Errno::IO);
@@ -99,7 +100,8 @@ impl MountFs {
             }
             return Ok(Answer::Written(len));
         }
-        // Check the flags of each write, because a remount can set `-o sync` while the file is open.
+        // Use the flags of this write request, not those of the open: a remount can set `-o sync` while the
+        // file is open.
         if from_cache {
             file.write_at_as(&cred, offset, data).await.map_err(|e| errno(&e))?;
         } else if flags & flag::UNBUFFERED != 0 {
@@ -153,12 +155,13 @@ impl MountFs {
         }
         let (target, cred) = (to.to_change()?, writer(&to, &caller));
         loop {
-            // The attributes include this mount's unpublished writes, which are published before the clone.
+            // The attributes include this mount's unpublished writes. That is the right size, because
+            // `clone_range_as` publishes these writes before it copies.
             let source = from.file.attr().await.map_err(|e| errno(&e))?;
             self.note_read(&source);
             let part = len.min(source.size.saturating_sub(from_offset));
             if part == 0 {
-                // A length of 0 would make the library copy up to the end.
+                // Do not pass a length of 0 to the library: there it means "copy up to the end".
                 return Ok(Answer::Copied(0));
             }
             let cloned = target.clone_range_as(&cred, to_offset, &from.file, from_offset, part).await;

@@ -92,8 +92,8 @@ struct Ahead {
 
 /// True for a reader that gets a place from one open of a directory, and continues from that place in a later
 /// open of the same directory. The kernel's NFS server does so, because it opens the directory anew for each
-/// page. The mount recognizes such a reader by an open that may come from a kernel thread and lacks
-/// `O_DIRECTORY`, a flag that the C library and most programs set.
+/// page. The mount recognizes such a reader by two signs: the caller may be a kernel thread, and the open
+/// lacks `O_DIRECTORY`. The C library and most programs set that flag.
 fn goes_on_elsewhere(caller: &Caller, flags: u32) -> bool {
     flags & flag::DIRECTORY == 0 && caller::may_be_kernel(caller.pid)
 }
@@ -184,8 +184,9 @@ impl MountFs {
         }
         let mut reader = dir.reader.lock().await;
         let Reader { places, at, ahead } = &mut *reader;
-        // A reader that has not seeked continues after its last cookie, not after its place. Continuing after
-        // the place could skip names that were created since.
+        // Start again from the place `offset` only if the reader has seeked or rewound. Any other reader
+        // continues after its last cookie. A place can stand for a whole group of cookies, so continuing
+        // after the place could skip names that were created since.
         if *at != offset || offset == 0 {
             let after = places.cookie(offset).ok_or(Errno::INVAL)?;
             *at = offset.max(DOT_DOT);
@@ -206,14 +207,15 @@ impl MountFs {
             (*at, ahead.after) = (place, line.cookie.0);
             current.lines.pop_front();
         }
-        // The answer does not wait for the next page.
+        // Keep the page for the next request, unless it is used up and another page follows. Either way,
+        // answer now, without waiting for that next page.
         if current.next == Next::End || !current.lines.is_empty() {
             ahead.page = Some(current);
         }
         Ok(Answer::Directory(page))
     }
 
-    /// The page after everything that was read so far.
+    /// Returns the next page, which follows everything that was read so far.
     async fn page_behind(
         &self,
         dir: &OpenDir,

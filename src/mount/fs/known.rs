@@ -6,15 +6,15 @@
 //! owner, and the cluster refuses it if the owner has changed.
 //!
 //! Holds: memory is bounded. The owner of an open file is kept with the file (`open_files`). Other inodes
-//! share the slots here. If another inode has taken the slot of an inode, a change of the displaced inode is
-//! sent with the caller's own rights, as far as the mount can see them.
+//! share the slots here. So an inode can lose its slot to another inode. A change of the inode is then sent
+//! with the caller's own rights, as far as the mount can see them.
 
 use parking_lot::Mutex;
 
 use crate::types::{Attr, Cred, InodeId, Version};
 
-/// The number of slots. It is large enough that the owner from a lookup is still here when the same system
-/// call changes that inode.
+/// The number of slots. One system call may look an inode up and then change it. There are enough slots that
+/// the inode's owner stays in its slot between these two requests.
 const SLOTS: usize = 4096;
 
 /// The owner and the group that an inode had in one of its versions.
@@ -27,7 +27,7 @@ pub(super) struct Owner {
 }
 
 impl Owner {
-    /// Inode 0 does not exist.
+    /// Marks an empty slot: inode 0 does not exist.
     const NONE: Self = Self { inode: InodeId(0), version: Version(0), uid: 0, gid: 0 };
 
     pub(super) fn of(attr: &Attr) -> Self {
@@ -38,8 +38,8 @@ impl Owner {
         self.inode
     }
 
-    /// Records an owner that is reported to the kernel. Answers may overtake each other; like the kernel,
-    /// this keeps the newest version.
+    /// Records an owner that is reported to the kernel. Answers may overtake each other, so this function
+    /// keeps the owner from the newest version, as the kernel does.
     pub(super) fn tell(&mut self, told: Self) {
         if told.inode != self.inode || told.version >= self.version {
             *self = told;

@@ -43,11 +43,12 @@ pub(super) struct Pages {
     since: Mutex<Option<Version>>,
     /// Lock owners that have locked the file for writing. Some may have unlocked it since.
     writers: Mutex<BTreeSet<LockOwner>>,
-    /// Held during a drop, so that a second caller finds fresh pages instead of dropping them again.
+    /// Held while pages are dropped. A second caller waits, and then finds that the pages are fresh and need
+    /// no second drop.
     turn: tokio::sync::Mutex<()>,
     /// The ranges of the write(2) calls in progress.
     pub(super) writes: Mutex<Vec<Range<u64>>>,
-    /// Held while pages that the kernel has written back are stored.
+    /// Held while the mount stores pages that the kernel has written back.
     pub(super) storing: tokio::sync::Mutex<()>,
 }
 

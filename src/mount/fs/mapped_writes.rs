@@ -21,9 +21,9 @@ use super::MountFs;
 use super::mapped::Pages;
 use crate::runtime;
 
-/// Longest time that a write waits for the kernel to drop the cached pages of its range. The wait is limited
-/// because dropping the pages may need a request that the kernel cannot queue while many asynchronous writes
-/// are waiting.
+/// Longest time that a write waits for the kernel to drop the cached pages of its range. To drop the pages,
+/// the kernel may have to send another request. It cannot queue that request while many asynchronous writes
+/// are waiting, so a wait without a limit might never end.
 const DROP_PATIENCE: Duration = Duration::from_secs(5);
 
 /// A write(2) in progress.

@@ -6,10 +6,10 @@
 //! `background_flush` and `access_times` run in the background.
 //!
 //! Holds: a query about names and attributes gets the answer that the cluster would give, mostly from records
-//! that the client keeps under leases. The kernel keeps such an answer for some milliseconds, during which no
-//! other mount can make the answer outdated. A write that has returned is seen by every reader, on this mount
-//! and on all others. Every operation ends by its deadline, except a wait for a lock. An operation that moves
-//! bytes of files gets a new deadline as long as bytes move.
+//! that the client keeps under leases. The kernel keeps such an answer for some milliseconds. During that
+//! time, no other mount can change what the answer describes. A write that has returned is seen by every
+//! reader, on this mount and on all others. Every operation ends by its deadline, except a wait for a lock.
+//! An operation that moves bytes of files gets a new deadline as long as bytes move.
 //! Not here: permissions. The kernel checks them before it sends a request (decision 0023).
 
 mod access_times;
@@ -54,12 +54,12 @@ use self::open_files::{Handles, OpenFile, OpenInodes};
 /// How long the kernel may keep names and attributes without a lease: not at all.
 const TTL: Duration = Duration::ZERO;
 
-/// How much longer than one call of the client a whole operation may take. The operation has this deadline of
-/// its own, so that it ends in time even if it makes several calls.
+/// A whole operation may take the timeout of one client call plus this much. The operation has its own
+/// deadline, so that it ends in time even if it makes several calls.
 const DEADLINE_SLACK: Duration = Duration::from_secs(1);
 
-/// Pause between two checks whether bytes are moving to or from data servers. On a slow link, bytes move all
-/// the time.
+/// Pause between two checks whether bytes are moving to or from data servers. The checks do not miss a
+/// transfer over a slow link, because such a transfer moves bytes all the time.
 const MOVING_PERIOD: Duration = Duration::from_secs(1);
 
 /// A read of up to this many bytes stays in the thread that received it: waking another thread would cost
@@ -74,8 +74,9 @@ pub struct FsOptions {
     /// Timeout of an operation. If the operation moves bytes of files, the time begins anew whenever bytes
     /// move.
     pub timeout: Duration,
-    /// How long an operation may continue after a signal that does not kill its caller. An operation that
-    /// moves bytes of files keeps its full timeout, as on a local disk, unless the mount is gone.
+    /// How long an operation may continue after a signal that does not kill its caller. This limit does not
+    /// apply to an operation that moves bytes of files: as on a local disk, such an operation goes on after
+    /// the signal, until its timeout or until the mount is gone.
     pub signal_grace: Duration,
     /// Age at which written bytes are sent to the cluster.
     pub flush_age: Duration,
@@ -195,7 +196,8 @@ impl MountFs {
             }
             Op::Tmpfile { mode, umask, flags } => Box::pin(self.tmpfile(caller, inode, mode, umask, flags)),
             Op::Read { handle, offset, len, flags, lock_owner } => {
-                // A read(2) comes with a lock owner. A read without one fills the kernel's page cache.
+                // A request from read(2) comes with a lock owner. A read request without an owner comes from
+                // the kernel, which is filling its page cache.
                 if lock_owner.is_none()
                     && let Some(open) = self.shared.files.get(handle)
                 {
@@ -255,8 +257,8 @@ impl MountFs {
             | Op::CopyFileRange { .. } => return true,
             // These operations first fetch bytes that were written through mappings.
             Op::Lseek { .. } | Op::Setlk(_) if self.shared.inodes.may_be_dirty(inode) => return true,
-            // Publishing earlier writes removes a file's capabilities, so calls about extended attributes
-            // wait for these writes.
+            // These operations first wait until earlier writes are published. For extended attributes, the
+            // reason is that publishing removes the file's capabilities, which are such an attribute.
             Op::Setattr(_)
             | Op::Lseek { .. }
             | Op::SetXattr { .. }
@@ -270,8 +272,8 @@ impl MountFs {
         file.is_some_and(|file| !file.overlay().is_empty())
     }
 
-    /// Returns when the time of a request is over. While bytes of files move, a request that moves bytes gets
-    /// new time.
+    /// Returns when a request has timed out. If the request moves bytes of files (`moves_bytes`), its timeout
+    /// begins anew each time the client is seen to move bytes.
     async fn out_of_time(&self, moves_bytes: bool) {
         let patience = self.shared.options.timeout + DEADLINE_SLACK;
         let mut deadline = runtime::now() + patience;
@@ -284,9 +286,10 @@ impl MountFs {
         runtime::sleep_until(deadline).await;
     }
 
-    /// Makes the kernel forget the attributes of directories in which a request has changed a name, if the
-    /// kernel may have cached them. The kernel also forgets these attributes by itself, but without this
-    /// notification it would accept an older answer that was still in flight to another thread.
+    /// Called after a request has changed names in `dirs`. Tells the kernel to forget the attributes of these
+    /// directories, if it may have cached them. The kernel also forgets them without being told. But an
+    /// answer with the old attributes may still be in flight to another thread, and only this notification
+    /// keeps the kernel from caching that answer.
     fn forget_dirs(&self, dirs: Vec<u64>) {
         let kept = dirs.into_iter().filter(|number| self.shared.client.is_shown(self.inode(*number)));
         self.shared.notifier.send_all(kept.map(|inode| Notification::Inode { inode, pages: None }));
@@ -359,7 +362,9 @@ impl MountFs {
             () = interrupt.interrupted() => {}
             () = caller::dying_unheard(pid) => return Err(Errno::INTR),
         }
-        // For a caller in another PID namespace (pid 0), the mount cannot see whether the signal is fatal.
+        // The caller got a signal. An operation that moves bytes continues until a signal kills the caller.
+        // The exception is a caller in another PID namespace (pid 0): the mount cannot see whether it is
+        // being killed.
         if moves_bytes && pid != 0 {
             tokio::select! {
                 biased;

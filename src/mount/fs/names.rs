@@ -156,8 +156,8 @@ impl MountFs {
         };
         match renamed {
             Ok(_) => Ok(Answer::Done),
-            // EINVAL tells an overlay filesystem that there are no whiteouts, and the overlay continues
-            // without them.
+            // The servers are too old for whiteouts. EINVAL tells an overlay filesystem that whiteouts are
+            // not supported, and the overlay continues without them.
             Err(e) if whiteout && e.is_unknown_to_servers() => Err(Errno::INVAL),
             Err(e) => Err(errno(&e)),
         }

@@ -76,8 +76,8 @@ pub(super) struct OpenFile {
     /// The kernel's numbers of owners that took record locks through this opener and have not closed the file
     /// since.
     pub(super) lockers: Mutex<BTreeSet<u64>>,
-    /// `None` if nothing is locked through this opener. Otherwise the value of [`File::locks_lost`] when the
-    /// latest lock was taken.
+    /// `None` if nothing is locked through this opener. Otherwise the value that [`File::locks_lost`] had
+    /// when the latest lock was taken.
     pub(super) locked: Mutex<Option<u64>>,
     /// Locks on the file that stay until the bytes written under them are stored.
     pub(super) owed: Arc<LateUnlocks>,
@@ -212,9 +212,9 @@ impl OpenInodes {
         self.slots.lock().get(&inode).is_some_and(|slot| slot.opens > 0)
     }
 
-    /// Notes that a flush after a close has ended. Forgets the file after the last such flush, unless a
-    /// program has opened it again. If some bytes could not be stored, returns the file instead: the caller
-    /// must [give them up](File::give_up) and call this again.
+    /// Notes that a flush after a close has ended. After the last such flush, forgets the file, unless a
+    /// program has opened it again. If the file still has bytes that could not be stored, it is returned and
+    /// not forgotten. The caller must then [give the bytes up](File::give_up) and call this function again.
     #[must_use]
     pub(super) fn forget_if_closed(&self, inode: InodeId) -> Option<File> {
         let mut inodes = self.slots.lock();
@@ -250,7 +250,7 @@ impl OpenInodes {
         self.slots.lock().get(&inode)?.owner
     }
 
-    /// The pages that the kernel has of an open inode.
+    /// The pages of an open inode that are in the kernel's cache.
     pub(super) fn pages(&self, inode: InodeId) -> Arc<Pages> {
         self.slots.lock().get(&inode).map(|slot| slot.pages.clone()).unwrap_or_default()
     }
@@ -314,8 +314,8 @@ mod tests {
         assert!(inodes.get(inode).is_none());
     }
 
-    /// An inode keeps its shared file while bytes are stored late, after a failed close. Otherwise these
-    /// bytes could overwrite what the next opener writes.
+    /// After a close has failed to store bytes, the mount stores them later. Until then the inode keeps its
+    /// shared file. Otherwise these bytes could overwrite what the next opener writes.
     #[tokio::test]
     async fn a_file_is_the_same_while_something_of_it_is_stored_late() {
         let fake = Fake::start(1, 0).await;

@@ -40,8 +40,8 @@ pub(super) mod flag {
     pub(in super::super) const UNBUFFERED: u32 = APPEND | DATA_SYNC | DIRECT;
 }
 
-/// All reads and writes come to the mount, not to the kernel's cache: a cached read may end at an old size
-/// of the file (decision 0008). Mappings still work.
+/// All reads and writes bypass the kernel's cache and come to the mount. A read from the cache could stop
+/// early, at an outdated size of the file (decision 0008). Mappings still work.
 const FLAGS: OpenFlags = OpenFlags {
     direct_io: true,
     keep_cache: false,
@@ -135,8 +135,8 @@ impl MountFs {
             let access = if flags & flag::TO_RUN == 0 { wanted(flags) } else { Access::EXEC };
             client.access(inode, access).await.map_err(|e| errno(&e))?;
         }
-        // Take the handle before the query, so that the inode stays if another mount unlinks the file from
-        // now on.
+        // Take the handle before the query. If another mount then unlinks the file, the handle keeps the
+        // inode alive.
         let opening = self.begin(inode).await?;
         let attr = self.shared.client.getattr(inode).await.map_err(|e| errno(&e))?;
         let used = Self::opened(&opening, &attr)?;
@@ -155,7 +155,7 @@ impl MountFs {
             FileKind::File => Ok(attr.used),
             FileKind::Dir => Err(Errno::ISDIR),
             FileKind::Symlink => Err(Errno::LOOP),
-            // The kernel itself opens special files.
+            // A special file. The kernel opens such files without the mount, so this request is not expected.
             _ => Err(Errno::NXIO),
         }
     }
@@ -190,9 +190,10 @@ impl MountFs {
         Ok(Answer::Create(self.entry(&attr), opened))
     }
 
-    /// Opens a file that another mount created after the kernel had found no such name. The kernel has
-    /// checked no permission for that file. If the caller owns the file, the file's mode decides. Otherwise
-    /// the answer is ESTALE, which makes the kernel look the name up again and check the permissions.
+    /// Opens an existing file in place of creating one: the kernel found no such name, but then another mount
+    /// created the file. The kernel has not checked the permissions of that file. If the caller owns the
+    /// file, the file's mode decides. Otherwise the answer is ESTALE, which makes the kernel look the name up
+    /// again and check the permissions.
     async fn open_made(&self, caller: &Caller, made: &Attr, flags: u32) -> Result<(Opening<'_>, u64), Errno> {
         if made.uid != caller.uid || made.kind != FileKind::File {
             return Err(Errno::STALE);
@@ -228,7 +229,7 @@ impl MountFs {
         if let Some(file) = self.shared.inodes.close(inode) {
             let fs = self.clone();
             let _home = self.shared.home.enter();
-            // The task ends by the deadline of a flush.
+            // The task cannot run forever, because the flush has a deadline.
             runtime::spawn("mount-release", async move {
                 if let Err(error) = file.flush().await {
                     tracing::warn!(inode = inode.0, %error, "a closed file cannot be stored");
@@ -239,8 +240,9 @@ impl MountFs {
         }
     }
 
-    /// Notes that work after a close has ended. If the file is not open and some bytes could not be stored,
-    /// they are lost now; the next program that opens the file and syncs it gets the error.
+    /// Called when a task that ran after a close has ended. If nobody has the file open now, the mount gives
+    /// up the bytes that could not be stored. The next program that opens the file and syncs it gets the
+    /// error.
     pub(super) async fn finish_close(&self, inode: InodeId) {
         while let Some(file) = self.shared.inodes.forget_if_closed(inode) {
             tracing::error!(
@@ -284,23 +286,23 @@ impl MountFs {
         let open = self.shared.files.get(handle).ok_or(Errno::BADF)?;
         let inode = open.file.inode();
         open.lockers.lock().remove(&lock_owner);
-        // Register the close before the owner is forgotten. If the owner is granted another lock from then
-        // on, the grant waits for this close.
+        // Register the close before the owner is forgotten. If the cluster grants the owner another lock
+        // after that, the lock request then waits for this close.
         let ending = open.endings.begin();
-        // Forget the owner at once, as in `release`. The process may have taken its locks through any of its
-        // descriptors.
+        // Forget the owner at once, because the kernel may reuse its number. Do so whichever descriptor is
+        // closed: the process may have taken its locks through another one.
         let owner = self.shared.owners.leave(lock_owner, inode);
         let owner = owner.filter(|owner| self.shared.client.has_locked(inode, *owner));
         let ending = owner.map(|_| ending);
-        // The close continues if its request is given up, because the kernel interrupts the closes of a
-        // process that is being killed.
+        // The kernel interrupts the closes of a process that is being killed. So a close that has writes to
+        // publish or locks to give back must continue even if its request is given up.
         let goes_on = !open.file.overlay().is_empty() || owner.is_some();
         if !goes_on {
             return self.close_one(open, None).await;
         }
         let (told, answer) = oneshot::channel();
-        // Keep the shared file. A program that opens the file after its last close then finds this close, and
-        // waits until the close has given its locks back.
+        // Keep the shared `File`, even beyond the last close. A program that opens the file again then sees
+        // that this close is still running, and waits until the close has given its locks back.
         let (is_kept, fs) = (self.shared.inodes.keep(inode), self.clone());
         {
             let _home = self.shared.home.enter();
@@ -336,8 +338,8 @@ impl MountFs {
         if let Some((number, owner)) = owner {
             let unlock = Unlock { inode: open.file.inode(), owner, range: LockRange::WHOLE };
             match &flushed {
-                // Unlock after the flush, so that the next lock holder sees the writes. If the session has
-                // expired, the lock is lost anyway.
+                // Unlock after the flush, so that the next lock holder sees the writes. If the flush failed
+                // because the session has expired, the lock is lost anyway, so the unlock need not wait.
                 Ok(()) | Err(ClientError::SessionExpired { .. }) => {
                     self.shared.client.unlock(unlock).await.map_err(|e| errno(&e))?;
                 }
@@ -351,7 +353,7 @@ impl MountFs {
         let open = self.shared.files.get(handle).ok_or(Errno::BADF)?;
         open.file.flush_and_report(&open.told).await.map_err(|e| errno(&e))?;
         if let Err(error) = self.refresh(&open).await {
-            // The bytes are stored, so fsync has succeeded.
+            // Only log the error: the bytes are stored, so fsync has succeeded.
             tracing::warn!(inode = open.file.inode().0, %error, "mappings of a file may show old contents: its pages could not be dropped");
         }
         Ok(Answer::Done)

@@ -27,11 +27,11 @@ const REST_BITS: u32 = 33;
 const GROUP_FIRST: u64 = 3;
 /// The number of the first noted cookie, above the numbers of all groups.
 const NOTED_FIRST: u64 = 5 << 28;
-/// The count of numbers that are available for noted cookies. The last of them is the largest number that a
+/// How many numbers are available for noted cookies. The highest of these numbers is the largest that a
 /// 32-bit program can store.
 const NOTED_COUNT: u64 = i32::MAX as u64 + 1 - NOTED_FIRST;
-/// Maximum number of noted cookies in memory, 2 MiB: enough for a directory of 20 million names. In a larger
-/// directory, a reader cannot go back to the places that were noted first.
+/// Maximum number of noted cookies in memory. They take 2 MiB, and are enough for a directory of 20 million
+/// names. In a larger directory, a reader cannot go back to the places that were noted first.
 const KEPT_MAX: usize = 1 << 18;
 
 const _: () = assert!(NOTED_FIRST > GROUP_FIRST + (1 << (63 - REST_BITS)));
@@ -46,7 +46,7 @@ const fn group(cookie: u64) -> u64 {
 pub(super) enum Next {
     /// A name with this cookie.
     Cookie(u64),
-    /// Nothing.
+    /// No other name: the directory ends here.
     End,
     /// Not known.
     Unknown,
@@ -63,8 +63,8 @@ pub(super) struct Places {
 }
 
 impl Places {
-    /// Makes places whose numbers are the cookies themselves, for a reader that continues in a later open of
-    /// the same directory.
+    /// Creates a `Places` that gives out the cookies themselves as numbers. This is for a reader that
+    /// continues in a later open of the same directory.
     pub(super) fn long() -> Self {
         Self { long: true, ..Self::default() }
     }
@@ -155,8 +155,8 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever is made and removed while a directory is read in pages, a reader that continues from a
-        /// number sees all remaining names after that place, and no name before it.
+        /// A reader that continues from the number of a place sees all remaining names after that place, and
+        /// no name before it. This holds even if names are made and removed between the pages of the listing.
         #[test]
         fn every_place_is_found_again(
             stays in prop::collection::btree_set((0..40_u64, 0..6_u64), 1..60),

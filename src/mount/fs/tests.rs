@@ -250,8 +250,8 @@ async fn a_wait_for_a_lock_outlives_the_close_of_another_descriptor() {
     }
 }
 
-/// The next program gets the lock of a killed program, even if that lock was still being given back when the
-/// last descriptor was closed.
+/// A killed program closes its last descriptor while the mount is still giving its lock back. The next
+/// program that asks for the lock waits for that unlock, and gets the lock.
 #[tokio::test]
 async fn the_lock_of_a_killed_program_is_waited_for() {
     let fake = Fake::start(1, 0).await;
@@ -267,8 +267,8 @@ async fn the_lock_of_a_killed_program_is_waited_for() {
     fs.setlk(record(next, 8, KernelLockKind::Exclusive, (0, 9))).await.unwrap();
 }
 
-/// If the kernel reuses the number of an open file and reports the end of the old open file late, the locks
-/// of the new open file stay.
+/// The kernel may give a new open file the owner number of an old one before it reports the end of the old
+/// one. That late report must not release the locks of the new open file.
 #[tokio::test]
 async fn a_late_release_leaves_the_next_open_file_its_locks() {
     let fake = Fake::start(1, 0).await;
@@ -287,8 +287,8 @@ async fn a_late_release_leaves_the_next_open_file_its_locks() {
     other.lock(Lock { wait: true, ..theirs(inode, 50, 59) }).await.unwrap();
 }
 
-/// The mount remembers the owner of an open file, even after a listing of a large directory. The mount needs
-/// this owner when the root user of a user namespace gives the file to another user.
+/// The mount remembers the owner of an open file, even after a large listing has overwritten all slots of
+/// `known`. The mount needs this owner when the root user of a user namespace gives the file to another user.
 #[tokio::test]
 async fn the_owner_of_an_open_file_is_not_forgotten() {
     let fake = Fake::start(1, 0).await;
@@ -303,15 +303,16 @@ async fn the_owner_of_an_open_file_is_not_forgotten() {
     let caller = Caller { uid: 100_000, ..root() };
     fs.setattr(caller.clone(), inode, to(100_033)).await.unwrap();
     assert_eq!(other.getattr(inode).await.unwrap().uid, 100_033);
-    // The kernel has not learned the new owner, and would let the old one change the mode.
+    // Another client changes the owner. The kernel does not learn of that, so it would still let the old
+    // owner change the mode.
     let set = SetAttr { uid: Some(0), ..SetAttr::default() };
     other.setattr_at(inode, set, false).await.unwrap();
     let mode = KernelSet { mode: Some(0o4755), ..KernelSet::default() };
     assert_eq!(fs.setattr(caller, inode, mode).await, Err(Errno::PERM));
 }
 
-/// `F_GETLK` does not tell the process id of a holder on another machine: here that id belongs to another
-/// process, which a tool might kill.
+/// `F_GETLK` hides the process id of a holder on another machine. On this machine, the same id belongs to an
+/// unrelated process, which a tool might kill.
 #[tokio::test]
 async fn the_process_id_of_a_lock_holder_on_another_machine_is_not_told() {
     let fake = Fake::start(1, 0).await;
@@ -327,8 +328,8 @@ async fn the_process_id_of_a_lock_holder_on_another_machine_is_not_told() {
     }
 }
 
-/// After a program has unlocked its range, it can continue to write, even if another program loses its lock
-/// with the session.
+/// Two programs hold locks, and one of them unlocks. Then the session is lost, and with it the remaining
+/// lock. The program that has unlocked can continue to write.
 #[tokio::test]
 async fn a_program_that_has_unlocked_writes_on_when_another_loses_its_lock() {
     let fake = Fake::start(1, 0).await;
@@ -357,8 +358,8 @@ async fn unstorable() -> (Fake, MountFs, InodeId, u64) {
     (fake, fs, inode, handle)
 }
 
-/// Makes a file with `unstorable`, closes it after an `fsync` or a `close` has reported the error, and opens
-/// it again after its bytes were given up.
+/// Makes a file whose bytes cannot be stored (`unstorable`). An `fsync` or a `close` reports the error. Then
+/// closes the file, waits until the mount has given its bytes up, and opens the file again.
 async fn written_in_vain(is_synced: bool) -> (Fake, MountFs, u64) {
     let (fake, fs, inode, handle) = unstorable().await;
     let told = if is_synced { fs.fsync(handle).await } else { fs.flush(handle, 1).await };
@@ -388,8 +389,8 @@ async fn a_loss_that_an_fsync_has_reported_is_not_reported_again() {
     fs.fsync(later).await.unwrap();
 }
 
-/// If a flush after the last close fails, but the file is opened again before its bytes are given up, the
-/// bytes stay.
+/// A flush after the last close fails. If a program opens the file again before the mount gives the bytes up,
+/// the bytes stay.
 #[tokio::test]
 async fn bytes_of_a_closed_file_stay_when_it_is_opened_again_in_time() {
     let (fake, fs, inode, _) = unstorable().await;
@@ -446,8 +447,8 @@ async fn calls_that_wait_for_bytes_time_out_together_when_none_move() {
     assert_eq!(synced.unwrap(), (Err(Errno::TIMEDOUT), Err(Errno::TIMEDOUT)));
 }
 
-/// An `fsync` continues after a signal that its program handles. If the mount cannot see whether the signal
-/// kills (a caller in another PID namespace), the signal ends the call.
+/// An `fsync` continues after a signal that its program handles. For a caller in another PID namespace, the
+/// mount cannot see whether the signal is fatal, so any signal ends the call.
 #[tokio::test]
 async fn only_a_signal_that_may_kill_ends_an_fsync() {
     let fake = Fake::start(1, 3).await;
@@ -468,8 +469,8 @@ async fn only_a_signal_that_may_kill_ends_an_fsync() {
     }
 }
 
-/// A user who writes to a program file may remove its capabilities: the kernel removes them in the name of
-/// that user, who need not own the file.
+/// A write to a program file removes the file's capabilities. The kernel sends that removal in the name of
+/// the writer, so the mount must allow it even if the writer does not own the file.
 #[tokio::test]
 async fn a_writer_may_remove_the_capabilities_of_a_program() {
     let fake = Fake::start(1, 0).await;
@@ -490,7 +491,7 @@ struct Kernel {
 }
 
 impl Kernel {
-    /// Starts the kernel, and the mount that tells it which pages to drop.
+    /// Starts the stand-in for the kernel, and a mount that tells this stand-in which pages to drop.
     async fn start(fake: &Fake) -> (Self, MountFs) {
         let notifier = Notifier::default();
         let fs = MountFs::new(fake.client().await, usual(), notifier.clone());
@@ -603,7 +604,8 @@ async fn what_was_written_through_a_mapping_is_published_before_its_lock_is_give
     assert_eq!(kernel.dropped(), 0);
 }
 
-/// A lock is given back if its request is given up after the grant, while the kernel drops pages.
+/// The cluster has granted a lock, and the mount waits for the kernel to drop pages. If the request is given
+/// up during this wait, the mount gives the lock back.
 #[tokio::test]
 async fn a_lock_whose_request_was_given_up_is_given_back() {
     let fake = Fake::start(1, 0).await;
@@ -644,7 +646,7 @@ async fn a_file_that_is_being_written_shows_blocks_in_all_attributes() {
     assert_eq!(blocks(fs.getattr(inode).await), written, "written over");
     fs.fsync(handle).await.unwrap();
     assert_eq!(blocks(fs.getattr(inode).await), written);
-    // A small file is stored in its inode, and also shows a block.
+    // A small file is stored inline, but its `st_blocks` is 1 all the same.
     let (small, handle) = create(&fs, "small").await;
     for is_synced in [false, true] {
         fs.write(root(), handle, 0, "x".into(), READ_WRITE, false).await.unwrap();

@@ -161,7 +161,7 @@ layouts! {
     InvalInodeOut = 24 { inode: u64, offset: i64, len: i64 }
     /// Notification: drop a cached name.
     InvalEntryOut = 16 { parent: u64, name_len: u32, flags: u32 }
-    /// Notification: a name was removed from this inode.
+    /// Notification: the name of the inode `child` was removed from the directory `parent`.
     DeleteOut = 24 { parent: u64, child: u64, name_len: u32, padding: u32 }
 
     /// The header of each ring entry: header of the request or answer, header of the operation, and the rest.

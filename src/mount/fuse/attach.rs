@@ -1,5 +1,5 @@
-//! Mount operations that only root can do: mounting a single directory of a filesystem, mounting a filesystem
-//! again that is already served, and changing the options of a mount that is in use.
+//! Mount operations that only root can do: mount a single directory of a filesystem, add a mount of a
+//! filesystem that is already served, and change the options of a mount that is in use.
 //!
 //! The kernel mounts the root of a filesystem. A directory below the root can be mounted only if the root is
 //! already mounted somewhere. So the root is first mounted where no other process sees it: in a mount
@@ -60,8 +60,9 @@ impl Tree {
         statx(&self.0, "", flags, StatxFlags::empty()).map(|found| found.stx_dev_minor)
     }
 
-    /// Returns a tree of only the directory `subdir`. The filesystem must already answer requests. `dir` is
-    /// the absolute path of any directory; the root of the filesystem is mounted there for a moment.
+    /// Returns a mount tree whose root is the directory `subdir`. The filesystem must already answer
+    /// requests. `dir` is the absolute path of any directory; the root of the filesystem is mounted there for
+    /// a moment.
     pub(super) fn below(self, subdir: &Path, dir: &Path) -> Result<Self, Errno> {
         let (subdir, dir) = (Path::new("/").join(subdir), dir.to_owned());
         let aside = move || {
@@ -70,8 +71,8 @@ impl Tree {
             // this thread's namespace was copied.
             mount_change("/", MountPropagationFlags::PRIVATE | MountPropagationFlags::REC)?;
             self.attach(&dir)?;
-            // With the filesystem as root directory, symlinks in `subdir` lead to directories of the
-            // filesystem and not of this machine.
+            // Make the mounted filesystem the root directory of this thread. Symlinks in `subdir` then lead
+            // to directories of that filesystem, not to directories of this machine.
             rustix::process::chroot(&dir)?;
             open_tree(CWD, &subdir, OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC)
                 .map(Self)
@@ -133,9 +134,9 @@ pub fn join(dir: &Path, device: OwnedFd, options: &Options) -> Result<MountEntry
         mount_root(&full, &device, options)?;
         None
     };
-    // Close our descriptor of the device. The serving program may end at any time, and the kernel notices
-    // that only when no process holds the device. If this process kept the descriptor, every call on the
-    // mount would then wait for an answer that never comes.
+    // Close this process's descriptor of the device. The serving program may end at any time, and the kernel
+    // notices that end only when the last descriptor of the device is closed. If this descriptor stayed open,
+    // every call on the mount would wait for an answer that never comes.
     drop(device);
     if let Some(tree) = tree {
         tree.below(&options.subdir, &full).and_then(|part| part.attach(&full)).map_err(MountError::Subdir)?;

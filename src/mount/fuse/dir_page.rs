@@ -29,9 +29,10 @@ impl DirPage {
     }
 
     /// Adds an entry without attributes. `cookie` is the position after this entry: never 0, and always the
-    /// same for the same entry. Returns false if the page is full and the entry was not added. Even in a page
-    /// with attributes, the kernel learns only name, number and type of this entry, and the entry does not
-    /// count as a lookup; that is right for `.` and `..`.
+    /// same for the same entry. Returns false if the page is full and the entry was not added.
+    ///
+    /// This also works in a page with attributes. The kernel then learns only the name, number and type of
+    /// the entry, and does not count the entry as a lookup. `.` and `..` must be added this way.
     #[must_use]
     pub fn push(&mut self, inode: u64, cookie: u64, kind: FileKind, name: &[u8]) -> bool {
         if !self.fits(name) {

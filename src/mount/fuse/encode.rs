@@ -119,7 +119,7 @@ fn fitting(encoded: Encoded, len_max: u32) -> Result<Encoded, Errno> {
     Ok(encoded)
 }
 
-/// The structure for an inode that a name refers to.
+/// Converts an [`Entry`] to the kernel's format.
 pub fn entry_out(entry: &Entry) -> abi::EntryOut {
     abi::EntryOut {
         inode: entry.inode,

@@ -106,7 +106,7 @@ pub fn negotiate(body: &[u8], options: &Options, rings: bool, page_len: u32) -> 
         flags: u32::try_from(capabilities & 0xffff_ffff).unwrap_or(0),
         flags2: u32::try_from(capabilities >> 32).unwrap_or(0),
         background,
-        // The kernel's own rule for when writers have to wait.
+        // Writers have to wait from three quarters of `background` on, as with the kernel's own defaults.
         congestion: (background - background / 4).max(1),
         write: io_len_max,
         time_gran: 1,

@@ -11,9 +11,9 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// Maximum number of interrupted requests that are remembered: more than are ever in flight. Each takes 8
-/// bytes and is removed when the request is answered. If the interrupt arrives after the answer, the number
-/// of the request stays until newer numbers replace it.
+/// Maximum number of interrupted requests that are remembered: more than are ever in flight. The number of
+/// each such request takes 8 bytes, and is removed when the request is answered. If the interrupt arrives
+/// after the answer, the number stays until newer numbers replace it.
 const EARLY_MAX: usize = 16 << 10;
 
 /// Tells a handler whether the caller of its request has received a signal.
@@ -71,7 +71,8 @@ pub struct Interrupts {
 #[derive(Debug, Default)]
 struct State {
     waiting: HashMap<u64, (Arc<Notify>, usize)>,
-    /// The interrupted requests. Numbers grow, so the first is the oldest.
+    /// The numbers of the interrupted requests. The kernel counts upwards, so the first request is the
+    /// oldest.
     early: BTreeSet<u64>,
 }
 

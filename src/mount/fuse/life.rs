@@ -20,7 +20,8 @@ pub(super) enum Phase {
     Ended,
 }
 
-/// Moves the mount into `phase` when the last owner drops this.
+/// Moves the mount into `phase` when this value is dropped. If several threads share the value, the last of
+/// them drops it.
 pub struct Until {
     pub(super) phase: Phase,
     pub(super) phases: watch::Sender<Phase>,

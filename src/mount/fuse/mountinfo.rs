@@ -20,7 +20,7 @@ pub struct MountEntry {
     pub id: u64,
     /// The directory on which it is mounted.
     pub dir: PathBuf,
-    /// The directory of the filesystem that is mounted there.
+    /// Which directory of the filesystem appears at `dir`.
     pub root: PathBuf,
     /// The device number, `MAJOR:MINOR`.
     pub device: String,

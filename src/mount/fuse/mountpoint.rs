@@ -93,7 +93,7 @@ impl Mountpoint {
     /// The directories on which the filesystem is mounted and not hidden by another mount, the latest first.
     fn places(&self) -> Vec<PathBuf> {
         let table = if self.minor == 0 { None } else { mounts() };
-        // Without /proc the table of mounts is unknown, so try the directory that was mounted first.
+        // Without /proc the table of mounts is unknown, so fall back on the directory that was mounted first.
         let Some(table) = table else { return vec![self.dir.clone()] };
         let is_topmost = |entry: &MountEntry| {
             table.iter().rfind(|other| other.dir == entry.dir).is_some_and(|top| top.id == entry.id)
@@ -154,8 +154,8 @@ pub fn abort(minor: u32) {
     const CONNECTIONS: &str = "/sys/fs/fuse/connections";
     let file = Path::new(CONNECTIONS).join(minor.to_string()).join("abort");
     if !file.exists() && rustix::process::geteuid().is_root() && is_empty(CONNECTIONS) {
-        // Distributions mount fusectl there, containers do not. If mounting fails, the write below fails too
-        // and is logged.
+        // Distributions mount fusectl on `CONNECTIONS`, but containers do not. If this mount fails, the write
+        // below fails too, and that failure is logged.
         let _ = rustix::mount::mount("fusectl", CONNECTIONS, "fusectl", MountFlags::empty(), None);
     }
     let written = fs::OpenOptions::new().write(true).open(file).and_then(|mut f| f.write_all(b"1"));

@@ -22,14 +22,15 @@ pub const QUEUE_MAX: usize = 64 << 10;
 /// What the kernel should drop.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Notification {
-    /// The attributes of an inode, and the pages from `offset` on: `len` bytes, or all of them if `len` is 0.
+    /// The attributes of an inode, and optionally some of its pages. `pages` is an offset and a length in
+    /// bytes; a length of 0 means all pages from the offset on.
     Inode {
         /// The inode.
         inode: u64,
         /// The range of pages; `None` drops only the attributes.
         pages: Option<(u64, u64)>,
     },
-    /// What the kernel knows about a name, including that it does not exist.
+    /// Drop what the kernel has cached about a name, even if that is only "no such name".
     Entry {
         /// The directory.
         parent: u64,
@@ -71,7 +72,8 @@ impl PageDrop {
 pub enum Next {
     /// Write a notification, which the kernel handles at once.
     Tell(Notification),
-    /// Drop pages, which may take as long as other requests of the mount.
+    /// Drop pages. The kernel may have to wait for the answers to other requests first, so this can take
+    /// long.
     DropPages(PageDrop),
 }
 
@@ -137,7 +139,7 @@ impl Notifier {
     }
 
     /// Like [`Notifier::drop_pages`], but only for the pages that `range` (offset and length) touches. The
-    /// handler of a write(2) may call this, if it limits its wait.
+    /// handler of a write(2) may call this function, but only with a timeout.
     ///
     /// # Errors
     /// As [`Notifier::drop_pages`].

@@ -274,8 +274,8 @@ pub enum Op {
         value: Bytes,
         /// Whether the call may create the attribute, replace it, or both.
         mode: XattrMode,
-        /// True if the value is an access ACL and the caller may not keep setgid: clear setgid then. `None`
-        /// if the kernel is too old to say.
+        /// True if the filesystem must clear the setgid bit, because the value is an access ACL and the
+        /// caller may not keep that bit. `None` if the kernel is too old to say.
         acl_kill_sgid: Option<bool>,
     },
     /// Get the value of an extended attribute. → `Xattr`

@@ -48,8 +48,8 @@ pub struct Options {
     pub transport: Transport,
     /// The source that `df` and `/proc/mounts` show. Default: `pohmelfs`.
     pub source: String,
-    /// The directory of the filesystem that becomes the root of the mount. Default: its root. Only root may
-    /// choose another one.
+    /// The directory of the filesystem that becomes the root of the mount. Default: `/`. Only the user root
+    /// may choose another directory.
     pub subdir: PathBuf,
     /// Refuse changes. Default: no.
     pub read_only: bool,
@@ -82,8 +82,8 @@ pub struct Options {
     /// Entries in the ring of each processor; each request in flight needs one. Default: 1024. Requests that
     /// wait for locks can take all entries except [`Options::RING_RESERVE`] of them.
     pub ring_depth: u16,
-    /// The maximum number of bytes that stay allocated for the payload buffers of idle entries, in all rings
-    /// together. Default: 64 MiB.
+    /// The maximum number of bytes that idle ring entries keep allocated for their payloads. The limit is for
+    /// all rings together. Default: 64 MiB.
     pub ring_memory_max: usize,
 }
 

@@ -68,8 +68,8 @@ fn op(header: &abi::InHeader, body: &mut Body, limits: Limits) -> Result<(Op, Ex
     Ok(match header.opcode {
         opcode::LOOKUP => (Op::Lookup { name: body.name()? }, Expected::Entry),
         opcode::GETATTR => {
-            // Shorter forms of this request need no handling: only kernels that INIT refuses as too old send
-            // them.
+            // Old kernels send a shorter form of this request. That form needs no handling, because the mount
+            // refuses such kernels at INIT.
             let args: abi::GetattrIn = body.take()?;
             let handle = (args.flags & flag::GETATTR_HANDLE != 0).then_some(args.handle);
             (Op::Getattr { handle }, Expected::Attr)
@@ -276,7 +276,7 @@ fn within(len: u32, max: u32) -> Result<u32, Errno> {
     if len <= max { Ok(len) } else { Err(Errno::INVAL) }
 }
 
-/// Positions in a file are signed and not negative.
+/// Checks a position in a file. The kernel's positions are signed numbers; a negative one is refused.
 fn position(offset: u64) -> Result<u64, Errno> {
     if i64::try_from(offset).is_ok() { Ok(offset) } else { Err(Errno::INVAL) }
 }

@@ -21,7 +21,7 @@ use super::abi::{self, ring};
 use super::error::Errno;
 use super::ring_memory::{Region, Slot};
 
-/// Entries of the submission queue. When it is full, it is submitted before more are added.
+/// The size of the submission queue. When the queue is full, its entries are submitted before more are added.
 const SUBMISSIONS: u32 = 128;
 
 const _: () = assert!(size_of::<Entry128>() == 128);
@@ -35,9 +35,8 @@ pub struct Ring {
     given: Vec<bool>,
     /// The number of the kernel's queue that this ring serves.
     queue: u16,
-    /// An eventfd that becomes readable when there are completions. Nothing needs to read it, because the
-    /// runtime gets a new event each time the kernel signals the eventfd, even while the eventfd stays
-    /// readable.
+    /// An eventfd that becomes readable when there are completions. The ring never reads the eventfd to reset
+    /// it: each signal from the kernel wakes the runtime, even if the eventfd was readable already.
     signal: Option<AsyncFd<OwnedFd>>,
 }
 
@@ -86,9 +85,10 @@ impl Ring {
         Ok(())
     }
 
-    /// Gives all entries to the kernel at once. Adding entries on demand could deadlock: the kernel delivers
-    /// a request that found no free entry only when another request is answered, not when an entry is
-    /// registered. And the requests that hold the entries may be waiting for the undelivered request.
+    /// Gives all entries to the kernel at once, because adding entries on demand could deadlock. If a request
+    /// finds no free entry, the kernel holds it back until another request is answered; a newly registered
+    /// entry does not help. But the requests that occupy the entries may be waiting for the request that is
+    /// held back.
     pub fn register(&mut self, device: &OwnedFd) -> io::Result<()> {
         for index in 0..self.region.count() {
             let command = abi::RingCommand { queue: self.queue, ..Default::default() };
@@ -137,8 +137,8 @@ impl Ring {
             return;
         }
         for index in idle() {
-            // SAFETY: the kernel owns the entry, and since there is no completion left, the entry holds no
-            // request.
+            // SAFETY: the kernel owns the entry. The entry holds no request, because a request would have a
+            // completion, and no completion is left.
             unsafe { self.region.discard(index) };
         }
     }
@@ -160,15 +160,17 @@ impl Ring {
         }
         let index = usize::try_from(number).unwrap_or(usize::MAX);
         self.given[index] = false;
-        // SAFETY: the entry was given to the kernel under this number, when it was registered or by consuming
-        // its slot. Each handover to the kernel produces exactly one completion, and this is that completion.
+        // SAFETY: the entry was given to the kernel under this number, either at its registration or with an
+        // answer, which consumed its `Slot`. Each handover to the kernel produces exactly one completion, and
+        // this is that completion.
         Some(Completion::Request(unsafe { Slot::take(self.region.clone(), index) }))
     }
 
     fn push(&mut self, entry: &Entry128) -> io::Result<()> {
         loop {
-            // SAFETY: the only addresses in an entry are those of the vectors, which the kernel reads while
-            // it accepts the entry, and of the region, which outlives the ring.
+            // SAFETY: a submission holds only two kinds of addresses. The addresses of the vectors are read
+            // while the kernel accepts the submission. The other addresses point into the region, which
+            // outlives the ring.
             if unsafe { self.ring.submission().push(entry) }.is_ok() {
                 return Ok(());
             }

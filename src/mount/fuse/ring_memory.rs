@@ -5,8 +5,8 @@
 //! ```
 //!
 //! The memory is mapped lazily: a payload takes memory from its first use until it is discarded. The kernel
-//! prefers the entry that was returned last, so few payloads are used. `ring` makes a [`Slot`] from each
-//! entry that the kernel hands over.
+//! puts a new request into the entry that it got back last, so few payloads are used. `ring` makes a [`Slot`]
+//! from each entry that the kernel hands over.
 //! Holds: while a `Slot` exists, the kernel does not access its entry, and there is no second `Slot` for it.
 #![allow(unsafe_code, reason = "memory that is shared with the kernel")]
 
@@ -112,7 +112,7 @@ impl Region {
             return;
         }
         self.used_len.fetch_sub(used, Ordering::Relaxed);
-        // SAFETY: whole pages of this mapping, which are not in use.
+        // SAFETY: the range consists of whole pages of this mapping, and these pages are not in use.
         let advised = unsafe {
             rustix::mm::madvise(
                 self.payload(index).cast(),
@@ -256,7 +256,7 @@ mod tests {
     #[test]
     fn malformed_requests_and_answers_that_are_too_long_are_noticed() {
         let region = Region::map(2, 5000, 4096).unwrap();
-        // SAFETY: no kernel knows this memory.
+        // SAFETY: this test never gives the memory to the kernel.
         let mut slot = unsafe { Slot::take(region.clone(), 1) };
         assert!(slot.request().is_none(), "a length of zero");
         let header = |slot: &Slot| {
@@ -300,7 +300,7 @@ mod tests {
                 assert!(payloads[0] >= 100 * HEADER_LEN);
                 assert!(region.payload_len >= payload_len.max(PAYLOAD_LEN_MIN));
                 assert_eq!(payloads[99] + region.payload_len, region.len);
-                // SAFETY: no kernel knows this memory.
+                // SAFETY: this test never gives the memory to the kernel.
                 let mut slot = unsafe { Slot::take(region.clone(), 99) };
                 slot.answer(1, encode(Answer::data(vec![7; 10].into()), Expected::Data { len_max: 10 }));
                 // SAFETY: as above.

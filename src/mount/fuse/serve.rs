@@ -64,7 +64,8 @@ pub struct Shared {
 }
 
 impl<F: Filesystem> Server<F> {
-    /// Serves one request. Must be called inside a runtime, in which brief handlers continue.
+    /// Serves one request. Must be called inside a runtime: a brief handler ([`Filesystem::is_brief`]) that
+    /// has to wait continues as a task of that runtime.
     pub fn serve<S: Sink>(&self, header: &abi::InHeader, body: Bytes, mut sink: S) {
         self.shared.stats.began();
         let parsed = parse(header, body, self.limits).and_then(|(request, expected)| {
@@ -93,17 +94,17 @@ impl<F: Filesystem> Server<F> {
         let _elsewhere = (!filesystem.is_brief(&request.op)).then(|| self.runtime.enter());
         let interrupt = self.shared.interrupts.of(header.unique);
         let mut handler = Box::pin(async move {
-            // Locals are dropped in reverse order: the reply, which keeps the mount from counting as ended,
-            // must be dropped after the filesystem.
+            // Locals are dropped in reverse order, so `reply` is dropped after `filesystem`. That order is
+            // needed, because the mount may count as ended as soon as the reply is dropped.
             let mut reply = reply;
             let filesystem = filesystem;
             let answer = filesystem.call(request, interrupt).await;
             let expected = reply.expected;
             reply.send(answer.and_then(|answer| encode(answer, expected)));
         });
-        // Most handlers of a filesystem in memory, and those that find their answer in a cache, finish at the
-        // first poll, so no other thread has to be woken. A handler that waits is polled again by its own
-        // task, with a real waker.
+        // A handler that has its answer in memory, for example in a cache, usually finishes at the first
+        // poll. So poll once here: no other thread has to be woken then. A handler that waits is polled again
+        // by its own task, with a real waker.
         let mut context = Context::from_waker(Waker::noop());
         // After a panic the handler is dropped, and its reply sends EIO.
         match std::panic::catch_unwind(AssertUnwindSafe(|| handler.as_mut().poll(&mut context).is_ready())) {

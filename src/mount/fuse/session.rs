@@ -38,8 +38,8 @@ use crate::runtime::{self, Handle};
 /// this time, the filesystem is unmounted by force.
 const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Longest time for the kernel to tell the threads that the mount is gone. If the kernel takes longer, a
-/// program still has files open.
+/// How long to wait for the kernel to tell the threads that the mount is gone. If that news does not come in
+/// time, the reason is that a program still has files open.
 const GONE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A mounted filesystem. Dropping this value without [`Mount::unmount`] unmounts the filesystem, but does not
@@ -161,7 +161,8 @@ impl Mount {
 }
 
 async fn wait(phases: &watch::Receiver<Phase>, wanted: Phase) {
-    // An error means that the sender is gone; it sent the last phase before it was dropped.
+    // An error means that the sender is gone. That is harmless: the sender announces the last phase before it
+    // is dropped.
     let _ = phases.clone().wait_for(|phase| *phase >= wanted).await;
 }
 
@@ -173,7 +174,8 @@ fn start<F: Filesystem>(
     transport: Transport,
     handle: &Handle,
 ) -> Result<Mount, MountError> {
-    // Prepare the rings before the kernel learns of them: afterwards the kernel uses no other transport.
+    // Prepare the rings first. Once the kernel has been told to use rings, the mount cannot fall back to
+    // another transport.
     let rings = match transport {
         Transport::Dev => None,
         Transport::Uring | Transport::Auto => Some(Rings::prepare(options).map_err(MountError::Uring)?),

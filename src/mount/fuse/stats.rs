@@ -48,7 +48,8 @@ pub struct OpSnapshot {
     pub errors: u64,
     /// Total time from request to answer.
     pub total: Duration,
-    /// Histogram: entry `i` counts answers in less than 2^i µs, without those in earlier entries.
+    /// Histogram of latencies: entry `i` counts the answers that took less than 2^i µs. Each answer is
+    /// counted only in the first entry that fits.
     pub buckets: [u64; BUCKETS],
 }
 
@@ -88,8 +89,8 @@ pub struct StatsSnapshot {
     pub interrupts: u64,
     /// Notifications to the kernel.
     pub notifications: u64,
-    /// Requests that wanted to wait for a lock, and were refused because too many entries of a ring were
-    /// waiting.
+    /// Requests to wait for a lock that were refused because too many entries of their ring already held
+    /// waiting requests.
     pub lock_waits_refused: u64,
     /// Transport and limits; `None` before the kernel has agreed.
     pub negotiated: Option<Negotiated>,

@@ -97,7 +97,7 @@ impl Sink for RingSink {
     }
 }
 
-/// A queue whose ring is created before the kernel is told to use rings.
+/// A queue with its ring. The ring is created before the kernel is told to use rings.
 struct Prepared {
     queue: Arc<Queue>,
     ring: Ring,
@@ -136,8 +136,8 @@ impl Rings {
         };
         let queues = (0..count).map(prepare).collect::<Result<_, _>>();
         let queues = queues.map_err(|e| format!("the system cannot create a ring: {e}"))?;
-        // Let each queue keep at least two full payloads. With less, each large request would need new memory
-        // pages.
+        // Let each queue keep the memory of at least two full payloads. With less, each large request would
+        // need new memory pages.
         let least = 2 * options.io_len_max as usize;
         Ok(Self { queues, idle_len_max: (options.ring_memory_max / usize::from(count)).max(least) })
     }
@@ -176,7 +176,7 @@ impl Rings {
                 };
                 // An error means that another queue has failed first.
                 let _ = report.send(began);
-                // The receiver has all reports when all senders are dropped.
+                // Drop the sender now: the receiver waits for reports until all senders are dropped.
                 drop(report);
                 if let Some(local) = local {
                     local.run(thread.run());
@@ -226,7 +226,8 @@ impl<F: Filesystem> QueueThread<F> {
         self.ring.enable()?;
         self.ring.register(self.device.fd())?;
         self.ring.submit()?;
-        // If the kernel refuses the entries, the completions that say so are here already.
+        // If the kernel has refused the entries, `submit` has already fetched the completions with the
+        // errors.
         let mut early = Vec::new();
         while let Some(completion) = self.ring.completed() {
             if let Completion::Failed(errno) = completion {
@@ -267,7 +268,8 @@ impl<F: Filesystem> QueueThread<F> {
         cx: &mut Context<'_>,
         ends: impl Fn(&Self) -> bool,
     ) -> Poll<std::io::Result<()>> {
-        // Register first: later events wake this task, and earlier ones are found below.
+        // Register the waker first. Events after the registration wake this task, and the loop below finds
+        // the earlier events.
         self.queue.task.register(cx.waker());
         self.ring.wake_on_signal(cx)?;
         for _ in 0..TURNS_MAX {

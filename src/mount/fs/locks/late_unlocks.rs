@@ -4,9 +4,13 @@
 //! mount keeps the bytes and stores them later. If the lock were released at once, these bytes could
 //! overwrite what the next lock holder has written. So the lock stays until they are stored. `locks/mod.rs`
 //! and `opening` hand such locks over to this module.
-//! Holds: an owner that locks the same bytes again meanwhile keeps the lock, through any of its descriptors.
-//! An owner whose lock request has succeeded really has the lock, even if a late unlock ran during its
-//! request. A late unlock happens even if the request that caused it is given up.
+//!
+//! Holds:
+//! - If an owner locks the same bytes again before the late unlock, through any of its descriptors, the owner
+//!   keeps the lock.
+//! - An owner whose lock request has succeeded really has the lock, even if a late unlock ran during its
+//!   request.
+//! - A late unlock happens even if the request that caused it is given up.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,8 +25,8 @@ use crate::types::{LockOwner, LockRange, Unlock};
 /// Pause between two attempts to store the bytes.
 pub(in crate::mount::fs) const TRY_AGAIN: Duration = Duration::from_secs(1);
 
-/// The late unlocks of one file, by all its openers on this mount. The task that gives a file lock back holds
-/// the write guard of the `RwLock`, so that the owner cannot take the same file lock at that moment.
+/// The late unlocks of one file, for all its openers on this mount. A task holds the write guard of this
+/// `RwLock` while it does a late unlock. So the lock owner cannot lock the same bytes again at that moment.
 #[derive(Debug, Default)]
 pub(in crate::mount::fs) struct LateUnlocks(RwLock<Debts>);
 
@@ -30,8 +34,8 @@ pub(in crate::mount::fs) struct LateUnlocks(RwLock<Debts>);
 #[derive(Debug, Default)]
 pub(super) struct Debts {
     unlocks: Vec<Unlock>,
-    /// Number of late unlocks done so far. An owner that was granted a lock while this number grew may have
-    /// lost the lock again.
+    /// Number of late unlocks done so far. If this number grew while a request for a lock was in progress, a
+    /// late unlock may have removed the new lock.
     pub(super) late_count: u64,
     /// True while a task is working on these unlocks.
     is_watched: bool,
@@ -96,7 +100,8 @@ impl MountFs {
         let is_kept = self.shared.inodes.keep(inode);
         let fs = self.clone();
         let _home = self.shared.home.enter();
-        // Ends when no late unlock is left, at the latest one flush after the last close of the file.
+        // This task ends when no late unlock is left. At the latest, that is when the flush that follows the
+        // last close of the file has ended.
         runtime::spawn("mount-unlock", async move {
             while fs.give_back_late(&open).await {}
             if is_kept {
@@ -116,7 +121,8 @@ impl MountFs {
             return true;
         }
         if !due.is_empty() && open.file.flush().await.is_err() {
-            // While the file is open, keep trying: the bytes may belong to another opener.
+            // While the file is open, keep trying and do not give the bytes up: they may belong to another
+            // opener.
             if self.shared.inodes.is_open(inode) {
                 return true;
             }

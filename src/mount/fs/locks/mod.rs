@@ -2,9 +2,9 @@
 //!
 //! The kernel identifies a lock owner by a number. For record locks, the number stands for a process's table
 //! of files; for `flock` and OFD locks, it stands for the open file.
-//! Holds: the locks of a process end with its first close of the file, those of an open file end with the
-//! open file, and all locks end with the mount's session. Bytes written under a lock, also through a mapping,
-//! are published before the lock is given back. After a lock is granted, mappings of the file show everything
+//! Holds: the locks of a process end with its first close of the file. The locks of an open file end with the
+//! open file. All locks end with the mount's session. Bytes written under a lock, also through a mapping, are
+//! published before the lock is given back. After a lock is granted, mappings of the file show everything
 //! that other mounts have published (`mapped`).
 
 pub(super) mod late_unlocks;
@@ -33,8 +33,8 @@ const CANCEL_GRACE: Duration = Duration::from_secs(1);
 const ENDING_MAX: Duration = Duration::from_secs(1);
 
 /// Tracks the closes of one file that are still giving locks back. The kernel tells the mount of the last
-/// close only after `close(2)` has returned. So a program may request a lock that such a close has not freed
-/// yet.
+/// close only after `close(2)` has returned. So a program may already request a lock while the mount is still
+/// giving that lock back for the close.
 #[derive(Debug, Default)]
 pub(super) struct Endings {
     running: Mutex<Running>,
@@ -62,8 +62,8 @@ impl Drop for Ending {
 }
 
 impl Endings {
-    /// Begins a close. Never waits: the close has already taken the locks from their owners, so no other
-    /// request would give them back.
+    /// Begins a close. This function never waits, so that the close cannot be cancelled here. The close makes
+    /// the mount forget the lock owners, so no other request would give their locks back.
     pub(super) fn begin(self: &Arc<Self>) -> Ending {
         let mut running = self.running.lock();
         running.begun += 1;
@@ -78,7 +78,7 @@ impl Endings {
         running.begun - running.numbers.len() as u64
     }
 
-    /// Number of the latest close.
+    /// The number that identifies the close that began last.
     fn last(&self) -> u64 {
         self.running.lock().begun
     }
@@ -86,7 +86,8 @@ impl Endings {
     /// Waits until all closes up to number `last` have ended.
     async fn until(&self, last: u64) {
         loop {
-            // Register for the notification before the check, so that no end is missed.
+            // Register for the notification before the check, so that a close cannot end unnoticed in
+            // between.
             let ended = self.ended.notified();
             if self.running.lock().numbers.first().is_none_or(|oldest| *oldest > last) {
                 return;
@@ -152,8 +153,8 @@ impl MountFs {
             self.fetch_mapped_writes(open).await?;
         }
         match open.file.flush().await {
-            // An expired session is no error here: its locks are lost, so the writes must not be stored any
-            // more.
+            // An expired session is no error here. The session's locks are lost, and writes that were made
+            // under a lost lock must not be stored.
             Ok(()) | Err(ClientError::SessionExpired { .. }) => Ok(()),
             Err(error) => Err(errno(&error)),
         }
@@ -175,7 +176,7 @@ impl MountFs {
     /// `had_before` tells whether the owner had locked something on the file already.
     ///
     /// # Errors
-    /// When the mappings could not be refreshed. The lock is then given back.
+    /// When the mappings could not be refreshed. The lock is then given back, unless `had_before` is true.
     async fn show(&self, open: &Arc<OpenFile>, lock: Lock, had_before: bool) -> Result<(), Errno> {
         let Lock { inode, owner, range, write, .. } = lock;
         if write {
@@ -203,15 +204,15 @@ impl MountFs {
         .detach();
     }
 
-    /// The owner that is about to lock something. For an OFD lock, the kernel names the open file as the
-    /// owner of a record lock; such an owner never calls `close`.
+    /// Returns the lock owner for a call that is about to take a lock. An OFD lock arrives as a record lock
+    /// whose owner is the open file. Unlike a process, such an owner never calls `close`.
     fn locking(&self, open: &OpenFile, call: &LockCall) -> LockOwner {
         if call.flock {
             return flock_owner(call.handle);
         }
         let owner = self.shared.owners.locking(call.owner, open.file.inode(), call.handle, range(call));
-        // Insert after `owners.locking`: if a close comes in between, the number stays in `lockers`, and the
-        // last close finds it.
+        // Insert the number only after `owners.locking`. If a close comes between the two steps, the number
+        // still ends up in `lockers`, where the last close finds it.
         open.lockers.lock().insert(call.owner);
         owner
     }
@@ -246,7 +247,8 @@ impl MountFs {
             let late_count = open.owed.late_count().await;
             let since = open.endings.count();
             let locked = match client.lock(wanted).await {
-                // The conflicting lock may belong to an open file whose `close(2)` has returned already.
+                // The lock is busy, but its holder may have closed the file already. Wait for the closes that
+                // are giving locks back, and try again if any has ended.
                 Err(e) if e.fs() == Some(FsError::WouldBlock) && open.endings.any_since(since).await => {
                     client.lock(wanted).await
                 }
@@ -275,12 +277,15 @@ impl MountFs {
     }
 
     /// Checks whether the caller keeps a lock that was just granted. `late_count` is the number of late
-    /// unlocks before the request.
+    /// unlocks that were done before the request.
     ///
-    /// False if the lock may be lost: a late unlock was done meanwhile, the session expired, or the owner
-    /// closed the file through another descriptor, which ends its locks. The handler then waits for all
-    /// closes that have begun, and requests the lock again. If the lock was not lost after all, that request
-    /// is granted at once.
+    /// Returns false if the lock may be lost, in one of three ways:
+    /// - a late unlock was done meanwhile;
+    /// - the session expired;
+    /// - the owner closed another descriptor of the file, and any close ends the owner's locks.
+    ///
+    /// The handler then waits for all closes that have begun, and requests the lock again. If the lock was
+    /// not lost after all, that request is granted at once.
     ///
     /// # Errors
     /// EBADF if the owner has closed the file through this descriptor.
@@ -302,9 +307,9 @@ impl MountFs {
             return Ok(is_sure && self.shared.client.has_locked(inode, owner));
         }
         let is_open = open.lockers.lock().contains(&call.owner);
-        // An owner that has locks on other files keeps its id after the close. Do not give the lock back for
-        // such an owner: the unlock would also release locks that other threads of the process take on this
-        // file from now on.
+        // The owner has closed the file meanwhile. If the owner has locks on other files, it still has the
+        // same id. In that case do not give the lock back: the unlock would also release the locks that other
+        // threads of the process take on this file from now on.
         if is_open && self.locking(open, call) == owner {
             return Ok(false);
         }
@@ -312,7 +317,7 @@ impl MountFs {
         if is_open { Ok(false) } else { Err(Errno::BADF) }
     }
 
-    /// True if no owner that has locked through this open file holds a lock on the file any more.
+    /// True if all owners that have locked through this open file are now without a lock on the file.
     fn is_unlocked(&self, open: &OpenFile, handle: u64) -> bool {
         let inode = open.file.inode();
         let numbers = open.lockers.lock().clone();
@@ -328,7 +333,7 @@ impl MountFs {
         let unlock = Unlock { inode, owner, range };
         let is_owed = !open.file.overlay().is_empty() || open.pages.may_be_written_by(owner);
         if is_owed {
-            // If this request is given up, the late unlock still gives the lock back.
+            // Register a late unlock first. It gives the lock back even if this request is given up.
             self.unlock_later(open.clone(), unlock, None).await;
         }
         // The next lock holder must see what was written under the lock.
@@ -375,8 +380,9 @@ impl MountFs {
                 open.endings.until(last_close).await;
                 self.shared.client.lock_unless(wanted, interrupt.interrupted()).await
             };
-            // While the servers are away, the request cannot be cancelled; the client cancels it once they
-            // are back.
+            // After a signal, `lock_unless` cancels the request at the cluster. That cannot finish while the
+            // servers are away, so `given_up` limits the wait. The client then cancels the request once the
+            // servers are back.
             let given_up = async {
                 tokio::select! {
                     () = interrupt.interrupted() => {
@@ -411,8 +417,8 @@ impl MountFs {
         }
     }
 
-    /// Ends the locks of an open file that is gone, or of a process that has closed the file, once the bytes
-    /// written under them are stored.
+    /// Gives locks back once the bytes written under them are stored. Used for the locks of an open file that
+    /// is gone, and for a granted lock that is not reported to its caller (`give_back`).
     pub(super) async fn end_locks(&self, open: &Arc<OpenFile>, unlocks: Vec<Unlock>) {
         let inode = open.file.inode();
         let flushed = open.file.flush().await;
@@ -433,8 +439,8 @@ impl MountFs {
 mod tests {
     use super::*;
 
-    /// A request for a busy lock waits for closes that are giving locks back, but no close waits for another
-    /// one.
+    /// A request for a busy lock waits only for the closes that have already begun, not for later ones. The
+    /// closes do not wait for each other.
     #[tokio::test(start_paused = true)]
     async fn a_wait_for_closes_covers_only_those_that_began_before_it() {
         let (endings, began) = (Arc::<Endings>::default(), runtime::now());

@@ -3,11 +3,15 @@
 //! The kernel names a lock owner by a number, which stands for a process's table of files or for an open file
 //! (OFD locks). When an owner is gone, the kernel reuses its number at once. The old owner's locks may still
 //! be held then, because the bytes written under them must be stored first.
+//!
 //! Holds: after an owner has closed its files, the next owner with its number is a new owner to the cluster.
-//! There is one exception, because the kernel reports the end of an open file a moment after it may reuse the
-//! number. If the next open file with that number has locked something on the same inode before that report,
-//! both open files count as one owner. The report then leaves the locks in place that were requested through
-//! the next open file. The owner of a `flock` is the open file, whose handle is never reused.
+//!
+//! There is one exception. The kernel may give the number of a closed open file A to a new open file B, and
+//! report the end of A only a moment later. If B locks something on the same inode before that report, A and
+//! B count as one owner. When the report arrives, the locks that were requested through B stay.
+//!
+//! A `flock` has no such problem: its owner is named by the handle of the open file, and handles are never
+//! reused.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -52,8 +56,9 @@ impl Owners {
         self.last.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// The owner with this number, which is about to lock a range of a file through an open file. An owner
-    /// has the same id on all files, so that the cluster can detect owners that wait for each other.
+    /// Returns the owner with this number, and notes that it is about to lock `range` of `inode` through the
+    /// open file `handle`. An owner has the same id on all files, so that the cluster can detect owners that
+    /// wait for each other.
     pub(super) fn locking(&self, number: u64, inode: InodeId, handle: u64, range: LockRange) -> LockOwner {
         let mut known = self.known.lock();
         let owner = known.entry(number).or_insert_with(|| Known { id: self.new_id(), files: HashMap::new() });
@@ -62,8 +67,8 @@ impl Owners {
         LockOwner { kind: LockKind::Posix, id: owner.id }
     }
 
-    /// Notes that an owner has closed a file, but keeps its locks until a late unlock. If the owner locks the
-    /// file again meanwhile, it keeps its id.
+    /// Notes that an owner has closed a file, but still holds its locks until a late unlock. If the owner
+    /// locks the file again before that unlock, the owner keeps its id.
     pub(super) fn stay(&self, number: u64, owner: LockOwner, inode: InodeId) {
         let mut known = self.known.lock();
         let same = known.entry(number).or_insert_with(|| Known { id: owner.id, files: HashMap::new() });
@@ -72,8 +77,8 @@ impl Owners {
         }
     }
 
-    /// Notes that no late unlock of a file is left: forgets owners that have closed the file and requested no
-    /// lock since.
+    /// Called when a file has no late unlock left. Forgets the owners that have closed the file and have
+    /// requested no lock since.
     pub(super) fn late_unlocks_done(&self, inode: InodeId) {
         self.known.lock().retain(|_, owner| {
             if owner.files.get(&inode).is_some_and(BTreeMap::is_empty) {
@@ -101,8 +106,8 @@ impl Owners {
         leave(&mut self.known.lock(), number, inode)
     }
 
-    /// Notes that the open file `handle` is gone. Returns the locks to give back, if the owner with this
-    /// number has requested any through that open file.
+    /// Notes that the open file `handle` is gone. Returns the locks that the owner `number` must give back.
+    /// The list is empty if that owner has requested no lock through `handle`.
     pub(in crate::mount::fs) fn closed(&self, number: u64, inode: InodeId, handle: u64) -> Vec<Unlock> {
         let mut known = self.known.lock();
         let Some(owner) = known.get_mut(&number) else { return Vec::new() };
@@ -158,8 +163,8 @@ mod tests {
         assert_ne!(locking(7, A), first);
     }
 
-    /// When an open file is gone, the next open file with its number keeps its locks, even if the kernel
-    /// reports the end of the first one late.
+    /// The kernel gives a new open file the owner number of an old one, and reports the end of the old one
+    /// only later. The new open file keeps its locks.
     #[test]
     fn an_open_file_that_is_gone_leaves_the_next_one_its_locks() {
         let owners = Owners::default();
@@ -175,7 +180,8 @@ mod tests {
         assert!(ranges(1).is_empty());
         assert_eq!(owners.on(7, A), Some(first));
         assert_eq!(ranges(2), [LockRange::WHOLE]);
-        // If the kernel reports the end in time, the next open file is a new owner.
+        // The kernel has reported the end of the open file before it reuses the number. So the next open file
+        // with that number is a new owner.
         assert_ne!(owners.locking(7, A, 3, LockRange::WHOLE), first);
     }
 }
