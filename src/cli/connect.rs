@@ -11,7 +11,7 @@ use crate::runtime;
 /// take less time.
 const QUIET: Duration = Duration::from_secs(2);
 
-/// Connects with the given options; their label and rights are replaced by those of this process.
+/// Connects with `options`, but uses the label and the rights of this process instead of those in `options`.
 pub(super) async fn connect(global: &Global, options: ClientOptions) -> Result<Client, Failure> {
     let ClientOptions { label, cred, .. } = ClientOptions::of_process();
     let options = ClientOptions { label, cred, ..options };

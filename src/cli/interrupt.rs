@@ -13,7 +13,7 @@ use super::Failure;
 pub(super) async fn unless_interrupted<T>(work: impl Future<Output = T>) -> Result<T, Failure> {
     let on = |kind| signal(kind).map_err(|e| Failure::new(format!("cannot listen for signals: {e}")));
     let (mut int, mut term) = (on(SignalKind::interrupt())?, on(SignalKind::terminate())?);
-    // The caller cleans up after a dropped `work`.
+    // A signal drops `work` unfinished. The caller then cleans up what `work` has left behind.
     tokio::select! {
         done = work => Ok(done),
         _ = int.recv() => Err(Failure::by_signal(SignalKind::interrupt())),

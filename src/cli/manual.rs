@@ -28,7 +28,7 @@ pub(super) struct ManualArgs {
 }
 
 pub(super) fn completions(args: &CompletionsArgs) -> Result<ExitCode, Failure> {
-    // The generator panics if it cannot write, so it writes to memory.
+    // `clap_complete` panics if it cannot write its output, so let it write to memory first.
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut Cli::command(), "pohmelfs", &mut script);
     text::end(text::print(&String::from_utf8_lossy(&script)), ExitCode::SUCCESS)
@@ -47,8 +47,8 @@ fn write_pages(command: &clap::Command, dir: &Path) -> std::io::Result<()> {
     let page = clap_mangen::Man::new(command.clone()).source(concat!("pohmelfs ", env!("CARGO_PKG_VERSION")));
     let mut roff = Vec::new();
     page.render(&mut roff)?;
-    // The generator gives the text after the options the heading EXTRA, and would justify the lines of the
-    // examples. Rename the heading, and turn filling off.
+    // `clap_mangen` puts the text that follows the options under the heading EXTRA. Rename that heading. For
+    // examples, also add `.nf`, so that `man` does not join and justify their lines.
     let roff = String::from_utf8_lossy(&roff)
         .replace(".SH EXTRA\nExamples:\n", ".SH EXAMPLES\n.nf\n")
         .replace(".SH EXTRA", ".SH NOTES");

@@ -204,8 +204,8 @@ fn key_value(text: &str) -> Result<(String, String), String> {
 pub struct Failure {
     /// One line: what happened, and what to do.
     pub(crate) message: String,
-    /// 1 for a failure, 2 for an invalid command line or configuration, 128 plus the signal's number, or 0
-    /// when standard output was closed early.
+    /// The exit code: 1 for a failure; 2 for an invalid command line or configuration; 128 plus the signal's
+    /// number after a signal; 0 when standard output was closed early.
     pub(crate) code: u8,
 }
 
@@ -267,7 +267,8 @@ impl Global {
 /// Runs the command line of this process and gives its exit code.
 #[must_use]
 pub fn main() -> ExitCode {
-    // mount(8) starts the helper of a filesystem type under another name, with arguments in its own order.
+    // mount(8) may start this program as its helper, under a name such as `mount.pohmelfs`. The arguments
+    // then come in the order of mount(8), and must be translated.
     let cli = match mount::args_of_helper() {
         Some(args) => Cli::parse_from(std::iter::once("pohmelfs".into()).chain(args)),
         None => help::parse(&Vec::from_iter(std::env::args_os())).unwrap_or_else(|error| error.exit()),
@@ -342,8 +343,9 @@ fn run_to_end<T>(runtime: tokio::runtime::Runtime, command: impl Future<Output =
 }
 
 fn runtime(global: &Global) -> Result<tokio::runtime::Runtime, Failure> {
-    // Use at least two threads, so that one can work while another waits for the disk. With more threads than
-    // processors, a lookup was slower: waking the threads cost more than they gained.
+    // By default, use one thread per processor. More threads made lookups slower: waking the extra threads
+    // cost more time than they saved. But use at least two, so that one can work while another waits for the
+    // disk.
     let threads = global.threads.map_or_else(|| crate::runtime::processor_count().max(2), usize::from);
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads)
@@ -399,7 +401,8 @@ mod tests {
         walk(&Cli::command(), "pohmelfs");
     }
 
-    /// Every command in the documents parses: people type them when a cluster is down.
+    /// Every command in the documentation must parse, because people rely on these commands when a cluster is
+    /// down.
     #[test]
     fn commands_in_the_documents_parse() {
         let mut count = 0;
@@ -431,8 +434,8 @@ mod tests {
         assert!(count > 15, "{count} were found");
     }
 
-    /// The configuration knows the environment variables of all flags, so a server does not warn of them as
-    /// unknown keys.
+    /// `config` must know the environment variable of every flag. Otherwise a server would warn that the
+    /// variable is an unknown configuration key.
     #[test]
     fn variables_of_flags_are_known_to_the_configuration() {
         fn walk(command: &clap::Command) -> usize {

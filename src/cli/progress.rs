@@ -31,7 +31,7 @@ pub(super) async fn showing<T>(command: impl Future<Output = T>) -> T {
     command.await
 }
 
-/// True if a person may see bars.
+/// True if standard error is a terminal, so that a person is probably watching the progress bars.
 pub(super) fn is_watched() -> bool {
     io::stderr().is_terminal()
 }

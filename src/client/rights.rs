@@ -88,7 +88,7 @@ pub(super) async fn renew(core: Arc<Core>, stop: StopSignal) {
             core.renew_tokens().await
         };
         tokio::select! {
-            // Nothing is lost: the client ends too.
+            // The client is closing, so it does not need renewed tokens any more.
             () = stop.stopped() => return,
             // Only a debug line: the keep-alive worker already warns of servers that do not answer.
             renewed = round => if let Err(error) = renewed {

@@ -51,10 +51,11 @@ pub(crate) enum Fault {
     Corrupts,
     /// Its blocks are missing.
     Loses,
-    /// It has no disk space. A metadata server then refuses updates that make the namespace grow, without
-    /// writing to the log; a data server refuses blocks.
+    /// The server has no disk space. A metadata server then refuses every update that makes the namespace
+    /// grow, and does not log the update. A data server refuses blocks.
     Full,
-    /// It answers `Reading::Beside` and `Reading::Stale` with its state as of the first such request.
+    /// The server lags behind. At the first request with `Reading::Beside` or `Reading::Stale`, it copies its
+    /// state. It answers all such requests from that copy.
     Lags,
 }
 
@@ -67,7 +68,7 @@ pub(crate) struct World {
     clock: AtomicU64,
     /// The inodes that the next keep-alive reply asks about.
     pub(crate) ask: Mutex<Vec<InodeId>>,
-    /// What clients answered in keep-alives: each inode, and whether they hold it.
+    /// What clients have reported in their keep-alives: an inode, and whether the client has that inode open.
     pub(crate) told: Mutex<Vec<(InodeId, bool)>>,
     /// If set, draws the fault of each update.
     pub(crate) dice: Mutex<Option<Dice>>,
@@ -105,7 +106,7 @@ impl World {
         namespace::superblock(&*self.view.lock()).unwrap().unwrap().epoch
     }
 
-    /// The index at which the log of this namespace would end.
+    /// The index of the last log entry. The fake has no log, so its clock serves as the index.
     fn index(&self) -> LogIndex {
         LogIndex(self.clock.load(Ordering::Relaxed))
     }

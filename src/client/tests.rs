@@ -81,7 +81,7 @@ async fn updates_go_to_the_leader_or_to_others_when_it_fails() {
         *fake.world.leader.lock() = Some(node);
         let told = async {
             loop {
-                // Each witness reports the leader, whichever server is asked.
+                // This read reveals the leader, whichever server answers: each witness names the leader.
                 client.stat("/").await.unwrap();
                 let server = client.core.servers.pick(client.core.servers.start_of_update(), 0);
                 if *server.address() == leader.address {
@@ -264,14 +264,15 @@ async fn calls_go_on_when_a_metadata_server_dies_or_falls_silent() {
         client.stat(format!("/d/{i}")).await.unwrap();
     }
     assert_eq!(client.stat("/d").await.unwrap().nlink, 14);
-    // The client avoids the silent server by now.
+    // By now the client has marked the silent server as suspect, and avoids it.
     assert!(
         client.core.servers.list().iter().any(|s| s.address() == &fake.meta[1].address && s.is_suspect())
     );
 }
 
-/// During an election no server answers updates. The servers that are alive say that the request waits; the
-/// old leader is silent.
+/// Imitates an election, during which no server can complete an update. One server is alive and makes the
+/// update wait; another is silent, like a dead leader. The client must keep waiting at the live server, and
+/// suspect only the silent one.
 #[tokio::test]
 async fn an_update_waits_at_a_live_server_and_silent_ones_are_found() {
     let fake = Fake::start(3, 0).await;
@@ -285,7 +286,7 @@ async fn an_update_waits_at_a_live_server_and_silent_ones_are_found() {
     let (before, began) = (fake.world.update_count.load(Ordering::Relaxed), runtime::now());
     client.mkdir_at(crate::types::ROOT_INODE, name("d"), 0o755).await.unwrap();
     if began.elapsed() >= Duration::from_millis(900) {
-        // The machine was suspended: the answer and the end of the attempt came at the same time.
+        // The machine stalled, so the answer came together with the timeout. Such a run proves nothing.
         return;
     }
     assert_eq!(fake.world.update_count.load(Ordering::Relaxed), before + 1, "it was sent once");
@@ -429,7 +430,8 @@ async fn a_block_goes_elsewhere_when_a_member_refuses_and_never_below_the_write_
     check(client.locate(client.stat("/b").await.unwrap().inode).await.unwrap().1);
 }
 
-/// A server that failed a moment ago but works again gets the block when another member is silent.
+/// The client avoids a data server that failed a moment ago. But if another member of the group is silent,
+/// the client still stores the block on the avoided server, which works again.
 #[tokio::test]
 async fn an_avoided_member_replaces_a_silent_one() {
     let fake = Fake::start(1, 3).await;

@@ -1,7 +1,8 @@
 //! The tokens that metadata servers gave this client, and which of them go with a request.
 //!
-//! `metadata/retry` and `blocks/data_servers` call it for every request. Holds: tokens are kept and sent only
-//! if the key has the role of a client; their number is bounded. Not here: asking for tokens (`rights`).
+//! `metadata/retry` and `blocks/data_servers` call this module for every request. Holds: tokens are kept and
+//! sent only if the key has the role of a client; their number is bounded. Not here: asking for tokens
+//! (`rights`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,7 +39,8 @@ struct Kept {
     arrivals: usize,
     /// The token of each session. `None` means that the cluster gives no tokens.
     sessions: BTreeMap<SessionId, Option<Token>>,
-    /// The newest generation of any token.
+    /// The highest generation among the tokens received so far. A token's generation tells which signing key
+    /// signed it.
     generation: u64,
     /// The tokens that go with the next renewal.
     renewing: Vec<Token>,

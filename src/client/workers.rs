@@ -33,7 +33,8 @@ const PROBE_PERIOD: Duration = Duration::from_millis(250);
 const LEADER_PERIOD: Duration = Duration::from_secs(1);
 /// Longest wait for the answer to a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
-/// Longest wait for the end of the session to be acknowledged; otherwise the session expires by itself.
+/// Longest wait for the cluster to confirm that the session is closed. If the request does not get through,
+/// the session expires by itself.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause after a worker's own exchange failed, before the next try.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -54,8 +55,8 @@ pub(super) fn start(core: &Arc<Core>, settling: mpsc::UnboundedReceiver<Ticket>)
     tasks.spawn("client-leader", follow_leader(core.clone(), tasks.stopping()));
 }
 
-/// Keeps the current session alive, and opens one if files are open without a session. Closes the session at
-/// the stop signal.
+/// Keeps the current session alive. If files are open but there is no session, opens a session. Closes the
+/// session at the stop signal.
 async fn keep_alive(core: Arc<Core>, stop: StopSignal) {
     let mut heard = true;
     let (opening, keeping) = (Failures::default(), Failures::default());
@@ -63,8 +64,8 @@ async fn keep_alive(core: Arc<Core>, stop: StopSignal) {
         if core.lacks_session() {
             tokio::select! {
                 () = stop.stopped() => break,
-                // If this branch is dropped after the cluster has opened the session, that session expires by
-                // itself.
+                // The stop signal may cancel this call after the cluster has opened the session. That session
+                // then expires by itself.
                 opened = core.session(core.deadline()) => if let Err(error) = opened
                     && let Some(failures) = opening.failed(&error)
                 {
@@ -88,7 +89,8 @@ async fn keep_alive(core: Arc<Core>, stop: StopSignal) {
         let Some(session) = core.live_session() else { continue };
         tokio::select! {
             () = stop.stopped() => break,
-            // Nothing is lost: the session ends next, which tells the cluster more than a keep-alive.
+            // The stop signal may cancel this keep-alive. That does no harm, because the session is closed
+            // right afterwards.
             answered = keep_once(&core, &session, &keeping) => heard = answered,
         }
     }
@@ -98,8 +100,8 @@ async fn keep_alive(core: Arc<Core>, stop: StopSignal) {
         if let Err(error) = core.run(&mut ticket, deadline).await {
             tracing::debug!(session = session.id().0, %error, "session not closed: it will expire");
         }
-        // The client gives the session up even if the cluster did not answer. The request that closes the
-        // session is never settled.
+        // Give the session up even if the cluster did not answer. The client then makes no attempt to settle
+        // the `CloseSession` request.
         session.set_gone();
     }
 }
@@ -134,8 +136,8 @@ async fn keep_once(core: &Core, session: &Session, failures: &Failures) -> bool 
                 session.set_gone();
                 return true;
             }
-            // The servers refuse the key, and the session may have expired: give it up. Otherwise later
-            // updates would wait for earlier updates that can never be settled.
+            // The servers refuse the key, and the session may have expired. Give the session up. Otherwise
+            // later updates would wait for earlier updates that can never be settled.
             Err(error) if error.is_about_key() && !session.surely_lives() => {
                 tracing::warn!(session = session.id().0, %error, "session has ended: the key is refused");
                 session.set_gone();
@@ -161,12 +163,12 @@ async fn follow_map(core: Arc<Core>, stop: StopSignal) {
     loop {
         tokio::select! {
             () = stop.stopped() => return,
-            // Nothing is lost: the client ends too.
+            // Only the stop signal cancels this wait. The client is then closing, and needs no newer map.
             () = core.map_wanted.notified() => {}
         }
         let fetched = tokio::select! {
             () = stop.stopped() => return,
-            // Nothing is lost: fetching changes nothing at the server.
+            // It is safe to cancel the fetch: it changes nothing on the server.
             fetched = core.refresh_map(core.deadline()) => fetched,
         };
         if let Err(error) = fetched {
@@ -183,13 +185,15 @@ async fn follow_map(core: Arc<Core>, stop: StopSignal) {
     }
 }
 
-/// Settles dropped calls whose outcome is unknown: sends a request under the request id of each call until a
-/// server answers. That request is usually an update without effect, not the original one (`ticket`).
+/// Settles calls that were dropped while their outcome was unknown. For each call, sends a request under the
+/// call's request id until a server answers. That request is usually not the original update, but an update
+/// that changes nothing (see `metadata/ticket`).
 async fn settle(core: Arc<Core>, mut dropped: mpsc::UnboundedReceiver<Ticket>, stop: StopSignal) {
     let mut running = FuturesUnordered::new();
     loop {
         tokio::select! {
-            // The keep-alive worker closes the session, which ends all unsettled updates.
+            // At the stop signal, the keep-alive worker closes the session. That ends all unsettled updates,
+            // so this worker can drop them.
             () = stop.stopped() => return,
             Some(ticket) = dropped.recv() => running.push(settle_one(&core, ticket)),
             Some(()) = running.next() => {}
@@ -214,7 +218,8 @@ async fn settle_one(core: &Core, mut ticket: Ticket) {
 /// Keeps the client's updates going straight to the leader.
 async fn follow_leader(core: Arc<Core>, stop: StopSignal) {
     let following = async {
-        // The first pauses are short, because many programs end within a second.
+        // The first pauses are short, so that a program that runs for less than a second also finds the
+        // leader. Many programs are that short.
         let mut pause = LEADER_PERIOD / 128;
         loop {
             runtime::sleep(pause).await;
@@ -222,7 +227,7 @@ async fn follow_leader(core: Arc<Core>, stop: StopSignal) {
             core.servers.check_leader().await;
         }
     };
-    // Nothing is lost: a check of the leader changes nothing on the servers.
+    // It is safe to cancel `following`: a check of the leader changes nothing on the servers.
     tokio::select! {
         biased;
         () = stop.stopped() => {}
@@ -248,7 +253,8 @@ async fn probe(core: Arc<Core>, stop: StopSignal) {
             }
         }
         let query = Query::Map { newer_than: core.epoch() };
-        // A linearizable query: a server that is cut off from the majority must fail it.
+        // Probe with a linearizable query, so that a server that is cut off from the majority fails the
+        // probe.
         let request =
             MetaRequest::Query { cred: Cred::root(), query, epoch: core.epoch(), reading: Reading::Exact };
         let Ok(meta) = codec::encode(&request) else { return };
@@ -267,8 +273,9 @@ async fn probe(core: Arc<Core>, stop: StopSignal) {
             () = stop.stopped() => return,
             _ = futures::future::join_all(ask) => {}
         }
-        // The servers' node ids may be known now. `learn` may make connections, which belong to the runtime
-        // that the client was made in.
+        // The probes may have revealed the node ids of servers, so update the list of servers. `learn` may
+        // open connections. These must belong to the runtime in which the client was made, so enter that
+        // runtime first.
         {
             let _home = core.home.enter();
             core.servers.learn(&core.map());

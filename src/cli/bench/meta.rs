@@ -2,8 +2,9 @@
 //!
 //! Calls go to all metadata servers in turn, so most creates arrive at a follower, and followers answer most
 //! lookups. Each caller works in a directory of its own, as programs usually do; with `--shared` all work in
-//! one. The lookups use 10,000 names in all. They are measured before the creates, because after the creates
-//! the servers write to their databases for as long as the creates took, which would slow the lookups down.
+//! one. The lookups use 10,000 names in all. Lookups are measured before creates. The reason: after the
+//! creates, the servers write to their databases for as long as the creates took, which would slow lookups
+//! down.
 
 use std::time::Duration;
 
@@ -24,7 +25,8 @@ use crate::types::{InodeId, Name};
 /// as long as the measurement.
 const WARM_UP: Duration = Duration::from_millis(500);
 
-/// Pause before the lookups, in which the servers write the new names from memory to their databases.
+/// Pause before the lookups are measured. It gives the servers time to write the new names from memory to
+/// their databases.
 const REST: Duration = Duration::from_secs(4);
 
 /// The total number of names for the lookups. They are divided among the measurements.
@@ -106,8 +108,8 @@ async fn measure(clients: &[Client], dir: &str, args: &MetaArgs) -> Result<Vec<L
     Ok(lines)
 }
 
-/// Makes the names to look up. Returns, for each measurement, the workplaces of its callers and the number of
-/// names in each workplace.
+/// Creates the names that the lookups will use. Returns, for each measurement, the `Workplace` of each caller
+/// and the number of names in each `Workplace`.
 async fn make_names(
     clients: &[Client],
     dir: &str,
@@ -187,7 +189,7 @@ impl Window {
     }
 }
 
-/// Creates names in all `places`; `each` is the number of names for one place.
+/// Creates `each` files in every one of the `places`.
 async fn fill(places: &[Workplace], each: u64, made: &indicatif::ProgressBar) -> Result<(), ClientError> {
     let names = (0..each).flat_map(|number| places.iter().map(move |place| Ok((place, number))));
     stream::iter(names)

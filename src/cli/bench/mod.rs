@@ -49,7 +49,7 @@ pub(super) async fn run(global: &Global, args: &BenchArgs) -> Result<ExitCode, F
 /// Maximum number of attempts to remove the directory of a bench. During the first attempts, requests that
 /// were in flight when a bench was interrupted may still create files in the directory.
 const REMOVALS_MAX: usize = 10;
-/// Pause between two of these attempts.
+/// Pause between two attempts to remove the directory of a bench.
 const REMOVAL_PAUSE: Duration = Duration::from_millis(100);
 
 /// A client whose calls go to all metadata servers in turn.
@@ -81,8 +81,8 @@ async fn in_own_directory<R>(
             text::complain(&format!("{dir} was not removed: {by_hand}"));
             return Err(interrupted);
         }
-        // The removal's error is returned only if the bench succeeded. Otherwise the next arm prints it, and
-        // the bench's error is returned below.
+        // If the bench succeeded, return the error of the removal. If the bench failed too, the next arm only
+        // prints that error, and the code below returns the error of the bench.
         Ok(Err(e)) if matches!(outcome, Ok(Ok(_))) => {
             return Err(Failure::new(format!(
                 "the measurement succeeded, but {dir} cannot be removed: {e}; {by_hand}"

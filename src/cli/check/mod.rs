@@ -26,8 +26,8 @@ use crate::client::{Client, ClientError, ClientOptions};
 use crate::types::{BlockId, BlockRef, ClusterMap, NodeId};
 use crate::wire::message::{BlockFate, DataReply, DataRequest, MetaReply, MetaRequest, ReplicaState};
 
-/// Longest wait for a metadata server that checks the whole namespace, and for a data server that reads
-/// blocks.
+/// Longest wait for a metadata server to check the whole namespace. `VERIFY_TIMEOUT` is the longest wait for
+/// a data server to read blocks.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(600);
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(120);
 /// Blocks per page and per request to a data server. With `--deep` a request has only `VERIFY_DEEP` blocks,
@@ -36,12 +36,13 @@ const PAGE: u32 = 2048;
 const VERIFY_DEEP: usize = 16;
 /// Requests to data servers at the same time.
 const VERIFY_IN_FLIGHT: usize = 8;
-/// Maximum number of times that a page with problems is checked again because groups have moved.
+/// The check works through the blocks page by page. If a page has problems and groups have changed meanwhile,
+/// that page is checked again, at most this many times.
 const REPEATS_MAX: u32 = 3;
 /// Maximum number of problems that the report lists. Further problems are only counted.
 const LISTED_MAX: usize = 1000;
-/// Maximum number of harmed blocks whose files the check looks for. That many take tens of MiB of memory.
-/// Half of this limit is reserved for unreadable blocks.
+/// The check looks up which files use harmed blocks, for at most this many blocks. A list of that size takes
+/// tens of MiB of memory. Half of this limit is reserved for unreadable blocks.
 const HARMED_MAX: usize = 1 << 20;
 
 #[derive(Clone, Debug, Args)]
@@ -251,7 +252,8 @@ async fn check_page(
     let mut good: BTreeMap<BlockId, u32> = BTreeMap::new();
     let mut readable: BTreeSet<BlockId> = BTreeSet::new();
     let mut bad: Vec<(NodeId, BlockRef, ReplicaState)> = Vec::new();
-    // Reading a page takes long: each answer moves the bar by its share of the page.
+    // Checking a page of blocks takes long. So advance the bar after each answer, by that answer's share of
+    // the page.
     let (start, page_len, mut answered) = (bar.position(), blocks.len(), 0);
     let asked: usize = by_node.values().map(Vec::len).sum();
     while let Some((node, blocks, answer)) = answers.next().await {
@@ -288,8 +290,8 @@ async fn check_page(
             && !(*state == ReplicaState::Missing && is_moving(map, block, good_count))
     });
     if !deep {
-        // A replica that counts as corrupt may still be readable. Without `--deep` nothing has read its bytes
-        // yet, so read them now, unless the block is known to be readable.
+        // A replica that counts as corrupt may still be readable. Without `--deep`, its bytes have not been
+        // read yet. So read them now, but skip blocks that are already known to be readable.
         let doubtful = bad
             .iter()
             .filter(|(_, block, state)| *state == ReplicaState::Corrupt && !readable.contains(&block.id));
@@ -405,8 +407,9 @@ async fn ask(
         return Ok(states.into_iter().map(|state| (state, state == ReplicaState::Good)).collect());
     }
     let read = verify(client, node, blocks, true).await?;
-    // The deep check has read the replicas. Now ask for their states, because a read may have repaired a
-    // replica. If the server does not answer, use the results of the deep check.
+    // The deep check has read the replicas. A replica on a failed disk may be readable without being good, so
+    // also ask for the states. Ask only after the read, because a read may have repaired a replica. If the
+    // server does not answer, use the results of the deep check.
     let known = verify(client, node, blocks, false).await.unwrap_or_else(|_| read.clone());
     let replica = |(read, known)| match read {
         ReplicaState::Good => (known, true),

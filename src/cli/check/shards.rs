@@ -21,7 +21,8 @@ pub(super) struct Verdict {
     pub is_readable: bool,
 }
 
-/// Which server to ask about which shard: the shard's keeper, and during a move all members.
+/// Lists which server to ask about which shard. Normally only the keeper of each shard is asked. During a
+/// move, every member of the group is asked about every shard.
 pub(super) fn questions(map: &ClusterMap, block: BlockRef) -> Vec<(NodeId, BlockRef)> {
     let members = || map.members(block.group).map(|member| member.node);
     if members().count() == block.shards().count() {
@@ -39,7 +40,8 @@ pub(super) fn judge(map: &ClusterMap, block: BlockRef, found: &[Found]) -> Verdi
             let (state, what) = match map.keeper(&shard) {
                 None => (ReplicaState::Missing, "has no server".to_owned()),
                 Some(keeper) => {
-                    // A keeper that did not answer is reported as not tested.
+                    // Skip the shard if its keeper did not answer. `check_coded` reports such shards as "not
+                    // tested".
                     let state = about(shard).find(|found| found.node == keeper.node)?.state;
                     let word = if state == ReplicaState::Missing { "missing" } else { "corrupt" };
                     (state, format!("on node {} is {word}", keeper.node))

@@ -41,7 +41,7 @@ pub(super) fn node_of(status: &ClusterStatus, word: &str) -> Result<NodeId, Fail
     if let Ok(id) = word.parse() {
         return Ok(NodeId(id));
     }
-    // A new server may have the name of a removed one.
+    // A new server may have the same name as a removed server. Prefer the server that is not removed.
     let data = status.data.iter().filter(|d| d.name == word).min_by_key(|d| d.state == "removed");
     let meta = status.meta.iter().find(|m| m.name == word);
     meta.map(|m| m.node).or(data.map(|d| d.node)).ok_or_else(|| {
@@ -84,8 +84,8 @@ pub(super) async fn take_out(
                     let end = format!("data server {} is removed, and its machine can be wiped", server.name);
                     return tell(&ordered, &end, json);
                 }
-                // The leader's part of the status may be newer than the list of servers, so for a moment a
-                // finished drain may look as if it was called off.
+                // The leader's list of drains may be newer than the list of servers. So a finished drain may
+                // briefly look as if it was called off. Believe that only after `UNORDERED_MAX`.
                 let is_unordered =
                     status.upkeep.as_ref().is_some_and(|upkeep| !upkeep.draining.contains(&node.0));
                 unordered_count = if is_unordered { unordered_count + 1 } else { 0 };

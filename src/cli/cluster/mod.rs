@@ -327,9 +327,9 @@ async fn replace(
     printer.show_outcome(&outcome, &MembersRequest::Replace { old, new }).await
 }
 
-/// Names the servers that prevent a higher format level, as far as the answering server knows. The command
-/// checks this before it asks the leader to raise the level, because a program that is older than format
-/// levels would not understand that request.
+/// Returns a message that names the servers that prevent a higher format level, as far as the answering
+/// server knows them. The command checks this before it asks the leader to raise the level. The reason: a
+/// program from before format levels existed would not understand that request.
 fn keeps_level(status: &ClusterStatus) -> Option<String> {
     if status.level == 0 {
         return Some(format!(

@@ -30,7 +30,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// Pause between two checks of a new server's progress.
 const LOOK: Duration = Duration::from_millis(500);
-/// Longest wait for a leader before the first request is sent: several elections.
+/// Longest wait for a leader before the first request is sent. This is enough time for several elections.
 const LEADERLESS_MAX: Duration = Duration::from_secs(10);
 /// Longest wait for the answer to an order. The leader may have to count all blocks before it can decide.
 const COUNT_MAX: Duration = Duration::from_secs(300);
@@ -122,8 +122,8 @@ impl Operator {
         let request = MembersRequest::Replace { old, new };
         let role = status.meta.iter().find(|m| m.node == old).map(|m| m.role.as_str());
         if !matches!(role, Some("voter" | "leaving")) {
-            // The answering server may not know the last change yet. So ask the leader, which checks `old`
-            // first.
+            // The status may come from a server that has not seen the last change of members yet. So send the
+            // request to the leader, which checks `old` before it checks `new`.
             match self.change(&request).await? {
                 Err(Refusal::Unknown { node }) if node == new => {}
                 Err(Refusal::Behind { .. } | Refusal::Joining { .. }) => {}
@@ -207,7 +207,8 @@ impl Operator {
         let leaderless = runtime::now() + LEADERLESS_MAX;
         let (mut is_sent, mut last) = (false, String::new());
         while runtime::now() < deadline {
-            // Without a leader, each server would hold the request until its timeout.
+            // Send nothing while there is no leader: each server would only keep the request waiting until
+            // the timeout.
             if self.look().await?.leader.is_none() {
                 let why = "no metadata leader is known: a majority of metadata servers must run";
                 if !is_sent && runtime::now() >= leaderless {

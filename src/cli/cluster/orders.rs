@@ -20,7 +20,7 @@ use crate::types::Job;
 use crate::wire::status::{UpkeepStatus, WorkStatus};
 use crate::wire::upkeep::{Order, Ordered};
 
-/// Longest wait for a leader that reports the background work: several elections.
+/// Longest wait for a leader that reports the background work. This is enough time for several elections.
 const LEADERLESS_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Debug, Args)]

@@ -133,7 +133,7 @@ fn erasure(word: &str) -> Result<Erasure, &'static str> {
 }
 
 fn cold_after(word: &str) -> Result<u64, &'static str> {
-    // A bare 30 could mean seconds or days.
+    // Require a unit, because a bare 30 could mean seconds or days.
     let is_clear = word.trim() == "0" || word.trim().ends_with(char::is_alphabetic);
     let time = units::time(word, Duration::from_secs(1)).filter(|_| is_clear);
     time.and_then(|time| u64::try_from(time.as_millis()).ok())
@@ -215,9 +215,9 @@ async fn change(operator: &mut Operator, dir: InodeId, old: Policy, new: Policy)
     if dir != ROOT_INODE || replica_count.or(durable_min).is_none() {
         return operator.order(order(old, new)).await;
     }
-    // For the root directory, the number of replicas and the write rule go into a separate order, which
-    // changes groups and rewrites no file. That order is sent last: if it is refused, the order for the other
-    // values is cheap to take back.
+    // For the root directory, send two orders. The number of replicas and the write rule go into the second
+    // order, which changes groups and rewrites no file. All other values go into the first order, because
+    // that order is cheap to take back if the second is refused.
     let new = Policy { replica_count: None, durable_min: None, ..new };
     let first = operator.order(order(old, new)).await?;
     if !matches!(first, Ordered::Done | Ordered::Already) {

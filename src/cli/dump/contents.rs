@@ -36,7 +36,7 @@ pub(crate) struct Contents {
 }
 
 impl Contents {
-    /// The contents before the first record.
+    /// Starts with the header of a dump; no record is counted yet.
     pub(crate) fn new(header: Header) -> Self {
         Self {
             header,

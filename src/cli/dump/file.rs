@@ -29,7 +29,7 @@ const VERSION: u32 = 1;
 const HEADER_LEN_MAX: usize = 64 << 10;
 /// Number of bytes in a block's head that follow the field `len`.
 const HEAD_REST: usize = 12;
-/// Bytes of the trailer after its leading 0.
+/// Number of bytes in the trailer after its first field, which is always 0.
 const TRAILER_REST: usize = 32;
 
 /// The header of a dump.
@@ -136,7 +136,8 @@ impl<W: Write> DumpWriter<W> {
         Ok(records)
     }
 
-    /// Writes the trailer, if the records match the stamp. Does not fsync.
+    /// Writes the trailer. Fails if the written records do not match the count and the state hash in the
+    /// header's stamp. Does not fsync.
     pub(crate) fn finish(mut self) -> io::Result<(W, u64)> {
         if self.tally != self.stamp.tally {
             return Err(io::Error::other(format!(
@@ -278,8 +279,8 @@ fn read(input: &mut impl Read, len: usize) -> Result<Vec<u8>, Fault> {
     Ok(bytes)
 }
 
-/// Reads the input as a dump twice: as it is, and with all checksums corrected, because a fuzzer cannot guess
-/// them.
+/// Parses the input as a dump twice: first unchanged, then with all checksums corrected. The second pass is
+/// needed because a fuzzer cannot guess checksums.
 pub(crate) fn fuzz(input: &[u8]) {
     for bytes in [input.to_vec(), reseal(input)] {
         let Ok(mut reader) = DumpReader::new(&bytes[..]) else { continue };

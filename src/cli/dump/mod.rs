@@ -33,7 +33,8 @@ use crate::wire::RpcError;
 use crate::wire::dump::{DumpReply, DumpRequest};
 use crate::wire::message::{MetaReply, MetaRequest, kind};
 
-/// Longest wait for the copy: the server writes its whole state to a file.
+/// Longest wait for the server to make the copy of its state. The server has to write that whole state to a
+/// file.
 const COPY_TIMEOUT: Duration = Duration::from_secs(600);
 /// Longest wait for one block of the copy.
 const BLOCK_TIMEOUT: Duration = Duration::from_secs(30);

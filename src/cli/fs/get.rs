@@ -78,7 +78,8 @@ async fn copy(client: &Client, args: &GetArgs) -> Result<ExitCode, Failure> {
     let (dirs, rest): (Vec<_>, Vec<_>) =
         entries.into_iter().map(|e| (place(&e), e)).partition(|(_, e)| e.attr.kind == FileKind::Dir);
     for (local, _) in &dirs {
-        // Created with the default mode, so that it can be filled; `finish` sets the final mode.
+        // Create the directory with the default mode, so that files can be written into it. `finish` sets the
+        // final mode.
         match std::fs::create_dir(local) {
             Err(e) if e.kind() == io::ErrorKind::AlreadyExists && local.is_dir() => {}
             other => failures.note(other.map_err(|e| format!("{}: {e}", local.display()))),

@@ -91,7 +91,7 @@ pub(super) async fn tree(client: &Client, args: &TreeArgs) -> Result<ExitCode, F
         out.name(args.path.as_os_str().as_bytes())?;
         writeln!(out)?;
     }
-    // Depth first, in the order of names: the next entry to show is at the end.
+    // Walk depth first, in the order of names. The next entry to show is on top of the stack.
     let mut stack: Vec<(usize, String, bool, Entry)> = Vec::new();
     let push = |stack: &mut Vec<_>, depth: usize, indent: &str, entries: Vec<Entry>| {
         for (i, entry) in entries.into_iter().rev().enumerate() {

@@ -199,8 +199,8 @@ impl Listing<'_> {
             } else {
                 [attr.uid, attr.gid].map(|id| format!("{id:>5}"))
             };
-            // The size of a directory has as many words as the size of a file, so that awk finds the same
-            // fields in every line.
+            // The size column has the same number of words for a directory as for a file. So awk finds the
+            // same number of fields in every line.
             let size = match attr.kind {
                 FileKind::Dir if self.args.format.bytes => "-".to_owned(),
                 FileKind::Dir => format!("{} item{}", attr.size, if attr.size == 1 { "" } else { "s" }),

@@ -262,8 +262,8 @@ async fn require_dir(client: &Client, path: &Path) -> Result<(), Failure> {
     }
 }
 
-/// Converts an error into a failure. If it is an I/O error wrapped with a path, the path is dropped, so that
-/// a broken pipe, for example, is recognized as one.
+/// Converts an error into a failure. An I/O error that is wrapped with a path is unwrapped first. Otherwise
+/// the conversion would not recognize special I/O errors, such as a broken pipe.
 fn unwrap_io(e: ClientError) -> Failure {
     match e {
         ClientError::At { source, .. } if matches!(*source, ClientError::Io(_)) => (*source).into(),
@@ -293,8 +293,8 @@ impl Failures {
         Ok(())
     }
 
-    /// Returns the value in `result`. An error goes to [`Failures::refused`]; if it is only noted there,
-    /// returns `None`.
+    /// Returns the value in `result`. Passes an error to [`Failures::refused`], which either notes the error
+    /// or returns it. The result for a noted error is `None`.
     fn unless_refused<T>(&mut self, result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
         result.map(Some).or_else(|error| self.refused(error).map(|()| None))
     }

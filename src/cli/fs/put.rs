@@ -236,7 +236,8 @@ async fn mkdir(
 ) -> Result<Option<InodeId>, ClientError> {
     let Some(parent) = parent else { return Ok(None) };
     let name = name_of(source)?;
-    // The owner may write to the directory until it is filled; `finish_dirs` sets the final mode.
+    // Let the directory's owner write to the directory while it is being filled. `finish_dirs` sets the final
+    // mode.
     match client.mkdir_at(parent, name.clone(), source.metadata.mode() & MODE_BITS | 0o700).await {
         Ok(attr) => Ok(Some(attr.inode)),
         Err(e) if e.is_exists() => {

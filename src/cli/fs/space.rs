@@ -24,7 +24,7 @@ use crate::client::{Client, ClientError, Located, Place};
 use crate::types::{Attr, FileKind, FsError, StorageClass};
 use crate::wire::message::{MetaReply, MetaRequest};
 
-/// Blocks that one request lists, and the longest wait for the answer.
+/// Maximum number of blocks that one request lists. `PAGE_TIMEOUT` is the longest wait for its answer.
 const PAGE: u32 = 4096;
 const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 

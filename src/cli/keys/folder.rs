@@ -3,7 +3,7 @@
 //! ```text
 //! authority.secret    signs keys
 //! authority.crt       for browsers and curl; not secret
-//! keys.json           what each key says, so that it can be renewed and revoked without its file
+//! keys.json           details of each key, so that a key can be renewed and revoked without its file
 //! NAME.key            each key
 //! ```
 //!
@@ -62,7 +62,7 @@ impl Entry {
     }
 }
 
-/// The open directory.
+/// An opened directory of keys, with their authority.
 pub(in crate::cli) struct Folder {
     path: PathBuf,
     authority: Authority,
@@ -177,7 +177,8 @@ impl Folder {
         )
     }
 
-    /// The first step of a change of the authority: makes a new authority, whose keys work with the old keys.
+    /// The first step of replacing the authority: makes a new authority. Keys that it signs work together
+    /// with the keys of the old authority.
     pub(super) fn with_new_authority(self) -> Result<Self, Failure> {
         if self.authority.has_former() {
             return Err(Failure::usage(

@@ -34,8 +34,8 @@ impl Global {
         self.key_file.clone().or_else(|| of_variable().map(PathBuf::from))
     }
 
-    /// The key that the command names. If the command names no key, and this machine has a server of the
-    /// cluster that the command addresses, returns that server's key.
+    /// Returns the key that the command names. If the command names no key, falls back to the key of a server
+    /// on this machine. That server must belong to the cluster that the command addresses.
     ///
     /// # Errors
     /// That key cannot be used.

@@ -15,7 +15,8 @@ const HEADER: &str = "\
 # `pohmelfs config example` explains every key.
 ";
 
-/// Loads a file, with the variables of this process and the flags `set`.
+/// Loads a configuration file. The environment variables of this process and the `--set` flags in `set`
+/// override its values.
 pub(super) fn load(file: &Path, set: &[(String, String)]) -> Result<Machine, Failure> {
     let name = file.display();
     if matches!(file.try_exists(), Ok(false)) {

@@ -100,7 +100,8 @@ fn write_all(hosts: &[Host], machines: &[Machine], args: &InitArgs) -> Result<St
     }
     let folder = args.out.join(FOLDER);
     for (host, file) in hosts.iter().zip(Folder::init(&folder, hosts)?) {
-        // Use a link instead of a copy, so that `HOST.key` is still current after the key was renewed.
+        // Make `HOST.key` a symlink instead of a copy, so that it still leads to the current key after a
+        // renewal.
         let (link, target) =
             (args.out.join(name(host, "key")), Path::new(FOLDER).join(file.file_name().unwrap_or_default()));
         if !link.read_link().is_ok_and(|there| there == target) {

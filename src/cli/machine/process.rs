@@ -71,8 +71,9 @@ impl Process {
         Self { server, command, child: None }
     }
 
-    /// Starts the server and returns its process id. Only the main thread may call this: the kernel signals
-    /// the child when the thread that started it ends.
+    /// Starts the server and returns its process id. Only the main thread may call this. The reason: the
+    /// child gets its parent-death signal as soon as the thread that started it ends, even if this process
+    /// lives on.
     pub(super) fn start(&mut self) -> Result<u32, Failure> {
         let child = self
             .command

@@ -1,4 +1,4 @@
-//! `pohmelfs serve`: runs the servers of one file, and starts a server again when it has ended.
+//! `pohmelfs serve`: runs the servers of one configuration file, and restarts a server that has ended.
 //!
 //! Holds: the end of one server never stops the other. If all servers fail at their start, the command fails.
 
@@ -63,7 +63,7 @@ pub(in crate::cli) fn run(global: &Global, args: &ServiceArgs) -> Result<ExitCod
     }
     run_to_end(tokio::runtime::Builder::new_current_thread().enable_all().build()?, async {
         let mut stop = Stop::listen()?;
-        // `keep_running` is dropped only while it sleeps.
+        // It is safe to cancel `keep_running`: its only await is a sleep.
         let outcome = tokio::select! {
             failed = keep_running(&mut processes) => failed,
             () = stop.asked() => Ok(ExitCode::SUCCESS),
@@ -96,8 +96,8 @@ async fn keep_running(processes: &mut [Process]) -> Result<ExitCode, Failure> {
     for process in processes.iter_mut() {
         process.start()?;
         if process.server.part == Part::Data {
-            // Turn `forget_missing` off for all later starts: an automatic restart must not give up a missing
-            // directory.
+            // Turn `forget_missing` off for all later starts. That option makes the data server give up
+            // directories that are missing, which an automatic restart must never do.
             process.command.arg("--set=forget_missing=false");
         }
     }

@@ -79,7 +79,8 @@ pub(super) async fn start(machine: Machine, key: Option<Vec<u8>>) -> Result<Stri
             uzers::get_user_by_name(USER).ok_or_else(|| Failure::new(format!("there is no user {USER}")))?;
         write_secret(Path::new(KEY_FILE), &key, Some(user.uid()))?;
     }
-    // `enable` also reloads the units, and so the service learns which disks it waits for.
+    // `systemctl enable` also makes systemd reload the unit files. So systemd learns which disks the service
+    // must wait for.
     run(Command::new("systemctl").args(["enable", UNIT]))?;
     run(Command::new("systemctl").args([if is_new { "restart" } else { "start" }, UNIT]))?;
     states(machine).await
@@ -92,8 +93,8 @@ async fn states(machine: &Machine) -> Result<String, Failure> {
         lines += &loop {
             match why_not_ready(&server).await {
                 Ok(None) => break format!("  {name} is ready\n"),
-                // Do not print the server's reason: it is worded for failures, and would alarm a person at a
-                // first start.
+                // Do not print why the server is not ready. That text is worded as a failure, and would alarm
+                // a person who starts the cluster for the first time.
                 Ok(Some(_)) if began.elapsed() > READY_WAIT => {
                     break format!(
                         "  {name} runs, and waits for the others (`pohmelfs health {}`)\n",

@@ -25,7 +25,8 @@ use crate::mount::table;
 use crate::runtime;
 use crate::types::{Cred, NodeAddress, SetAttr};
 
-/// A new cluster is ready in a second or two; an old one may have to read a long log first.
+/// Longest wait for the cluster to become ready. A new cluster needs a second or two; an existing cluster may
+/// have to read a long log first.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Clone, Debug, Args)]
@@ -55,11 +56,13 @@ pub(in crate::cli) async fn run(global: &Global, args: &TryArgs) -> Result<ExitC
     let mut stop = Stop::listen()?;
     let mut hang_up = signal(SignalKind::hangup())?;
     let mut trial = Trial { dir: TrialDir::open(args.dir.as_deref())?, processes: Vec::new() };
-    // Whatever `run` has started is in `trial`, and is stopped below.
+    // Cancelling `run` is safe: `trial` keeps every process that `run` has started, and the code below stops
+    // these processes.
     let outcome = tokio::select! {
         ended = Box::pin(trial.run(global, args)) => ended,
         () = stop.asked() => Ok(()),
-        // Under nohup, the cluster outlives its terminal.
+        // The terminal was closed: stop the cluster. Under nohup, standard output is not a terminal, so the
+        // cluster goes on.
         _ = hang_up.recv(), if std::io::stdout().is_terminal() => Ok(()),
     };
     let kept = format!("`{} try {}` starts it again", program(), quoted(&trial.dir.path));
@@ -93,7 +96,8 @@ impl Trial {
         let replica_count = self.prepare().await?;
         text::print(&self.welcome(replica_count))?;
         while self.processes.iter().any(|process| process.id().is_some()) {
-            // A signal that comes outside this select is kept for the next round.
+            // No SIGUSR1 is missed: if the signal comes outside this select, `again` keeps it for the next
+            // round.
             tokio::select! {
                 _ = again.recv() => self.report_ended().and_then(|()| self.start_missing())?,
                 () = runtime::sleep(LOOK_GAP) => self.report_ended()?,
@@ -156,8 +160,8 @@ impl Trial {
         servers.filter(|server| server.part == Part::Meta).map(|server| server.address.clone()).collect()
     }
 
-    /// Makes the caller, who need not be root, the owner of a new cluster's root directory, and waits until
-    /// blocks can be stored. Returns the number of replicas.
+    /// If the cluster is new, gives its root directory to the user who runs the command; that user need not
+    /// be root. Then waits until blocks can be stored. Returns the number of replicas.
     async fn prepare(&self) -> Result<u8, Failure> {
         let options = ClientOptions {
             label: "pohmelfs try".to_owned(),

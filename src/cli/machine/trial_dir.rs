@@ -25,8 +25,8 @@ use crate::{net, runtime};
 /// The range from which ports are drawn at random. It lies below the range that Linux gives to outgoing
 /// connections, so that the drawn ports are still free at the next start.
 const PORTS: std::ops::Range<u64> = 10_000..32_000;
-/// Maximum number of random draws of ports. Even if a tenth of all ports is in use, one of these draws
-/// succeeds.
+/// Maximum number of attempts to pick free ports at random. This many are enough even if a tenth of all ports
+/// is in use.
 const DRAWS_MAX: usize = 100;
 /// The name of the key that all servers share.
 const SERVERS: &str = "servers";
@@ -72,7 +72,7 @@ impl TrialDir {
         Ok(Self { path, is_temporary, lock })
     }
 
-    /// The file of a server with the ending `toml`, `log` or `pid`.
+    /// The path of a file of the server `name`. `ending` is `toml`, `log` or `pid`.
     pub(super) fn file(&self, name: &str, ending: &str) -> PathBuf {
         self.path.join(format!("{name}.{ending}"))
     }
@@ -134,8 +134,8 @@ impl TrialDir {
         let is_here = |dir: &Path| {
             dir.parent().is_some_and(|above| above.canonicalize().is_ok_and(|above| above == here))
         };
-        // Refuse storage directories outside this directory. Otherwise a cluster that is started from a copy
-        // of this directory would change the files of the original.
+        // Refuse storage directories outside the trial's directory. Otherwise a cluster that is started from
+        // a copy of the trial's directory would change the files of the original cluster.
         if let Some(outside) = server.directories.iter().find(|dir| !is_here(dir)) {
             return Err(Failure::usage(format!(
                 "{} names {}, which is outside this directory: if the directory was moved or copied, correct the paths in its .toml files",

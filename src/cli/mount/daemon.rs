@@ -19,7 +19,8 @@ use super::{Failure, MountArgs};
 pub(super) struct Outcome {
     /// Why nothing is mounted. `None`: the mount succeeded, and the directory answers.
     pub(super) failure: Option<String>,
-    /// If the program of an existing mount also serves the new mount: the directory of the existing mount.
+    /// Set if the new mount is served by the process of an existing mount. Names the directory of that
+    /// existing mount.
     pub(super) shares_with: Option<String>,
     /// Warnings for the person who mounts.
     pub(super) warnings: Vec<String>,

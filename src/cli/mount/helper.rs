@@ -9,8 +9,8 @@ use std::ffi::OsString;
 
 /// The names under which mount(8) runs this program.
 const NAMES: [&str; 2] = ["mount.pohmelfs", "mount.fuse.pohmelfs"];
-/// The options that mount(8) implies unless `nosuid` or `nodev` is given. Up to version 2.38, the library of
-/// mount(8) does not pass these options on to a helper.
+/// mount(8) implies these options unless `nosuid` or `nodev` is given. But up to version 2.38, its library
+/// does not pass them on to a helper, so the helper adds them itself.
 const MEANT: &str = "suid,dev";
 /// The default port of a metadata server.
 const PORT: &str = "7000";
@@ -31,7 +31,8 @@ fn translate(args: Vec<OsString>) -> Vec<OsString> {
     while let Some(arg) = args.next() {
         match arg.to_str() {
             Some("-o") => out.extend([arg, args.next().unwrap_or_default()]),
-            // The type and the namespace: mount(8) has already handled both.
+            // These flags give the filesystem type and the mount namespace. mount(8) has already handled
+            // both.
             Some("-t" | "-N") => drop(args.next()),
             // Do everything except the mount itself.
             Some("-f") => out.push("--fake".into()),

@@ -118,8 +118,8 @@ pub(super) fn run(global: &Global, args: &MountArgs) -> Result<ExitCode, Failure
         (timeout.is_some(), "timeout"),
         (memory.is_some(), "memory"),
         (fuse.transport != Transport::Auto, "transport"),
-        // A mount with `sync` must not join a filesystem without `sync`. A mount without `sync` may join a
-        // filesystem that has it, because more syncing does no harm.
+        // A mount can share the filesystem of an existing mount. A mount that asks for `sync` must not share
+        // a filesystem without `sync`. The reverse is allowed, because more syncing does no harm.
         (fuse.sync, "sync"),
         (given.long_cookies, "long_cookies"),
         (given.write_back.is_some(), "writeback"),
@@ -155,8 +155,9 @@ pub(super) fn run(global: &Global, args: &MountArgs) -> Result<ExitCode, Failure
     ended
 }
 
-/// Whether this subdirectory of the cluster is already mounted on the directory. `mount -a` recognizes only
-/// mounts of a whole filesystem in the table of mounts, so it tries to mount a subdirectory again each time.
+/// True if the requested subdirectory of the cluster is already mounted on `args.dir`. This check is for
+/// `mount -a`, which tries to mount a subdirectory again on every run: in the table of mounts, it recognizes
+/// only mounts of a whole filesystem.
 fn is_mounted_so(args: &MountArgs) -> bool {
     let there = args.source.as_ref().and_then(|source| {
         let entry = table::at(&args.dir)?;
@@ -171,10 +172,10 @@ async fn serve(dir: &Path, tell: bool, options: MountOptions) -> Result<ExitCode
     let (mut term, mut int) = (on(SignalKind::terminate())?, on(SignalKind::interrupt())?);
     let mut hang_up = on(SignalKind::hangup())?;
     let mut starting = Box::pin(Service::start(dir, options));
-    // Dropping an unfinished start leaves nothing mounted.
+    // If a signal comes first, the future `starting` is dropped unfinished, which leaves nothing mounted.
     let mut service = tokio::select! {
-        // If the start has finished and a signal has arrived too, choose the branch of the start. The code
-        // below then sees the signal and unmounts the directory, and the command does not fail.
+        // If the start has finished and a signal has arrived too, prefer the finished start. The code below
+        // then sees the signal and unmounts the directory, and the command does not fail.
         biased;
         started = &mut starting => started.map_err(Failure::new)?,
         _ = term.recv() => return Err(Failure::new("a signal stopped the mount: nothing is mounted")),
@@ -182,8 +183,8 @@ async fn serve(dir: &Path, tell: bool, options: MountOptions) -> Result<ExitCode
     };
     service.close_spare_client().await;
     if tell {
-        // Detach only now: until the directory is mounted, an automounter admits only its own child processes
-        // to the directory.
+        // Detach from the parent process only now. Until the directory is mounted, an automounter lets only
+        // its own child processes access the directory.
         daemon::detach();
         let shares_with = service.shares_with().map(|dir| dir.display().to_string());
         let is_served_elsewhere = shares_with.is_some();
@@ -198,9 +199,9 @@ async fn serve(dir: &Path, tell: bool, options: MountOptions) -> Result<ExitCode
             () = service.gone() => tracing::info!(dir = %dir.display(), "unmounted"),
             _ = term.recv() => {
                 tracing::info!(signal = "SIGTERM", "asked to stop");
-                // A service manager sends SIGTERM to stop the mount on one directory, but this program may
-                // serve other directories too, and those stay mounted. They stay only in the background mode:
-                // in the foreground mode, the service manager waits for this process to end.
+                // A service manager sends SIGTERM to stop the mount on one directory. This process may serve
+                // other directories too. In the background mode, it keeps those directories mounted. In the
+                // foreground mode it cannot, because the service manager waits for the process to end.
                 if tell && !std::mem::replace(&mut is_asked, true) && service.let_go().await {
                     tracing::info!("this program serves the other directories until they are unmounted; a second SIGTERM unmounts them");
                     continue;

@@ -30,7 +30,7 @@ pub(super) struct Given {
     pub(super) transport: Option<Transport>,
     pub(super) memory: Option<usize>,
     pub(super) timeout: Option<Duration>,
-    /// True if `list_ttl` or `call_window` was given. These options had an effect in the first release.
+    /// True if `list_ttl` or `call_window` was given. These options had an effect only in the first release.
     pub(super) has_old_times: bool,
     pub(super) long_cookies: bool,
     no_atime: bool,
@@ -88,7 +88,7 @@ const PASSED_OVER: &[&str] = &[
     "default_permissions",
     "max_read",
     "blksize",
-    // Always `pohmelfs`; tools give it together with `fsname`.
+    // The subtype of the mount is always `pohmelfs`. Tools pass this option together with `fsname`.
     "subtype",
 ];
 

@@ -74,8 +74,9 @@ pub(crate) async fn run(args: &UmountArgs) -> Result<ExitCode, Failure> {
         helper.arg("-u").args(args.force.then_some("-z")).arg(&dir);
         let ended = runtime::blocking("fusermount3", move || helper.status()).await;
         match ended {
-            // The directory is unmounted, but open files would keep working. With `--force` their use must
-            // fail, as it does when root unmounts, so the program of the mount is told to end.
+            // fusermount3 has unmounted the directory, but files that are open would keep working. With
+            // `--force` they must stop working, as they do when root unmounts. So tell the program of the
+            // mount to end.
             Ok(status) if status.success() && args.force => {
                 end(status::ask(&mounted).await.ok().map(|status| status.pid))
             }

@@ -24,8 +24,8 @@ use super::super::metadata::lockers::Asked;
 use super::super::metadata::session::Session;
 use super::super::{Client, ClientError};
 
-/// Shortest time between two queries whether a waiting request was granted. The server delays its answer
-/// until the lock is granted, so most requests need one query.
+/// A waiting client asks a server whether its lock was granted. This is the shortest time between two such
+/// queries. The server delays its answer until the lock is granted, so one query is usually enough.
 const ASK_PAUSE: Duration = Duration::from_millis(20);
 /// Pause after a query that no server answered.
 const FAILED_PAUSE: Duration = Duration::from_millis(500);
@@ -91,7 +91,7 @@ impl Request {
             other => return Err(ClientError::Protocol(format!("{other:?} to Lock"))),
         };
         tokio::select! {
-            // Dropping the query loses nothing, because it changes nothing.
+            // It is safe to cancel `granted`: its query changes nothing on the servers.
             answer = self.granted(request) => return answer,
             // The caller has sent the interruption, or was dropped.
             _ = interrupted => {}
@@ -170,7 +170,8 @@ impl Waiter {
         let (interrupt, interrupted) = oneshot::channel();
         let (told, answer) = oneshot::channel();
         let running = request.clone();
-        // The task ends with the answer, with the session, or soon after the waiter is dropped.
+        // The task ends when the request is answered, when the session is gone, or soon after the waiter is
+        // dropped.
         runtime::spawn("client-lock", async move {
             let answer = running.run(interrupted).await;
             // If the request was refused, drop it before the waiter gets the answer, so that the client no
@@ -186,7 +187,7 @@ impl Waiter {
 
     fn interrupt(&mut self) {
         if let Some(interrupt) = self.interrupt.take() {
-            // An error means that the request has ended, so its answer is available.
+            // Sending fails only if the request has already ended. Its answer is then available anyway.
             let _ = interrupt.send(());
         }
     }
@@ -242,7 +243,8 @@ impl Client {
                 // Poll `asked.turn()` before `interrupted`, so that the caller gets a free lock even if a
                 // signal has already arrived.
                 biased;
-                // Wait until no lock of this owner is being given back. The guard itself is not needed.
+                // If this lock owner is giving a lock back, wait until that is done. `turn` returns a guard,
+                // which is not needed here.
                 turn = asked.turn() => drop(turn),
                 () = &mut interrupted => return Err(FsError::Interrupted.into()),
             }
@@ -251,7 +253,8 @@ impl Client {
             let mut waiter = Waiter::start(request);
             tokio::select! {
                 biased;
-                // If the interruption comes first, the answer is awaited again below.
+                // If the interruption wins, this call of `answer` is dropped. The code below then waits for
+                // the same answer again.
                 answer = waiter.answer() => match answer {
                     // The lock, or the place in the queue, was lost with the session: request it again.
                     Err(ClientError::SessionExpired { .. }) => continue,
@@ -264,7 +267,7 @@ impl Client {
         }
     }
 
-    /// False if this client holds no lock on the file for this owner, and requests none.
+    /// True if this client holds a lock on the file for this owner, or is requesting one.
     #[must_use]
     pub fn has_locked(&self, inode: InodeId, owner: LockOwner) -> bool {
         self.core.live_session().is_some_and(|session| session.lockers().knows(inode, owner))
@@ -300,7 +303,7 @@ impl Client {
         let (told, answer) = oneshot::channel();
         {
             let _home = self.core.home.enter();
-            // The task ends with an answer, or with the session.
+            // The task ends when a server has answered, or when the session is gone.
             runtime::spawn("client-unlock", async move {
                 let turn = asked.turn().await;
                 let done = in_the_end(&core, &session, &cred, Update::Unlock(unlock)).await.map(drop);
@@ -406,7 +409,7 @@ mod tests {
         assert_eq!(file.locks_lost(), 1);
         while file.flush_and_report(&told).await.is_err() {}
         assert_eq!(file.read_at(0, 9).await.unwrap(), "two");
-        // If the lock is released before the session ends, nothing is lost.
+        // If the lock is released before the session ends, no written bytes are lost.
         let free = Unlock { inode, owner: BOB, range: LockRange::WHOLE };
         two.unlock(free).await.unwrap();
         other.write_at(0, "TWO".into()).await.unwrap();
@@ -446,8 +449,8 @@ mod tests {
         fake.meta[0].set(Fault::Silent);
         one.release_owner(inode, BOB).await.unwrap();
         waiting.await.unwrap().unwrap();
-        // Closing the client needs an answer within a second, and this fake cluster never lets sessions
-        // expire.
+        // Let the server answer again. `close` waits only one second for an answer, and this fake cluster
+        // never lets a session expire by itself.
         fake.meta[0].set(Fault::None);
         let held = one.test_lock(write(inode, false)).await.unwrap().unwrap();
         assert_eq!(Some(held.session), two.session_id());
@@ -460,8 +463,8 @@ mod tests {
         one.close().await;
     }
 
-    /// A shared lock is granted next to another one although a writer waits. Otherwise `flock -s FILE sh -c
-    /// "flock -s FILE ..."` would wait for itself.
+    /// While one shared lock is held, a second shared lock is granted even if a writer is waiting. Otherwise
+    /// `flock -s FILE sh -c "flock -s FILE ..."` would wait for itself.
     #[tokio::test]
     async fn a_shared_lock_is_granted_although_a_writer_waits() {
         let fake = Fake::start(1, 0).await;
@@ -498,14 +501,15 @@ mod tests {
         one.release_owner(inode, BOB).await.unwrap();
         sees(&one, inode, false).await;
         assert_eq!(fake.violations(), Vec::<String>::new());
-        // If the interruption comes when the lock is already held, the lock stays.
+        // Here the interruption is ready at once. The call may still get the free lock, which it then keeps.
+        // Otherwise the call must fail with `EINTR`.
         two.lock_unless(write(inode, true), async {}).await.map_or_else(|e| assert_eq!(e.errno(), 4), drop);
         one.close().await;
         two.close().await;
     }
 
-    /// If a wait is interrupted and the owner requests the same lock again, the first request does not
-    /// release what the second was granted.
+    /// An owner gives up a request for a lock, and then requests the same lock again. The clean-up of the
+    /// first request must not release the lock that the second request got.
     #[tokio::test]
     async fn a_lock_that_was_requested_again_is_not_released() {
         let fake = Fake::start(1, 0).await;
@@ -529,8 +533,8 @@ mod tests {
         two.close().await;
     }
 
-    /// A lock that is granted after its owner released everything is still known to the client, so closing
-    /// the file releases it.
+    /// An owner releases all its locks while one of its requests is still waiting. That request is granted
+    /// later. The client must still know of the new lock, so that closing the file releases it.
     #[tokio::test]
     async fn a_lock_granted_after_an_unlock_is_released_by_the_close() {
         let fake = Fake::start(1, 0).await;
@@ -553,8 +557,8 @@ mod tests {
         two.close().await;
     }
 
-    /// Unpublished bytes survive the end of the session if the client held no lock on the file: a refused
-    /// lock and a released one do not count.
+    /// Unpublished bytes survive the end of the session if the client held no lock on the file at that time.
+    /// A lock that was refused, or released earlier, does not count as held.
     #[tokio::test]
     async fn without_a_lock_no_bytes_are_lost_with_the_session() {
         let fake = Fake::start(1, 3).await;

@@ -28,8 +28,9 @@ use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::needs::Need;
 use crate::wire::owners::{OwnerReply, OwnerRequest};
 
-/// Maximum number of rounds of recalls for the entries of a listing. Without a bound, a listing would never
-/// end while other clients create and take new directories in it.
+/// A listing recalls those of its entries that other clients own, and is then repeated. This is the maximum
+/// number of such rounds. Without a limit, a listing would never end while other clients keep creating and
+/// taking new subdirectories.
 const LISTING_ROUNDS_MAX: usize = 3;
 
 impl Client {
@@ -128,9 +129,9 @@ impl Core {
         if may_pack { BATCH_LEN_MAX.min(self.map().layout.block_len as usize) } else { 0 }
     }
 
-    /// True if a publish of `len` bytes can probably be logged together with its bytes. The shared block of a
-    /// batch has the cluster's replica count and write rule, so a file whose policy sets either must store
-    /// its own block.
+    /// True if a publish of `len` bytes can probably be logged together with its bytes. Such bytes go into
+    /// the shared block of a batch, which is stored with the cluster's replica count and write rule. So if
+    /// the file's policy sets its own replica count or write rule, the file must store its own block.
     pub(in crate::client) async fn may_pack(&self, inode: InodeId, len: usize) -> bool {
         if !self.owner.has(inode) || len > self.packed_max(&self.owner.state.read()) {
             return false;
@@ -165,8 +166,8 @@ impl Core {
         self.tell_loss(update).await.map(|()| None)
     }
 
-    /// Fails an update that changes a name, if an earlier loss of written-back changes must be reported to
-    /// the caller first.
+    /// Reports an earlier loss of written-back changes by returning an error. Only an update that changes a
+    /// name can fail in this way.
     async fn tell_loss(&self, update: &Update) -> Result<(), ClientError> {
         let has_incomplete = self.owner.state.read().losses.has_incomplete();
         let named = match update {
@@ -229,7 +230,8 @@ impl Core {
             (is_busy && inodes.iter().all(|inode| may_have(state, *inode))).then_some(removes_tree)?
         };
         for (parent, name) in names {
-            // If the lookup fails, send the update as usual: it then reports the error itself.
+            // If the lookup fails, take no inodes. The update is then sent to the cluster as usual, and its
+            // reply reports the error.
             inodes.extend(self.inode_behind(parent, name).await.ok()?);
         }
         let neighbours = match update {
@@ -251,7 +253,8 @@ impl Core {
     /// removes them.
     async fn next_files_to_take(&self, dir: InodeId) -> Option<Vec<InodeId>> {
         let after = self.owner.state.read().habits.taken_up_to(dir);
-        // The same take includes the directory, and the file that is being removed.
+        // Leave room for two more inodes in the request that takes these files: the directory, and the file
+        // that is being removed.
         let limit = u32::try_from(OwnerUpdate::TAKE_MAX - 2).ok()?;
         let listing = Query::ReadDir { inode: dir, after, limit, with_attrs: false };
         let Ok(QueryReply::Page { entries, end }) = self.query(&Cred::root(), listing).await else {

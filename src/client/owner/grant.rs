@@ -31,7 +31,8 @@ pub(in crate::client) struct Grant {
     pub(super) session: Arc<Session>,
     pub(super) number: u64,
     pub(super) packs: Packs,
-    /// The epoch of the cluster map to which the records of groups belong; `None` until they have arrived.
+    /// The grant keeps records that describe the groups of data servers. This is the epoch of the cluster map
+    /// from which they come; `None` until they have arrived.
     pub(super) epoch: Option<Epoch>,
     /// How many inode ids the grant asked for in its last reservation.
     pub(super) id_count: u16,
@@ -81,7 +82,7 @@ impl Grant {
         claim == Claim::of_grant(self.session.id(), self.number, claim.inode)
     }
 
-    /// True if the grant is idle, too large, or older than the cluster map of `epoch`.
+    /// True if the grant is idle or too large, or if its records belong to a cluster map older than `epoch`.
     pub(super) fn should_end(&self, epoch: Epoch) -> bool {
         self.changed.1.elapsed() > IDLE_MAX
             || self.records.memory() + self.packs.memory() > MEMORY_MAX
@@ -95,8 +96,9 @@ impl Grant {
         self.clock = (runtime::wall_clock().clamp(at, later(at, sent)), runtime::now());
     }
 
-    /// Runs and logs an update. A publish may bring up to `packed_max` bytes for the block of its batch.
-    /// Returns `None` if the grant does not cover the update.
+    /// Applies an update to the grant's records, and logs it. A publish may contain up to `packed_max` bytes
+    /// of file contents, which are stored later in the shared block of its batch. Returns `None` if the grant
+    /// does not cover the update.
     pub(super) fn change(
         &mut self,
         cred: &Cred,
@@ -106,7 +108,8 @@ impl Grant {
     ) -> Option<UpdateResult> {
         let first = self.packs.count();
         let Update::Publish(publish) = update else { return self.run(cred, update, (first, 0), log) };
-        // Only a server can tell whether the block of another session still exists.
+        // A publish that refers to a block of another session is not logged, because only a server can tell
+        // whether that block still exists.
         let is_foreign = |extent: &Extent| matches!(extent.source, ExtentSource::Block { block, .. } if block.id.session != self.session.id());
         match inline_len(publish) {
             _ if publish.extents.iter().any(is_foreign) => None,
@@ -170,7 +173,7 @@ impl Grant {
         let (until, mut shown) = (now + ttl + SLACK, self.shown.lock());
         let inodes = reply.attrs().into_iter().map(|attr| attr.inode).chain(query.subject());
         for inode in inodes.filter(|inode| self.records.has(*inode)) {
-            // An earlier answer may have had a longer time to live.
+            // Never shorten the noted time: an earlier answer may have had a longer time to live.
             shown.entry(inode).and_modify(|earlier| *earlier = until.max(*earlier)).or_insert(until);
         }
         ttl

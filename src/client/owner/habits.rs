@@ -2,7 +2,8 @@
 //! client has needed lately.
 //!
 //! Taking an inode costs a command and a read.
-//! Holds: only speed depends on this file, not correctness. Methods take `now`.
+//! Holds: only speed depends on this file, not correctness. The caller passes the current time to the methods
+//! as `now`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,9 +11,10 @@ use std::time::Duration;
 use crate::runtime::Instant;
 use crate::types::{Cookie, InodeId, ROOT_INODE};
 
-/// The client sends this many changes of an inode in a row one by one. At the next change it takes the inode.
+/// The first changes of an inode in a row, up to this many, are sent to the cluster one by one. At the next
+/// change, the client takes the inode.
 const CHANGES_MIN: u32 = 3;
-/// Changes are in a row if they follow each other within this time.
+/// Two changes count as "in a row" if the second follows the first within this time.
 const GAP_MAX: Duration = Duration::from_secs(1);
 /// After this many removals in a row, a program is probably removing a tree.
 const REMOVALS_MIN: u32 = 8;
@@ -21,10 +23,10 @@ const REMOVALS_MIN: u32 = 8;
 const AVOIDED: Duration = Duration::from_secs(5);
 /// The client takes no inode for this long after a grant had to end.
 const PAUSE: Duration = Duration::from_secs(1);
-/// After a shared block could not be stored, the client packs no files for this long, so that each close
-/// reports its own error.
+/// If the client fails to store a shared block, it stops packing files for this long. Meanwhile each file is
+/// stored by itself, so the `close` of that file can report a failure.
 const UNPACKED: Duration = Duration::from_secs(30);
-/// Maximum number of inodes in each table.
+/// Maximum number of inodes in each table of `Habits`.
 const INODES_MAX: usize = 16_384;
 
 #[derive(Clone, Copy, Debug, Default)]

@@ -16,10 +16,11 @@ pub(super) const GATHER: Duration = Duration::from_millis(100);
 const AGE_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of bytes of steps in a batch: half of the longest request.
 pub(super) const BATCH_LEN_MAX: usize = 512 << 10;
-/// Further changes wait while the log has more bytes than this. Servers commit that much well within a
-/// second.
+/// Further changes wait while the log has more bytes than this. Servers can commit this many bytes in much
+/// less than a second.
 const LEN_MAX: usize = 8 * BATCH_LEN_MAX;
-/// Maximum number of bytes by which an extent grows when the stored block replaces its stand-in.
+/// Maximum number of bytes by which an extent grows when its stand-in (a placeholder for a block, see
+/// `packs.rs`) is replaced by the stored block.
 const STAND_IN_GROWTH: usize = 32;
 /// If the log holds more bytes of file contents than this, each further file uploads its own block.
 const PACKED_LEN_MAX: usize = 16 << 20;
@@ -29,7 +30,8 @@ pub(super) struct Entry {
     pub(super) step: Logged,
     /// The inodes that the step changes or releases.
     pub(super) inodes: Vec<InodeId>,
-    /// The indexes of the stand-ins that the step publishes; `packed_len` is their length in bytes.
+    /// The indexes in `Packs` of the stand-ins (placeholders for a block) that the step publishes.
+    /// `packed_len` is the number of bytes behind these stand-ins.
     pub(super) packed: Range<usize>,
     pub(super) packed_len: usize,
     /// When the step was done. A release counts as done only when no kernel caches the inode any more.
@@ -37,7 +39,8 @@ pub(super) struct Entry {
 }
 
 impl Entry {
-    /// Maximum number of bytes that the step takes in a batch once a stored block has replaced its stand-ins.
+    /// Maximum number of bytes that the step takes in a batch. This includes the growth when its stand-ins
+    /// (placeholders for a block, see `packs.rs`) are replaced by the stored block.
     fn weight(&self) -> usize {
         self.step.weight() + self.packed.len() * STAND_IN_GROWTH
     }
@@ -54,7 +57,7 @@ pub(super) struct Log {
     entries: VecDeque<Entry>,
     /// Total number of steps that have left the log. Positions count from the first step ever logged.
     left: u64,
-    /// A call waits for the steps before this position.
+    /// Some call is waiting for the steps before this position, so these steps are sent without delay.
     wanted: u64,
     len: usize,
     packed_len: usize,
@@ -76,7 +79,8 @@ impl Log {
         }
     }
 
-    /// Makes all steps due. Returns the position after them.
+    /// Marks all steps in the log as urgent, so that they are sent without delay. Returns the position after
+    /// the last step.
     pub(super) fn hurry(&mut self) -> u64 {
         self.wanted = self.left + self.entries.len() as u64;
         self.wanted
@@ -99,8 +103,8 @@ impl Log {
             || self.packed_len >= PACKED_LEN_MAX / 4
     }
 
-    /// The next batch. Its file contents fit into a block of `block_len` bytes, or into the request itself if
-    /// `block_len` is `None`.
+    /// Returns the steps of the next batch. The file contents of these steps fit into a block of `block_len`
+    /// bytes. If `block_len` is `None`, the contents fit into the request itself.
     pub(super) fn batch(&self, block_len: Option<usize>) -> Vec<Entry> {
         let (mut len, mut packed_len) = (0, 0);
         let fitting = self.entries.iter().take(OwnerUpdate::STEPS_MAX).take_while(|entry| {

@@ -1,8 +1,12 @@
-//! Reports the loss of the log to programs, long after their calls have returned.
+//! Reports to programs that the owner's log was lost. By then, the calls that made the lost changes have long
+//! returned, so later calls must fail instead.
 //!
-//! Holds: after a loss, each of these calls fails once: the next change of a name; the next sync; the next
-//! sync through each descriptor that was open; and, for each inode that the log had changed, the next sync
-//! and the next rename or link.
+//! Holds: after a loss, each of these calls fails once:
+//!
+//! - the next change of a name;
+//! - the next sync;
+//! - the next sync through each descriptor that was open at the time of the loss;
+//! - for each inode that the log had changed: its next sync, and its next rename or link.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,11 +14,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::super::ClientError;
 use crate::types::InodeId;
 
-/// If more inodes than this have an unreported loss, the next loss clears the list first.
+/// Limits each set of inodes in [`Losses`]. If a set is larger than this when another loss happens, the set
+/// is emptied before the new inodes are added.
 const INODES_MAX: usize = 1 << 18;
 
-/// How many losses of written-back changes the user of an open file or directory already knows of. See
-/// [`Client::sync_changes`](crate::client::Client::sync_changes).
+/// Belongs to an open file or directory. Counts the losses of written-back changes that its user already
+/// knows of. See [`Client::sync_changes`](crate::client::Client::sync_changes).
 #[derive(Debug)]
 pub struct SyncMark(AtomicU64);
 
@@ -75,8 +80,8 @@ impl Losses {
         fail_if(is_news | self.inodes.remove(&inode) | std::mem::take(&mut self.fails_sync))
     }
 
-    /// Fails a close if its file has lost changes while it was open. The loss still counts as unreported
-    /// afterwards.
+    /// Fails a close if changes of the file were lost while it was open. This error does not count as the
+    /// report of the loss, so the next sync still fails.
     pub(super) fn tell_close(&self, inode: InodeId, mark: &SyncMark) -> Result<(), ClientError> {
         fail_if(self.is_any_since(mark) && self.inodes.contains(&inode))
     }

@@ -129,7 +129,8 @@ impl Ownership {
         self.is_on.load(Ordering::Relaxed)
     }
 
-    /// True if the write-back mode is on, and no loss has to be reported before an update.
+    /// True if the write-back mode is on, and there is no unreported loss of changes that could fail the next
+    /// update.
     pub(super) fn has_no_loss(&self) -> bool {
         self.is_on() && !self.state.read().losses.may_fail_change()
     }
@@ -157,7 +158,8 @@ impl Ownership {
         self.is_on() && self.state.read().grant.as_ref().is_some_and(|grant| grant.is_shown(inode))
     }
 
-    /// Carries out a recall. Returns false if this client may have lost the recalled grant.
+    /// Carries out a recall. Returns false if the recall is for a grant that this client may have lost. The
+    /// caller must then ask the cluster to end that grant.
     fn recall(&self, recalled: Claim) -> bool {
         let state = &mut *self.state.write();
         let Some(grant) = state.grant.as_mut().filter(|grant| grant.is_recalled_by(recalled)) else {
@@ -166,7 +168,8 @@ impl Ownership {
         let is_new = grant.records.has(recalled.inode);
         grant.recalls += u32::from(is_new);
         state.counts.recalled += u64::from(is_new);
-        // If the recalled id is reserved but no inode has it yet, only ending the whole grant releases it.
+        // The recalled id may be one that the grant has reserved for a future inode. The only way to release
+        // such an id is to end the whole grant.
         let is_whole = recalled.inode == Claim::ALL_INODES || grant.records.reserves(recalled.inode);
         if is_whole || grant.recalls >= RECALLS_MAX {
             state.habits.pause(runtime::now());
@@ -211,8 +214,8 @@ mod tests {
     use super::*;
     use crate::types::SessionId;
 
-    /// The client loses two grants in a row. If the cluster refused the take of the second grant, the cluster
-    /// still has the first grant and may recall it.
+    /// The client loses two grants in a row. The cluster may have refused the request that began the second
+    /// grant. Then the cluster still has the first grant, and may recall it.
     #[test]
     fn the_recall_of_an_earlier_lost_grant_is_not_ignored() {
         let session = Arc::new(Session::new(SessionId(7), Duration::from_secs(10), None));

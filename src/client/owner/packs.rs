@@ -11,7 +11,8 @@ use crate::types::{
 
 const STAND_IN: SessionId = SessionId(0);
 
-/// Where the bytes of each stand-in are, by its index: in memory, or in a stored block.
+/// For each stand-in (placeholder for a block): where its bytes are, in memory or in a stored block. The
+/// index in the list is the index in the stand-in's block id.
 #[derive(Debug, Default)]
 pub(super) struct Packs(Vec<ExtentSource>);
 
@@ -23,7 +24,7 @@ pub(super) fn inline_len(publish: &Publish) -> usize {
 }
 
 impl Packs {
-    /// The number of stand-ins so far.
+    /// The number of stand-ins (placeholders for a block) that were made so far.
     pub(super) const fn count(&self) -> usize {
         self.0.len()
     }
@@ -32,7 +33,8 @@ impl Packs {
         size_of_val(self.0.as_slice())
     }
 
-    /// Keeps the inline bytes of `extents`, and puts stand-ins in their place.
+    /// Moves the inline bytes of `extents` into `self`. Each such extent then names a stand-in: a placeholder
+    /// for the block that will hold the bytes.
     pub(super) fn add(&mut self, extents: &mut [Extent]) {
         for extent in extents {
             let ExtentSource::Inline(bytes) = &extent.source else { continue };
@@ -49,7 +51,8 @@ impl Packs {
         self.0.truncate(count);
     }
 
-    /// The bytes of these stand-ins.
+    /// The bytes of the stand-ins with these indexes. Skips stand-ins whose bytes are already in a stored
+    /// block.
     pub(super) fn bytes(&self, indexes: &[usize]) -> Vec<Bytes> {
         let bytes = |index: &usize| match &self.0[*index] {
             ExtentSource::Inline(bytes) => Some(bytes.clone()),
@@ -69,7 +72,8 @@ impl Packs {
         }
     }
 
-    /// Replaces stand-ins by stored blocks, or by inline extents while the bytes are in memory.
+    /// Replaces each stand-in in `extents` by the stored block that holds its bytes. If the bytes are still
+    /// in memory, puts them inline instead.
     pub(super) fn resolve(&self, extents: &mut Vec<Extent>) {
         let index = |number: u64| usize::try_from(number).expect("counts what is in memory");
         for extent in std::mem::take(extents) {

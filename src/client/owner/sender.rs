@@ -1,8 +1,8 @@
-//! The task that takes inodes and sends the log, one request at a time.
+//! The sender task: it takes inodes and sends the owner's log, one request at a time.
 //!
-//! Holds: a batch is sent until it is answered or its session is gone, even if no call waits for it. Its
-//! block is durable before it is sent. Only this task begins and drops grants, and removes steps from the
-//! log.
+//! Holds: the task repeats a batch until the cluster answers or the session is gone, even if no call waits
+//! for the batch. The block with the file contents of a batch is durable before the batch is sent. Only this
+//! task begins grants, drops grants, and removes steps from the log.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,8 +29,9 @@ use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::owners::{OwnerReply, OwnerRequest};
 use crate::{namespace, placement};
 
-/// A grant reserves this many ids for new inodes at first, and then four times as many each time. It begins
-/// with few, because unused ids may be lost, and 32-bit programs need small ids.
+/// A grant first reserves this many ids for new inodes. Each later reservation is four times the previous
+/// one, up to `ID_COUNT_MAX`. The first is small because unused ids may be lost: that would make ids grow
+/// fast, and 32-bit programs need small ids.
 const ID_COUNT_MIN: u16 = 64;
 const ID_COUNT_MAX: u16 = 4096;
 /// Longest wait for data servers to store the block of a batch. It is short because other clients may be
@@ -138,8 +139,9 @@ impl Core {
         Ok(())
     }
 
-    /// The next batch, and the block with its file contents. `close` has already reported these contents as
-    /// written. So if no block can be stored, the contents travel inside the batch and stay in the metadata.
+    /// Picks the steps of the next batch, and stores their file contents in a block. Returns both. If no
+    /// block can be stored, the contents travel inside the batch and stay in the metadata. They must not be
+    /// dropped, because `close` has already reported them as written.
     async fn store_contents(&self, session: &Session) -> (Vec<Entry>, Option<BlockRef>) {
         let entries = self.owner.state.read().log.batch(Some(self.map().layout.block_len as usize));
         let packed: Vec<usize> = entries.iter().flat_map(|entry| entry.packed.clone()).collect();
@@ -151,7 +153,8 @@ impl Core {
             let deadline = runtime::now() + UPLOAD_PATIENCE;
             match self.upload(session, bytes.clone(), &BlockIds::default(), deadline).await {
                 Ok(block) => {
-                    // Programs often read the small files that they have just written.
+                    // Cache the block, because programs often read the small files that they have just
+                    // written.
                     self.sectors.put_block(block.id, &bytes);
                     self.with_grant(|grant| grant.packs.stored(&packed, block));
                     return (entries, Some(block));
@@ -165,13 +168,14 @@ impl Core {
             }
         }
         let mut state = self.owner.state.write();
-        // End the grant, because it would keep these contents in memory.
+        // No block was stored, so the grant would have to keep these file contents in memory. End the grant
+        // to free them.
         state.end();
         (state.log.batch(None), None)
     }
 
-    /// Sends an update of the grant until the cluster answers. Returns the ids that the owner may still give
-    /// to new inodes.
+    /// Sends an `OwnerUpdate`, and repeats it until the cluster answers. Returns the ids that the owner may
+    /// still give to new inodes.
     async fn send_as_owner(
         &self,
         session: &Arc<Session>,
@@ -195,7 +199,8 @@ impl Core {
         }
     }
 
-    /// Takes the inodes that waiting calls have asked for, for as many calls as fit into one update.
+    /// Takes the inodes that waiting calls have asked for. Serves as many of these calls as fit into one
+    /// update.
     async fn take_wished(&self) {
         let (mut inodes, mut waiting) = (Vec::new(), Vec::new());
         let must_send = {
@@ -243,7 +248,8 @@ impl Core {
         let Some(session) = self.live_session() else { return Ok(()) };
         let needs_ids = self.begin_grant(session);
         if needs_ids {
-            // Send the log first: its steps may still need the old ids, which the new ids replace.
+            // The take below reserves new inode ids, which replace the old reservation. Send the log first,
+            // because its steps may still use ids from the old reservation.
             self.send_log().await;
         }
         let (session, take, with_cluster) = {
@@ -270,8 +276,8 @@ impl Core {
             };
         let state = &mut *self.owner.state.write();
         let Some(grant) = state.grant.as_mut().filter(|grant| !grant.is_ending) else { return Ok(()) };
-        // Ignore the cluster's records of inodes in the log: they are outdated, because the log has released
-        // or removed these inodes.
+        // Skip the inodes that appear in the log. A step that the cluster has not seen yet has released or
+        // removed them, so the cluster's records of them are outdated.
         let logged = state.log.inodes();
         grant.records.learn(records, |inode| !logged.contains(&inode));
         if !namespace::level(&grant.records).is_ok_and(|(level, _)| level <= Level::NEWEST) {
@@ -291,8 +297,9 @@ impl Core {
         if self.owner.recall(recalled) {
             return;
         }
-        // This client has lost the grant, but the cluster still keeps it, because the cluster refused a batch
-        // without ending the grant. The kernel may still have answers from that grant.
+        // This client has lost the grant, but the cluster still counts the grant as valid. That happens when
+        // the cluster refuses a batch without ending the grant. The kernel may still cache answers from that
+        // grant, so wait for them to expire before ending the grant.
         runtime::sleep(KEPT_MAX).await;
         let end = OwnerUpdate::Batch {
             grant: recalled.number & !Claim::GRANT,
@@ -307,7 +314,8 @@ impl Core {
     }
 }
 
-/// Returns a step in the form in which it is sent, with its stand-ins replaced.
+/// Returns a step in the form in which it is sent. Its stand-ins (placeholders for a block, see `packs.rs`)
+/// are replaced by stored blocks or inline bytes.
 fn resolved(entry: &Entry, packs: &Packs) -> Result<Logged, codec::CodecError> {
     let mut step = entry.step.clone();
     if let Logged::Change { update, .. } = &mut step
@@ -327,8 +335,8 @@ mod tests {
     use crate::types::{BlockId, Checksum, Extent, ExtentSource, GroupId, Publish, SessionId, Timestamp};
     use crate::wire::message::META_REQUEST_LEN_MAX;
 
-    /// An extent grows when the stored block replaces its stand-in, and the batch must still fit into a
-    /// request. Otherwise the whole log would be lost.
+    /// An extent grows when its stand-in (see `packs.rs`) is replaced by the stored block. The batch must
+    /// still fit into a request after that. Otherwise the whole log would be lost.
     #[test]
     fn a_batch_of_scattered_writes_fits_into_a_request() {
         let (mut log, mut packs) = (Log::default(), Packs::default());

@@ -19,13 +19,14 @@ use crate::wire::message::{MetaReply, MetaRequest, RecordsRequest, Terms, kind};
 use super::super::connection::Core;
 use super::{Asked, Local};
 
-/// Longest wait for the leader's records. The leader reads them from memory; if that takes longer, a majority
-/// is asked instead.
+/// Longest wait for records from the leader, which only has to read them from memory. After this time, the
+/// client answers the query by a majority read instead.
 const PATIENCE: Duration = Duration::from_millis(50);
-/// Pause after an answer that came too late or not at all, because an election may be under way.
+/// If a request for records is answered too late or not at all, the client asks for no records for this long.
+/// The reason: an election may be under way.
 const SILENT_PAUSE: Duration = Duration::from_millis(500);
-/// Pause after the cluster refused to give records: one of its servers runs an older version, or the format
-/// of the records is too new for this program.
+/// If the cluster refuses to give records, the client asks for none for this long. The cluster refuses if one
+/// of its servers runs an older version, or if the format of the records is too new for this program.
 const REFUSED_PAUSE: Duration = Duration::from_secs(5);
 
 /// How long a watch request waits at the leader: a third of a lease, so that the lease survives one lost
@@ -132,7 +133,8 @@ impl Core {
                     cred,
                     query,
                 );
-                // This client may have taken the inode meanwhile; then its own records are newer.
+                // This client may have become the owner of the inode meanwhile. Then the records of its grant
+                // are newer than the leader's reply.
                 let answer = grant.and_then(|grant| grant.answer(cred, query)).or(answer);
                 self.records.wanted.notify_one();
                 answer
@@ -160,8 +162,8 @@ pub(in crate::client) async fn watch(core: Arc<Core>, stop: StopSignal) {
         let usage = core.records.usage();
         let prolongs = usage.answered + usage.asked > used;
         used = usage.answered + usage.asked;
-        // Round the wait up. It ends when kernels stop caching the records of a recall, and only after that
-        // moment may the next watch request confirm the recall.
+        // `wait` lasts until the kernel's cached copies of recalled records have expired. The next watch
+        // request may confirm the recall only after that moment, so round `wait` up.
         let wait_ms = u32::try_from(wait.min(WATCH_SPAN).as_millis()).unwrap_or(0) + 1;
         let request = MetaRequest::Watch { holder: asked.holder, wait_ms, prolongs };
         let told = tokio::select! {

@@ -36,12 +36,12 @@ use self::shown::Shown;
 /// Maximum memory for records, in bytes. Beyond that, all records are forgotten, and those in use are fetched
 /// again.
 const LEN_MAX: usize = 64 << 20;
-/// Maximum number of inodes whose last change is remembered, to decide whether replies that are still in
-/// flight may be cached. Beyond that, all inodes count as changed.
+/// The client remembers the last change of each inode, to decide whether a reply that is still in flight may
+/// be cached. It does so for at most this many inodes. Beyond that, it treats all inodes as changed.
 const CHANGES_MAX: usize = 16_384;
-/// After it has unlinked, renamed or taken this many inodes, the client forgets its records and draws a new
-/// client id. This bounds the leader's table: no update recalls the lease on a removed inode, so the leader
-/// keeps such leases as long as the id is in use.
+/// After the client has unlinked, renamed or taken this many inodes, it forgets its records and picks a new
+/// client id. This keeps the leader's table of leases small. No update ever recalls the lease on a removed
+/// inode, so the leader keeps such a lease for as long as the client id is in use.
 const REMOVED_MAX: usize = 32_768;
 /// The maximum clock drift: the speeds of two clocks may differ by `1 / DRIFT`.
 const DRIFT: u32 = 64;
@@ -76,14 +76,16 @@ struct State {
     changed: HashMap<InodeId, u64>,
     /// By directory: the last event in which this client changed a name in it.
     renamed: HashMap<InodeId, u64>,
-    /// For a request that was sent before this event, all inodes count as changed.
+    /// The number of an event (see `clock`). The reply to a request that was sent before that event is
+    /// treated as if every inode had changed meanwhile.
     all_changed: u64,
     own: OwnUpdates,
     /// See [`REMOVED_MAX`].
     removed: usize,
     /// The answers that kernels may still cache.
     shown: Mutex<Shown>,
-    /// Recalls whose confirmation is delayed, each with the moment from which no kernel caches its records.
+    /// Recalls that the client cannot confirm yet, because a kernel may still cache their records. Each entry
+    /// is the number of the recall, and the moment at which that cached copy has expired.
     late: VecDeque<(u64, Instant)>,
     /// See [`RecordUse::recalled`].
     recalled: u64,
@@ -118,7 +120,7 @@ enum Local {
     Answer(FsResult<QueryReply>, Duration),
     /// Ask the leader for records.
     Ask(Asked),
-    /// Send the query as if there were no cache.
+    /// Bypass the cache: send the query to the cluster in the ordinary way.
     Other,
 }
 
@@ -271,7 +273,8 @@ impl KeptRecords {
                     }
                 }
                 Err(Lacking::Inode) => {}
-                // With epoch 0, the leader sends all records of the cluster that the answer needs.
+                // A record that describes the whole cluster is missing. Ask with epoch 0: the leader then
+                // sends all such records that the answer needs.
                 Err(Lacking::Cluster) => asked.epoch = Epoch(0),
             }
         }
@@ -291,7 +294,8 @@ impl KeptRecords {
         query: &Query,
     ) -> Option<FsResult<QueryReply>> {
         let mut state = self.state.write();
-        // The records of the reply give the right answer, even if they may not be cached.
+        // Compute the answer directly from the records in the reply. They are right for this query even when
+        // they must not be cached.
         let alone = Partial::for_one_answer(brought.records.clone(), &state.part);
         if state.take_terms(asked, &brought.terms) {
             let keeps = state.keeps(asked, &brought);
@@ -344,8 +348,8 @@ impl KeptRecords {
         Some(Updating { kept: self.clone(), asked, touching, is_over: false })
     }
 
-    /// This client's state for a watch request, and how long the request may wait at the leader. `None` while
-    /// there are no leases.
+    /// Returns what a watch request needs: this client's current state, and how long the request may wait at
+    /// the leader. `None` while there are no leases.
     fn leased(&self) -> Option<(Asked, Duration)> {
         let state = self.state.read();
         let asked = state.asked();
@@ -402,7 +406,7 @@ pub(super) struct Updating {
 }
 
 impl Updating {
-    /// The update as it is sent.
+    /// Wraps the update in the request that is sent to the cluster.
     pub(super) fn request(&self, update: UpdateRequest) -> ChangeRequest {
         let (own, then) = (self.touching.own(), self.touching.then.clone());
         ChangeRequest { update, holder: self.asked.holder, own, then }
@@ -423,8 +427,8 @@ impl Updating {
         self.is_over = true;
         let mut state = self.kept.state.write();
         state.own.end(&self.touching);
-        // Decide first which of the new records may be cached. The code below notes the update itself as a
-        // change, which would rule them all out.
+        // First decide which of the new records may be cached. The order matters: the code below notes this
+        // update as a change, and after that none of its records would be accepted for the cache.
         let keeps = brought.filter(|brought| state.take_terms(&self.asked, &brought.terms)).map(|brought| {
             let keeps = state.keeps(&self.asked, &brought);
             (brought, keeps)
@@ -447,7 +451,7 @@ impl Updating {
         }
         if let Some((brought, keeps)) = keeps {
             state.learn(brought, &keeps);
-            // The reply may have renewed leases that had ended.
+            // The reply may have renewed leases that had ended. Wake `watch`, so that it keeps them alive.
             self.kept.wanted.notify_one();
         }
     }

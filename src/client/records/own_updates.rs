@@ -12,15 +12,19 @@ pub(super) struct Touching {
     pub(super) inodes: Vec<InodeId>,
     /// The slots (directory and cookie) of the dentries that may change.
     pub(super) slots: Vec<(InodeId, Cookie)>,
-    /// Queries that the leader answers after the update, so that the reply contains the new records.
+    /// Queries that are sent along with the update. The leader answers them after applying the update, so
+    /// that its reply contains the new records.
     pub(super) then: Vec<Query>,
     /// True if only the attributes of `inodes` change, so that their extents stay valid.
     pub(super) only_attrs: bool,
 }
 
 impl Touching {
-    /// Works out what `update` touches. Returns `None` if the update touches no record, if the slot of one of
-    /// its names is not known here, or if it has too many names for the reply to contain their records.
+    /// Works out what `update` touches. Returns `None` in three cases:
+    ///
+    /// - The update touches no record.
+    /// - This client does not know the slot of a name in the update.
+    /// - The update has so many names that its reply could not contain their records.
     pub(super) fn by(update: &Update, part: &Partial) -> Option<Self> {
         let touched = Touched::by(update);
         if touched == Touched::default() || matches!(update, Update::UnlinkMany(_)) {
@@ -109,7 +113,8 @@ impl OwnUpdates {
         footprint.inodes.iter().any(|inode| self.touch(*inode))
             || footprint.slots.iter().any(changes_slot)
             || footprint.listed.iter().any(|dir| self.touch(*dir) || self.touch_names(*dir))
-            // Size and times of a directory change with its names.
+            // The reply may show the size and times of a directory. These change when a name in the directory
+            // changes.
             || reply.as_ref().is_ok_and(|reply| reply.attrs().iter().any(|attr| self.touch_names(attr.inode)))
     }
 }

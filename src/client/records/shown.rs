@@ -4,8 +4,9 @@
 //! ask for the same directory several times. To invalidate these answers early, the mount would need kernel
 //! locks that other calls hold. So a recall of such records is confirmed only when their time to live is
 //! over. For a while after that, the kernel must not cache any name or attribute from the directory of the
-//! recalled inode. Otherwise clients that change the directory in turns would wait for each other's kernels
-//! at every update. The time to live is longer while nothing disturbs a reader ([`Calm`]).
+//! recalled inode. Otherwise, when two clients take turns changing the directory, every update would wait for
+//! the cache of the other client's kernel to expire. The time to live is longer while nothing disturbs a
+//! reader ([`Calm`]).
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use std::time::Duration;
 use crate::runtime::Instant;
 use crate::types::{InodeId, Query, QueryReply};
 
-/// The shortest time to live that a kernel gets for an answer: longer than one call of a program takes.
+/// The shortest time to live that a kernel gets for an answer. It is long enough to outlast one system call.
 const TTL_MIN: Duration = Duration::from_millis(10);
 /// The longest time to live that a kernel gets for an answer: a third of a lease.
 const TTL_MAX: Duration = Duration::from_millis(100);
@@ -22,7 +23,8 @@ const TTL_MAX: Duration = Duration::from_millis(100);
 pub(in crate::client) const SLACK: Duration = Duration::from_millis(15);
 /// The longest time for which a kernel may really keep an answer.
 pub(in crate::client) const KEPT_MAX: Duration = TTL_MAX.saturating_add(SLACK);
-/// Answers get a long time to live after this many answers without a recall or a change by an owner.
+/// Answers get the long time to live once this many answers have been given in a row. A recall, or a change
+/// that this client makes as an owner, restarts the count.
 const CALM_AFTER: u32 = 256;
 /// After other clients have changed a directory, the kernel must not cache names or attributes from it for
 /// this long.
@@ -50,9 +52,9 @@ impl Calm {
         (left >= TTL_MIN).then(|| if is_calm { left.min(TTL_MAX) } else { TTL_MIN })
     }
 
-    /// Notes that this client has made a change as an owner, after which answers get the short time to live.
-    /// An owner that keeps changing things may soon have to release an inode for an update of its own, and
-    /// would then wait until its own kernel no longer caches the inode.
+    /// Notes that this client has made a change as an owner. Answers then get the short time to live again.
+    /// The reason: a busy owner may soon have to release an inode for one of its own updates. That release
+    /// must wait until the kernel's cached copy of the inode has expired.
     pub(in crate::client) const fn changed(&mut self) {
         self.answer_count = 0;
     }
@@ -100,7 +102,7 @@ impl Shown {
         }
         let until = now + ttl + SLACK;
         for inode in attrs.iter().map(|attr| attr.inode).chain([dir]) {
-            // An earlier answer may have had a longer time to live.
+            // Never shorten `until`: an earlier answer may have had a longer time to live.
             let shown = self.until.entry(inode).or_insert((until, dir));
             *shown = (until.max(shown.0), dir);
         }

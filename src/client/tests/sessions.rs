@@ -179,7 +179,7 @@ async fn nothing_is_changed_after_the_lock_was_lost() {
     let lost = locked().await;
     lost.write_at(0, "lost".into()).await.unwrap();
     fake.expire_sessions();
-    // Another user of the file finds out that the session is over.
+    // A flush through `file`, not through `lost`, is the first call to notice that the session is over.
     while file.flush().await.is_err() {}
 
     let is_refused = |done: Result<(), ClientError>| matches!(done, Err(ClientError::SessionExpired { .. }));
