@@ -47,8 +47,8 @@ const PERIOD: Duration = Duration::from_secs(600);
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// Maximum number of blocks that one pass logs as failed; the rest is only counted.
 const FAILURES_TOLD: u64 = 10;
-/// Delay before a pass, so that a burst of triggers starts only one pass: a scrub or reader that finds damage
-/// soon finds more.
+/// Delay before a pass, so that a burst of triggers starts only one pass. Bursts are common: when the scrub
+/// or a reader finds one damaged block, it soon finds more.
 const GATHER: Duration = Duration::from_millis(100);
 
 /// Blocks compared, fetched and failed in one pass.
@@ -152,7 +152,8 @@ pub(super) async fn pass(core: &Core) -> Result<Pass, RpcError> {
                 Err(error) => {
                     incomplete.insert(block.group);
                     total.failed += 1;
-                    // Thousands may be missing for one reason: the total is logged at the end of the pass.
+                    // Log only the first failures, because thousands of blocks may fail for the same reason.
+                    // Their number is logged at the end of the pass.
                     if total.failed <= FAILURES_TOLD {
                         core.catch_up.failed(error);
                     }
@@ -278,8 +279,8 @@ fn book(core: &Core, len: u32) -> runtime::Instant {
 
 /// Stores a block that was fetched.
 async fn store(core: &Core, block: BlockRef, data: Bytes, from: &str) -> Result<(), String> {
-    // This enforces the rate limit: a fetch keeps its slot until the rate limit allows its bytes and all
-    // earlier ones.
+    // This enforces the rate limit. Only `FETCHES_MAX` fetches run at a time, and this fetch does not end
+    // before `due`, the moment when the limit allows its bytes.
     let due = book(core, block.len);
     let stored = core.with_store("catch-up", move |store| match store.put(block.id, block.checksum, &data) {
         Err(StoreError::Conflict { .. }) => {

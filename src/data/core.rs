@@ -73,8 +73,8 @@ pub(super) struct Core {
     /// The moment when all fetches so far would end if they ran exactly at the rate limit.
     pub fetches_due: Mutex<Instant>,
     pub reclaimed: AtomicU64,
-    /// Blocks kept for the grace period after a restore. None: no grace runs, or no sweep has ended since it
-    /// began.
+    /// Blocks kept for the grace period after a restore, as counted by the last sweep of `reclaim`. None: no
+    /// grace period runs, or no sweep has ended since the period began.
     pub kept: Mutex<Option<Kept>>,
     /// `new_store_check` has searched other servers for this server's blocks up to this id.
     pub looked_for: Mutex<Option<BlockId>>,
@@ -118,8 +118,8 @@ impl Standing {
 /// Whether this server holds all blocks that it should.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Whole {
-    /// How often the server was away. The result of a catch-up pass that began before the last absence does
-    /// not count.
+    /// How often the server was away. If this number grows during a catch-up pass, the result of that pass is
+    /// ignored.
     pub absences: u64,
     /// A pass has compared all blocks since the last absence.
     pub compared: bool,
@@ -147,8 +147,8 @@ impl Whole {
     }
 }
 
-/// The bytes read and written per second. Also holds the time and the byte counters of that measurement, from
-/// which the next rates are computed.
+/// The last measurement of the bytes read and written per second. It includes its time and the byte counters
+/// at that time, because the next measurement starts from them.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Rates {
     pub at: Instant,
@@ -255,10 +255,11 @@ impl Core {
         let has_moved = |g: &&Group| map.groups.get(&g.group).is_some_and(|new| new.members != g.members);
         let moved = old.groups.values().filter(|g| g.members.contains(&self.node)).filter(has_moved);
         let (stays, left): (Vec<&Group>, Vec<&Group>) = moved.partition(|g| now.contains(&g.group));
-        // A change of this server's state calls for a hand-over too: while the server was away, its groups
-        // may have been split, and the new groups moved to other servers.
+        // Start a hand-over also if this server's state has changed, because the server may have been away.
+        // Meanwhile its groups may have been split, and the new groups may have moved to other servers.
         let state = |map: &ClusterMap| map.data.get(&self.node).map(|own| (own.state, own.since));
-        // In a coded group, this server may now be the keeper of another shard.
+        // If the members of a coded group have changed, this server may now be the keeper of a different
+        // shard. Then it has to hand over its old shard, although it stays in the group.
         let may_have_left = !left.is_empty()
             || stays.iter().any(|g| g.group.class().code().is_some())
             || state(&old) != state(&map);

@@ -49,7 +49,8 @@ impl Guard {
         let Proof::Key(key) = &from.proof else { return Ok(()) };
         Need::of_role(from.role).check(key)?;
         Need::of_data(request).check(key)?;
-        // While a cluster moves over to keys, the metadata servers may not give tokens yet.
+        // While a cluster is changing over to keys, this server still allows keyless clients, and the
+        // metadata servers may not issue tokens yet. During that time, only a confined key needs a token.
         let is_open = !key.is_confined() && self.own.as_ref().is_some_and(Key::allows_keyless);
         if key.role == KeyRole::Server || is_open || *request == DataRequest::Status {
             return Ok(());
@@ -102,7 +103,7 @@ impl Guard {
                 runtime::sleep(ASK_PERIOD).await;
             };
             tokio::select! {
-                // Nothing is lost: the question changes nothing.
+                // It is safe to interrupt a round: its request changes nothing on the metadata servers.
                 () = stop.stopped() => return,
                 () = round => {}
             }

@@ -4,11 +4,12 @@
 //! list the stored blocks -> ask where they belong -> mark -> each stayer reads its replica -> delete
 //! ```
 //!
-//! Holds: a replica of a block in use is deleted only after as many other servers as a block has replicas
-//! have each read their own replica to the last byte. This server denies having a marked replica, so two
-//! servers never rely on each other, however old their maps are (decision 0027). An unpublished block stays,
-//! unless this server is drained: then the block is copied to other servers first. A shard is deleted in the
-//! same way, after the shard's keeper has read its own copy.
+//! Holds: if blocks have N replicas, this server deletes its replica of a block in use only after N other
+//! servers have each read their own replica to the last byte. Before it asks them, it marks its replica, and
+//! from then on reports that replica as missing. So two servers never rely on each other's replica, however
+//! old their maps are (decision 0027). An unpublished block stays, unless this server is drained: then the
+//! block is copied to other servers first. A shard is deleted in the same way, after the shard's keeper has
+//! read its own copy.
 //! Not here: copying to stayers. A stayer fetches a block when it is asked for a replica that it lacks.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -74,14 +74,15 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
                     Standing { problem: Some(problem.to_string()), ..Standing::default() };
                 tokio::select! {
                     () = stop.stopped() => return,
-                    // An interrupted registration is sent again at the next start.
+                    // `take_back` ends with a registration. If that is interrupted, the server registers at
+                    // its next start.
                     () = take_back(&core) => period,
                 }
             }
             Err(problem) => {
                 note(&core, &problem, &failures);
-                // Only servers of other clusters answer. Registering asks them whether the state of this
-                // server's cluster was restored into theirs.
+                // `WrongCluster` means that only servers of other clusters answer. This server's cluster may
+                // have been restored into one of those clusters. Register again to find out.
                 if registered && matches!(problem, Problem::Rpc(RpcError::WrongCluster { .. })) {
                     core.standing.lock().registered_with = None;
                 }
@@ -162,7 +163,8 @@ async fn take_back(core: &Core) {
             tracing::debug!(%error, "cannot tell the cluster that two data servers have one id");
         }
         runtime::sleep(REGISTER_PAUSE_MAX).await;
-        // If no metadata server answers, the other data server may still be up.
+        // Only a fresh map shows that the other data server is down. If no metadata server answers, keep
+        // waiting.
         let is_answered = fetch_map(core, core.map().epoch).await.is_ok();
         let is_down = core.map().data.get(&core.node).is_some_and(|own| own.state == NodeState::Down);
         // If the registration fails, check the other server again: it may be back by then.

@@ -1,9 +1,10 @@
-//! The metadata servers that a data server talks to. Requests go to one after the other until one answers.
+//! The metadata servers that a data server talks to. A request goes to each server in turn, until one
+//! answers.
 //!
 //! `membership` and the workers call [`MetaChannels::ask`]. Holds: each attempt has a timeout; a server that
 //! failed is asked last; addresses from the cluster map are added to the configured ones, and a configured
-//! address is dropped once its server was removed from the cluster. Servers of another cluster are asked only
-//! whether they admit this server, and only when no server of its own cluster answers.
+//! address is dropped once its server was removed from the cluster. This data server turns to another cluster
+//! only when no server of its own cluster answers, and then it only asks to be admitted.
 //! Not here: what is asked and how often. Every request sent here may be sent twice.
 
 use std::time::Duration;
@@ -18,8 +19,8 @@ use crate::wire::message::{MetaReply, MetaRequest, kind};
 use crate::wire::{Applied, Class, Hello, Role, RpcError};
 
 /// Timeout for one server before the next is asked: enough for the leader's fsync on a busy disk, and for
-/// most elections. About half of the silence after which the cluster suspects a data server
-/// (`timers.suspect_ms`).
+/// most elections. It is about half of `timers.suspect_ms`, the time after which the cluster suspects a
+/// silent data server.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// The metadata servers, and how to introduce this server to them.
@@ -67,14 +68,15 @@ impl MetaChannels {
         }
     }
 
-    /// Adds the servers of `map`, and drops those that were removed from the cluster. Clients need more rules
-    /// (`client/metadata/servers`): they count majorities, so they must never list one server twice.
+    /// Adds the servers of `map`, and drops those that were removed from the cluster. The list may contain
+    /// one server twice, under two addresses. Clients must avoid that, because they count majorities; so they
+    /// have stricter rules (`client/metadata/servers`).
     pub(super) fn learn(&self, map: &ClusterMap) {
         let mut state = self.state.lock();
         let State { hello, given, channels } = &mut *state;
-        // The configuration and the map may name different addresses for one server. A channel to the
-        // configured address counts only while the channel is connected. Otherwise the server has most likely
-        // moved, and needs a channel to its address in the map.
+        // The configuration and the map may name different addresses for one server. While the channel to the
+        // configured address is connected, that channel is enough. Otherwise the server has most likely
+        // moved, so open a channel to its address in the map.
         let is_known = |c: &Channel, address: &NodeAddress, node| {
             c.address() == address || (c.is_connected() && c.peer_node() == Some(node))
         };
@@ -110,9 +112,9 @@ impl MetaChannels {
     }
 
     /// Registers this server, a member of `cluster`. If no server of that cluster answers and the known
-    /// addresses lead to another cluster, asks the other cluster to admit this server. The other cluster
-    /// agrees if it was restored from a dump of `cluster`, or of an earlier cluster of this server
-    /// (`formerly`). The earlier clusters themselves are never joined again.
+    /// addresses lead to another cluster, asks the other cluster to admit this server. `formerly` lists the
+    /// clusters that this server belonged to earlier. The other cluster agrees if it was restored from a dump
+    /// of `cluster` or of one of those. This server never returns to a cluster in `formerly`.
     ///
     /// # Errors
     /// As [`MetaChannels::ask`].
@@ -148,8 +150,8 @@ impl MetaChannels {
     ) -> Result<(MetaReply, NodeAddress), Failed> {
         let channels = self.state.lock().channels.clone();
         let mut last = RpcError::NoLeader;
-        // Other clusters matter only if no server of this server's own cluster has answered or may still
-        // answer.
+        // `foreign` collects the servers of other clusters. `own` is the error of a server that may belong to
+        // this data server's own cluster. If there is such an error, the other clusters are ignored.
         let (mut foreign, mut own) = (Vec::new(), None);
         for channel in channels {
             let error = match call(&channel, request, timeout).await {
@@ -158,8 +160,8 @@ impl MetaChannels {
             };
             self.put_last(&channel);
             match error {
-                // A single address of a wrong cluster is a mistake in the configuration: the other servers
-                // are asked all the same.
+                // This address leads to another cluster. That may be just one mistake in the configuration,
+                // so go on to the other addresses.
                 RpcError::WrongCluster { server, .. } => foreign.push((channel.address().clone(), server)),
                 RpcError::Unreachable { .. } => {}
                 _ if error.is_wrong_service() => {}

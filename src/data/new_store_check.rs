@@ -22,8 +22,8 @@ use crate::wire::message::{BLOCKS_MAX, DataReply, DataRequest, MetaReply, MetaRe
 
 /// Blocks that the metadata server scans for one page.
 const PAGE: u32 = 1024;
-/// Maximum number of pages of blocks that one attempt searches for on other servers. The next attempt
-/// continues with the following pages, because the first blocks may be lost for good.
+/// One attempt asks other servers for at most this many pages of blocks. The next attempt does not start over
+/// but continues with the following pages, because the first blocks may be lost for good.
 const PAGES: usize = 16;
 /// Maximum number of coded blocks of one page whose shards are searched for.
 const CODED_MAX: usize = 8;
@@ -62,12 +62,13 @@ pub(super) async fn is_new(core: &Core) -> Result<bool, RpcError> {
     Ok(began.is_none() && !belongs_here)
 }
 
-/// True if this server or another one has any of `blocks`, the page that follows the id `after`.
+/// True if this server or another one has any of `blocks`. `blocks` is one page of a listing, and that page
+/// starts after the id `after`.
 async fn is_held(core: &Core, after: Option<BlockId>, blocks: Vec<BlockRef>) -> bool {
     let map = core.map();
     let page: Vec<BlockRef> = blocks.iter().filter_map(|block| map.share(*block, core.node)).collect();
-    // Check this server's store too: an earlier start may have been interrupted after the registration,
-    // before the store recorded its cluster.
+    // Check this server's own store too. It may hold blocks although it names no cluster: an earlier start
+    // may have been interrupted between registering and recording the cluster.
     let own = core.with_store("look", move |store| {
         page.iter().any(|block| replica_state(store, block, false) == ReplicaState::Good)
     });
@@ -99,13 +100,14 @@ async fn has_shards(core: &Core, map: &ClusterMap, block: BlockRef) -> bool {
 /// once, so finding blocks on that stayer does not prove that the group's older blocks still exist.
 fn is_old_member(map: &ClusterMap, group: &Group, node: NodeId) -> bool {
     let (stayers, leavers) = group.members.split_at(map.stayers(group).len());
-    // Each move appended one new stayer for its leaver, so skip that many stayers from the end.
+    // Each move has added one leaver, and one new stayer at the end of the stayers. So the last
+    // `leavers.len()` stayers are new: skip them.
     leavers.contains(&node) || stayers.iter().rev().skip(leavers.len()).any(|stayer| *stayer == node)
 }
 
 /// True if `member` has any of `blocks`. In this attempt, a server that does not answer counts as having
-/// none. The function lists the server's blocks instead of reading them, because a server that is asked for a
-/// missing block searches all other servers for it.
+/// none. The function asks for a list of the member's blocks and does not try to read them. A read of a
+/// missing block would make the member search all other servers.
 async fn has_any(core: &Core, member: &DataNode, after: Option<BlockId>, blocks: &[BlockRef]) -> bool {
     let limit = u32::try_from(BLOCKS_MAX).unwrap_or(u32::MAX);
     let Ok(meta) = codec::encode(&DataRequest::List { after, limit }) else { return false };

@@ -10,8 +10,8 @@
 //! Holds: a block is deleted only if a metadata server answered that nothing refers to it and nothing ever
 //! will, and if that answer comes from a linearizable read made after the block was listed here. A block
 //! stays while the session of its writer lives (`Pending`). After a restore, blocks that are older than the
-//! restore stay for a grace period, and are counted. Without an answer nothing is deleted, nor after an
-//! answer from a cluster that this server has left meanwhile.
+//! restore stay for a grace period, and are counted. Without an answer nothing is deleted. An answer is
+//! ignored if it comes from a cluster that this server has left meanwhile.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -27,7 +27,8 @@ use crate::wire::message::{BlockFate, Grace, Kept, MetaReply, MetaRequest};
 
 /// Blocks per question: a fraction of what a request may carry, so that each answer comes quickly.
 const PAGE: usize = 1024;
-/// Unlinks between two pauses. Long runs of unlinks slow down the creation of files in the same folders.
+/// The number of unlinks between two pauses. Long runs of unlinks slow down the creation of files in the same
+/// folders.
 const UNLINK_BATCH: usize = 64;
 /// Pause between two batches of unlinks.
 const UNLINK_PAUSE: Duration = Duration::from_millis(2);
@@ -35,10 +36,10 @@ const UNLINK_PAUSE: Duration = Duration::from_millis(2);
 const QUEUE_PERIOD: Duration = Duration::from_secs(30);
 /// Shortest time between two looks at the queue.
 const HINT_PAUSE: Duration = Duration::from_secs(1);
-/// After a pass that deleted nothing, the worker waits this long even if the answer to a heartbeat says that
-/// the queue has blocks: these blocks are waiting for another server.
+/// The pause after a pass that deleted nothing. During the pause, the answer to a heartbeat may say that the
+/// queue has blocks. That does not end the pause, because those blocks are waiting for another server.
 const IDLE_PAUSE: Duration = Duration::from_secs(15);
-/// Time between two sweeps. What a sweep finds is rare and costs only space.
+/// Time between two sweeps. It can be long: a sweep seldom finds garbage, and garbage costs only space.
 const SWEEP_PERIOD: Duration = Duration::from_secs(600);
 
 /// Runs this task until the server stops.
@@ -58,8 +59,8 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
         let began = runtime::now();
         let work = async {
             let mut deleted = queue(&core).await?;
-            // If a sweep has counted the blocks kept for the grace after a restore, `grace` sends that count
-            // in every pass, because a new leader does not know it.
+            // After a restore, a sweep counts the blocks that are kept for the grace period. `grace` sends
+            // this count to the leader again in every pass, because a new leader would not know it.
             let keeps = core.kept.lock().is_some();
             let is_over = keeps && grace(&core).await?.is_none();
             let cluster = core.store.cluster();
@@ -169,7 +170,8 @@ pub(super) async fn sweep(core: &Core) -> Result<u64, RpcError> {
     let mut kept = Kept::default();
     loop {
         if core.standing.lock().registered_with.is_none() {
-            // The next server to answer may belong to another cluster.
+            // Stop the sweep: until this server has registered again, an answer may come from another
+            // cluster.
             return Err(RpcError::NotReady { reason: "this server is no longer registered".into() });
         }
         let page = core.store.list(after, PAGE);
@@ -189,7 +191,8 @@ pub(super) async fn sweep(core: &Core) -> Result<u64, RpcError> {
         for (block, fate) in page.into_iter().zip(fates) {
             match fate {
                 BlockFate::Garbage => garbage.push(block.id),
-                // The writer's session ended with the old cluster, so only the grace keeps this block.
+                // This block is older than the restore, and its writer's session ended with the old cluster.
+                // So only the grace period keeps the block.
                 BlockFate::Pending if in_grace.is_some_and(|grace| grace.covers(block.id)) => {
                     kept.block_count += 1;
                     kept.len += u64::from(block.len);

@@ -1,4 +1,5 @@
-//! Tells the leader how far the background work has come, and takes this server's duties from the answer.
+//! Tells the leader how far the background work has come. The answer contains this server's duties: the rate
+//! limit, the paused jobs, and whether a catch-up pass is due.
 //!
 //! Holds: the server reports that it is empty only while it refuses new blocks and no earlier put is still
 //! running. Not here: heartbeats, which metadata servers of every release understand (`membership`).
@@ -38,7 +39,8 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
             }
         }
     };
-    // Nothing is lost: each report is complete.
+    // The stop signal may interrupt a report. That loses nothing, because each report contains the whole
+    // state.
     tokio::select! {
         () = stop.stopped() => {}
         () = reports => {}
@@ -47,7 +49,8 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
 
 async fn send(core: &Core) -> Result<(), RpcError> {
     let map = core.map();
-    // The order matters: read the map before `puts`, because a put is counted before it looks at the map.
+    // Read the map before `puts`. A put does the opposite: it first adds itself to `puts`, and then reads the
+    // map. So a put that is not counted yet will see that the server is closed, and will be refused.
     let is_closed = core.is_closed(&map) && core.puts.load(SeqCst) == 0;
     let (capacity, usage) = core.with_store("report", |store| (store.capacity(), store.usage())).await;
     let copy_count = u64::from(spread(&core.config).copy_count().max(1));
@@ -67,8 +70,8 @@ async fn send(core: &Core) -> Result<(), RpcError> {
     let kept_garbage = core.reclaim.is_paused();
     core.workers().iter().for_each(|worker| worker.obey(&duties.paused));
     if kept_garbage && !core.reclaim.is_paused() {
-        // `reclaim` was resumed. Wake `hand_over` too, because it deletes the garbage of groups that this
-        // server has left: the reclaim queue does not list that garbage.
+        // `reclaim` was resumed. The reclaim queue does not list the garbage of groups that this server has
+        // left. `hand_over` deletes that garbage, so wake that worker too.
         core.hand_over.call();
     }
     let begun = core.whole.lock().begun;

@@ -14,10 +14,10 @@ use crate::runtime::StopSignal;
 
 /// Block ids taken from the index at a time.
 const PAGE: usize = 256;
-/// Longest pause between two blocks: with few blocks, a pass ends early.
+/// Longest pause between two blocks. So if there are few blocks, a pass takes less than the configured time.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
-/// Shortest pause between two blocks: even with the smallest blocks, the scrub takes half of a thread at
-/// most.
+/// Shortest pause between two blocks. Even with the smallest blocks, the scrub then keeps a thread busy for
+/// at most half of the time.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 
 /// The pause before each block, so that `count` blocks take `period`.

@@ -1,8 +1,8 @@
 //! Reads blocks from other data servers, and finds blocks that are not where the map says.
 //!
-//! A block is not where the map says if the block was uploaded under an older map, if its reader has an older
-//! map, or if an older map was restored from a dump. `catch_up` searches to fetch a block, `service` to
-//! answer a client, `hand_over` to count replicas. Holds: a search causes no further search, because only
+//! The map can mislead in three cases: the block was uploaded under an older map, its reader has an older
+//! map, or an older map was restored from a dump. `catch_up` searches in order to fetch a block, `service` to
+//! answer a client, and `hand_over` to count replicas. Holds: a search causes no further search, because only
 //! requests of clients are relayed.
 
 use std::time::Duration;
@@ -102,10 +102,11 @@ pub(super) async fn find(
     outcome
 }
 
-/// Reads a range for a client from other servers, because this one lacks the block. None: nobody has it.
+/// Reads a range of a block from other servers, for a client that asked this server for a block that it
+/// lacks. None: no server has the block.
 ///
 /// # Errors
-/// The client should ask again: a server that may have the block did not answer.
+/// A server that may have the block did not answer. The client should ask again.
 pub(super) async fn relay(
     core: &Core,
     block: BlockRef,

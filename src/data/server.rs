@@ -24,18 +24,18 @@ use crate::wire::{Hello, Role};
 /// Why a data server did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// Its directories cannot be used; the text names one and says what to do.
+    /// The server's directories cannot be used. The message names one of them and says what to do.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// Its key cannot be used.
+    /// The server's key cannot be used.
     #[error(transparent)]
     Key(#[from] KeyError),
-    /// Its address cannot be bound.
+    /// The server cannot listen on its address.
     #[error("{reason}")]
     Listen {
         /// The configured address.
         address: NodeAddress,
-        /// Which address, why not, and what to do.
+        /// A message that names the address, gives the cause, and says what to do.
         reason: String,
     },
 }
@@ -78,8 +78,9 @@ impl DataServer {
         Self::start_with(disk, config, key, None).await
     }
 
-    /// As [`DataServer::start_with_key`], with a process of `program` that watches each directory, so that
-    /// the server can end while a directory does not answer (`runtime::disk::Watchdog`).
+    /// As [`DataServer::start_with_key`], but runs `program` as a watchdog for each directory
+    /// (`runtime::disk::Watchdog`). With watchdogs, the server can end even while a directory does not
+    /// answer.
     ///
     /// # Errors
     /// As [`DataServer::start`].
@@ -192,9 +193,9 @@ impl DataServer {
         Arc::new(DataStatusSource(self.core.clone()))
     }
 
-    /// Stops all tasks. A put that has reached the store either completes or is not acknowledged. Ports and
-    /// directories are free afterwards; if a directory does not answer, the log says that the process cannot
-    /// end before the directory answers.
+    /// Stops all tasks. A put that has reached the store either completes or is not acknowledged. Afterwards
+    /// the ports and directories are free. The exception is a directory that hangs: the process cannot end
+    /// until that directory answers, and the log says so.
     pub async fn stop(self) {
         self.tasks.stop().await;
         let store = self.core.store.clone();

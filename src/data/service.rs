@@ -20,7 +20,8 @@ use crate::wire::message::{BLOCKS_MAX, DataReply, DataRequest, ReplicaState, kin
 use crate::wire::rights::detach;
 use crate::wire::{Role, RpcError};
 
-/// Longest `meta` of a request, in bytes: a question about [`BLOCKS_MAX`] blocks, each of at most 40 bytes.
+/// Maximum length of the encoded message of a request (the `meta` part of its frame), in bytes. The longest
+/// request names [`BLOCKS_MAX`] blocks, and takes at most 40 bytes for each.
 const REQUEST_META_MAX: u32 = 256 << 10;
 /// Number of blocks that a deep verification reads in one store call. Other requests have their turn between
 /// two calls.
@@ -176,12 +177,14 @@ async fn verify(core: &Core, blocks: Vec<BlockRef>, deep: bool) -> Result<Vec<Re
     if blocks.len() > BLOCKS_MAX {
         return Err(RpcError::Refused { reason: format!("more than {BLOCKS_MAX} blocks in one request") });
     }
-    // Map each block to this server's shard of it, because a caller that does not know shards asks each
-    // member for the whole block.
+    // A caller that knows nothing of shards asks each member of a group about the whole block. So replace
+    // each coded block by the shard that this server keeps.
     let map = core.map();
     let blocks: Vec<_> =
         blocks.into_iter().map(|block| map.share(block, core.node).unwrap_or(block)).collect();
-    // Read the marks before the replicas, because a mark is removed only after its replica was deleted.
+    // `hand_over` marks a replica, deletes it, and then removes the mark. So read the marks before the
+    // replicas. In the other order, this call could see a replica just before its deletion, and then find no
+    // mark.
     let marked = core.marked.lock().clone();
     let mut states = Vec::with_capacity(blocks.len());
     let batch_len = if deep { DEEP_BATCH } else { BLOCKS_MAX };
@@ -206,10 +209,11 @@ pub(super) fn look(store: &BlockStore, blocks: &[BlockRef], deep: bool) -> (Vec<
     let state = |block: &BlockRef| {
         let was_known = store.is_corrupt(block.id);
         let state = replica_state(store, block, deep);
-        // Missing blocks count too: a writer may have left out this server without anybody noticing.
+        // Missing blocks are fetched as well as damaged ones: a writer may have left out this server without
+        // anybody noticing.
         let lacks = replica_state(store, block, false) != ReplicaState::Good;
-        // Try again for known damage too, because another server may have a good replica by now; but only if
-        // this server has room for the block.
+        // If the damage was known before, fetch the block only if this server has room for it. Another
+        // attempt is worthwhile, because some server may have a good replica by now.
         to_fetch = to_fetch || (lacks && (!was_known || store.has_place(block.id, block.len)));
         state
     };

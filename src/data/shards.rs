@@ -26,7 +26,8 @@ use crate::runtime;
 use crate::types::{BLOCK_LEN_MAX, BlockRef, Checksum, Code, RUN_LEN, SECTOR_LEN};
 use crate::wire::RpcError;
 
-/// If no answer comes within this time, one more shard is requested. A disk reads a shard many times faster.
+/// If no answer comes within this time, one more shard is requested. A disk normally reads a shard in a
+/// fraction of this time.
 const HEDGE: Duration = Duration::from_millis(250);
 
 /// `len` bytes of a coded block from `offset`.
@@ -178,7 +179,8 @@ async fn read_shard(
     if searches && let Some(bytes) = search::relay(core, shard, offset, len).await? {
         return Ok(bytes);
     }
-    // This server is tried after a search too, because the shard may have moved here meanwhile.
+    // Read from this server's own store, even after a search that found nothing: the shard may have moved
+    // here during the search.
     let here = read_here(core, shard, range).await;
     let map = core.map();
     match map.keeper(&shard).filter(|keeper| keeper.node != core.node && keeper.state.answers()) {

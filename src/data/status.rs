@@ -24,7 +24,8 @@ use crate::wire::status::{
 const RATE_SPAN: Duration = Duration::from_secs(2);
 /// Timeout for the status of the cluster: the metadata server first waits for its peers.
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(3);
-/// Timeout for a report: the metadata server may walk a tree for three seconds.
+/// Timeout for a report. To make a report, the metadata server may walk a directory tree for up to three
+/// seconds.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// How the configuration spreads blocks over the directories.

@@ -22,7 +22,7 @@ use crate::wire::{Class, Hello, Role, RpcError};
 
 /// The group that all servers of a test are members of.
 pub(super) const GROUP: GroupId = GroupId(1);
-/// Longer than anything takes here: only a hang reaches it.
+/// The timeout in these tests. It is so long that it expires only if something hangs.
 const PATIENCE: std::time::Duration = std::time::Duration::from_secs(30);
 
 #[derive(Debug, Default)]
@@ -32,15 +32,15 @@ pub(super) struct Namespace {
     pub(super) queue: BTreeSet<BlockId>,
     pub(super) pending: BTreeSet<BlockId>,
     pub(super) reclaimed: Vec<BlockId>,
-    /// The grace period after a restore, and the amount that a data server keeps because of it, as last
-    /// reported.
+    /// `grace` is the grace period after a restore. `kept` is how much a data server keeps for that period,
+    /// according to its last report.
     pub(super) grace: Option<Grace>,
     pub(super) kept: Option<Kept>,
     /// Clusters whose state was restored into this one.
     pub(super) formerly: Vec<ClusterId>,
     /// If true, every request is answered with an error.
     pub(super) down: bool,
-    /// If true, each server is told that its blocks belong to the others.
+    /// If true, each data server is told that its blocks belong on the other data servers.
     pub(super) is_elsewhere: bool,
 }
 

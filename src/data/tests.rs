@@ -132,7 +132,7 @@ async fn of_two_servers_with_one_id_only_the_last_to_register_is_active() {
     server.registered().await;
     assert_eq!(address(), server.core().address);
 
-    // After a restart, this server is the one that registered last.
+    // The other server takes the id again. Then this server restarts and registers, so it is the active one.
     is_elsewhere(NodeState::Up);
     server.problem("elsewhere:7101").await;
     server.stop().await;
@@ -144,8 +144,8 @@ async fn of_two_servers_with_one_id_only_the_last_to_register_is_active() {
     fake.tasks.stop().await;
 }
 
-/// When all metadata servers are lost and their state is restored into a new cluster, the data servers move
-/// there.
+/// All metadata servers are lost, and their state is restored into a new cluster. The data servers then join
+/// the new cluster.
 #[tokio::test]
 async fn a_data_server_moves_into_the_cluster_that_its_own_was_restored_into() {
     let place = tempfile::tempdir().unwrap();
@@ -188,7 +188,7 @@ async fn a_data_server_moves_into_the_cluster_that_its_own_was_restored_into() {
     assert!(foreign.namespace.lock().map.data.is_empty());
     server.stop().await;
 
-    // The new cluster is lost too, and a dump of the first one is restored once more.
+    // The new cluster is lost too. A dump of the first cluster is restored again, this time into `sibling`.
     let mut sibling = Fake::start(0xc4).await;
     sibling.namespace.lock().formerly.push(ClusterId(0xc1));
     sibling.refer(kept);
@@ -360,8 +360,8 @@ async fn missing_and_damaged_blocks_are_fetched_from_the_group() {
 }
 
 /// Replicas in a directory that takes no more writes do not count as good, because they cannot be kept there.
-/// But `check --deep` does not report them as lost while they can be read. A replica that is known to be bad
-/// starts no further catch-up pass if no directory can take its replacement.
+/// But `check --deep` does not report them as lost while they can be read. If a replica is known to be bad
+/// and no directory can take a new copy, no further catch-up pass starts for it.
 #[tokio::test]
 async fn replicas_on_a_disk_that_takes_no_more_writes_do_not_count_and_are_not_lost() {
     let disk = Arc::new(MemoryDisk::new());
@@ -413,9 +413,9 @@ async fn a_server_that_was_away_catches_up_by_itself() {
     fake.tasks.stop().await;
 }
 
-/// A check that finds a block missing starts a catch-up. If only the writer could not reach the server, the
-/// server never counts as away. Without the check, the server would notice the missing block only ten minutes
-/// later.
+/// When a check finds that a block is missing, the server starts a catch-up. This matters if a writer could
+/// not reach the server while the rest of the cluster could. Then the server never counts as away, and by
+/// itself it would notice the missing block only ten minutes later.
 #[tokio::test]
 async fn blocks_that_a_check_misses_are_fetched() {
     let place = tempfile::tempdir().unwrap();

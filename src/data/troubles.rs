@@ -1,9 +1,9 @@
 //! What is wrong with this server although it is up. Shown in its own status, and sent to the leader for the
 //! status of the whole cluster.
 //!
-//! Two kinds of trouble that a heartbeat does not show: a directory that is not in use, and another data
-//! server that does not answer at its address. Holds: each trouble comes with what to do; the leader hears of
-//! a change within seconds, and so does a new leader.
+//! This module finds two kinds of trouble that a heartbeat does not show: a directory that is not in use, and
+//! another data server that does not answer at its address. Holds: each trouble comes with advice; the leader
+//! hears of a change within seconds, and so does a new leader.
 //! Not here: how troubles affect the health of the cluster (`meta/status/health`).
 
 use std::collections::BTreeMap;
@@ -27,7 +27,8 @@ const PERIOD: Duration = Duration::from_secs(2);
 const AGAIN: u32 = 5;
 /// Timeout for a call to another data server.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
-/// Failed calls in a row before a server is reported. A server that only restarts answers again before that.
+/// A server is reported after this many failed calls in a row. A server that is only restarting answers again
+/// sooner.
 const FAILURES_MIN: u32 = 2;
 
 /// Runs this task until the server stops.
@@ -55,8 +56,8 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
                 let troubles = MetaRequest::Troubles { node: core.node, troubles: now.clone() };
                 match core.meta.ask(&troubles).await {
                     Ok((MetaReply::Done, _)) => told = now,
-                    // A refusal counts as delivered, because metadata servers of the previous release do not
-                    // know this request.
+                    // Metadata servers of the previous release do not know this request, and refuse it. Treat
+                    // the troubles as delivered then.
                     Ok(_) | Err(RpcError::Refused { .. }) => told = now,
                     Err(error) => {
                         tracing::debug!(%error, "cannot report this server's troubles to the leader")

@@ -26,7 +26,7 @@ pub(super) struct Worker {
     line: Mutex<String>,
     /// When the last pass began, and how far that pass has come.
     progress: Mutex<(Instant, Progress)>,
-    /// Upper limit of the next rest, set by [`Worker::call_repeatedly`].
+    /// The longest time that the worker may rest before its next pass; see [`Worker::call_repeatedly`].
     echo: Mutex<Duration>,
     failures: Failures,
     wake: Notify,
@@ -88,7 +88,8 @@ impl Worker {
         }
     }
 
-    /// Notes that an operator may have paused the job while this server was away.
+    /// Notes that this server was away. An operator may have paused the job meanwhile, so a worker that
+    /// deletes blocks waits until the leader names the paused jobs again.
     pub(super) fn was_away(&self) {
         self.paused.lock().take_if(|is_paused| !*is_paused && deletes(self.job));
     }
@@ -150,8 +151,9 @@ impl Worker {
         self.wake.notify_one();
     }
 
-    /// Wakes the worker now, and again and again at growing intervals: blocks that were uploaded before a
-    /// change of the map may be published at any time after that change.
+    /// Wakes the worker now, and then repeatedly at growing intervals. Used after a change of the map. One
+    /// pass is not enough, because a block that was uploaded before the change may be published at any time
+    /// afterwards.
     pub(super) fn call_repeatedly(&self) {
         *self.echo.lock() = ECHO_FIRST;
         self.call();

@@ -83,7 +83,7 @@ fn device_socket(mounted: &MountEntry) -> PathBuf {
     status::socket_of(mounted).with_extension("device")
 }
 
-/// Sends the descriptor of a mount to other mounts that root starts.
+/// The socket on which a mount sends its `/dev/fuse` descriptor to new mounts. Only root gets the descriptor.
 #[derive(Debug)]
 pub(super) struct DeviceSocket(UnixSocket);
 
@@ -144,7 +144,8 @@ pub(super) fn settings(options: &MountOptions) -> BTreeMap<String, String> {
     all.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
 }
 
-/// The setting that names a bound key.
+/// The name of an entry in the `settings` of a mount's status. If the mount's key is bound, the entry holds
+/// the serial of the key.
 pub(super) const KEY: &str = "key";
 
 /// The serial of a client's key, if the key is bound (limited to a directory, to reading, or to some users).
@@ -222,7 +223,8 @@ impl Other {
         self.status.cluster_id == cluster.to_string()
     }
 
-    /// A mount of this filesystem that shows files of the cluster's directory `subdir`.
+    /// Finds a mount of this filesystem that shows some or all of the files below `subdir`, a directory of
+    /// the cluster.
     fn overlaps(&self, subdir: &Path) -> Option<&MountEntry> {
         let wanted = Path::new("/").join(subdir);
         self.entries.iter().find(|entry| {
@@ -232,8 +234,8 @@ impl Other {
         })
     }
 
-    /// Returns a warning if a joining mount asks for fewer access time updates, but this filesystem has a
-    /// different `atime` setting, which applies instead.
+    /// A mount that joins this filesystem gets the filesystem's `atime` setting. Returns a warning if the
+    /// mount asked for a different setting in order to update access times less often.
     fn ignored_atime(&self, options: &MountOptions) -> Option<String> {
         let (ours, theirs) = (options.atime.name(), self.status.settings.get("atime")?);
         let is_asked = options.atime != Atime::All && !options.fuse.read_only;
@@ -313,9 +315,9 @@ pub(super) struct Joined {
     entry: MountEntry,
     /// The directory of the other mount.
     pub(super) with: PathBuf,
-    /// The process id of that program.
+    /// The process id of the program that serves both mounts.
     pub(super) pid: u32,
-    /// An open connection to that program; it is closed when the program ends.
+    /// An open connection to the serving program; it is closed when the program ends.
     program: UnixStream,
 }
 

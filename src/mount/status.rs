@@ -76,7 +76,7 @@ pub struct MountStatus {
     pub io_len_max: u32,
     /// Requests without an answer yet.
     pub in_flight: u64,
-    /// Signals to processes that were waiting for the answer to a request.
+    /// How often a signal interrupted a process that was waiting for the answer to a request.
     pub interrupts: u64,
     /// Requests that wanted to wait for a lock, and were refused because too many requests were waiting.
     pub lock_waits_refused: u64,
@@ -88,9 +88,9 @@ pub struct MountStatus {
     pub dirty_bytes: u64,
     /// Bytes in the cache for blocks that are read more than once.
     pub cache_bytes: u64,
-    /// Sectors that were read from this cache.
+    /// Sectors that were read from the block cache.
     pub cache_hits: u64,
-    /// Sectors that were not in this cache.
+    /// Sectors that were not in the block cache.
     pub cache_misses: u64,
     /// Bytes of the records that the mount keeps to answer queries about names and attributes by itself.
     #[serde(default)]
@@ -120,10 +120,10 @@ pub struct MountStatus {
     /// Owned inodes that the cluster has recalled.
     #[serde(default)]
     pub owned_recalls: u64,
-    /// Changes that returned before they were durable.
+    /// Changes whose calls returned before the change was durable (write-back mode).
     #[serde(default)]
     pub logged_changes: u64,
-    /// Durable batches of the changes that `logged_changes` counts.
+    /// The changes of `logged_changes` are sent in batches. This counts the batches that are durable.
     #[serde(default)]
     pub batches: u64,
     /// Changes that are not durable yet.
@@ -200,8 +200,8 @@ impl StatusSocket {
             if !matches!(sent.await, Ok(Ok(()))) {
                 tracing::debug!("the status could not be sent");
             }
-            // Close on a thread for blocking work, because closing may take long if the other side has sent
-            // data. Only the next status request has to wait for that.
+            // Closing may take long if the other side has sent data. So use a thread that may block; then a
+            // slow close delays only the next status request.
             runtime::blocking("close status", move || drop(stream)).await;
         }
     }

@@ -5,15 +5,15 @@ use std::path::{Component, Path, PathBuf};
 use super::fuse::FS_TYPE;
 use super::fuse::mountinfo::{MountEntry, mounts};
 
-/// The mount that contains `path`. If `path` is a symlink outside of any mount, the mount that contains its
-/// target.
+/// Returns the mount that contains `path`. If `path` is a symlink outside of any mount, the target of the
+/// symlink is used instead.
 #[must_use]
 pub fn find(path: &Path) -> Option<MountEntry> {
     it_or_its_target(path, innermost)
 }
 
-/// The mount whose root directory is `path`. If `path` is a symlink outside of any mount, the mount whose
-/// root directory is its target.
+/// Returns the mount whose root directory is `path`. If `path` is a symlink outside of any mount, the target
+/// of the symlink is used instead.
 #[must_use]
 pub fn at(path: &Path) -> Option<MountEntry> {
     it_or_its_target(path, on)
@@ -32,7 +32,8 @@ fn it_or_its_target(
 ) -> Option<MountEntry> {
     let (table, path) = (mounts()?, absolute(path)?);
     if innermost(&table, &path).is_some() {
-        // The path lies in a mount. Do not read it as a symlink: that would access the mount.
+        // The path lies in a mount. Do not check whether the path is a symlink: that would access the mount,
+        // which may hang.
         return look(&table, &path);
     }
     let target = path.parent()?.join(std::fs::read_link(&path).ok()?);

@@ -1,8 +1,8 @@
 //! Large buffers that are reused: the memory of blocks in transit.
 //!
-//! `net` receives blocks into them; the block store and the command line read files into them. The system
-//! zeroes each page of new memory at its first use, which for blocks costs as much as copying them (decision
-//! 0012). So a dropped buffer is kept for the next request.
+//! `net` receives blocks into them; the block store and the command line read files into them. New memory is
+//! expensive: the system zeroes each page at its first use, and that costs as much as copying the block
+//! (decision 0012). So a dropped buffer is kept for the next request.
 //! Holds: at most [`KEPT_MAX`] unused bytes are kept; buffers that were unused for longer than [`IDLE_MAX`]
 //! are freed by the next drop of a buffer, or by [`free_idle_buffers`]; [`Buffer::freeze`] gives out only the
 //! bytes that the owner has filled; huge pages are requested only where a whole one fits into the buffer, so
@@ -31,8 +31,9 @@ const ALIGN: usize = 4096;
 /// The size of a huge page on most processors. On other processors, a request for huge pages has no effect
 /// and does no harm.
 const HUGE: usize = 2 << 20;
-/// Offset within a memory page at which a block is received if it is going to be stored. The block's file
-/// begins with a head of this length, so the pages of the file line up with the pages of memory.
+/// A block that is going to be stored is received into memory this many bytes after the start of a page. In
+/// the block's file, the data starts at the same offset, after the head. So the pages of the file line up
+/// with the pages of memory.
 pub const HEAD_ROOM: usize = 512;
 /// The lengths of large buffers are rounded up to a multiple of this, so that a kept buffer fits the next
 /// request.
@@ -80,8 +81,8 @@ impl Kept {
     }
 }
 
-/// Frees idle buffers until the stop signal. Without this task, a process that goes on with small requests
-/// keeps the memory of its last large ones.
+/// Frees idle buffers until the stop signal. Without this task, a process that makes only small requests from
+/// some point on would keep the buffers of its last large requests.
 pub async fn free_idle_buffers(stop: StopSignal) {
     loop {
         tokio::select! {
@@ -98,7 +99,7 @@ pub async fn free_idle_buffers(stop: StopSignal) {
 enum Memory {
     /// From the allocator.
     Heap(Vec<u8>),
-    /// `len` bytes from `begin` on; `begin` is aligned to a huge page.
+    /// The `len` bytes of `map` that start at the offset `begin`, which lies at the start of a huge page.
     Huge { map: MmapMut, begin: usize, len: usize },
 }
 
@@ -250,7 +251,7 @@ mod tests {
         let gone = kept.keep(filled(4, mib), at);
         assert_eq!(gone.iter().map(|(memory, _)| memory.len()).collect::<Vec<_>>(), [2 * mib]);
         assert_eq!(kept.byte_count, KEPT_MAX - mib);
-        // After `IDLE_MAX` without use all others are freed.
+        // When a buffer is kept more than `IDLE_MAX` later, all the earlier buffers are freed.
         let later = at + IDLE_MAX + Duration::from_secs(1);
         assert_eq!(kept.keep(filled(5, mib), later).len(), 63);
         assert_eq!((kept.byte_count, kept.unused.len()), (mib, 1));

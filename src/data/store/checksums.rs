@@ -1,7 +1,8 @@
 //! The checksums of a block at three sizes: pages, sectors and the whole.
 //!
-//! Each checksum follows from those of its parts. So a put passes over its bytes once, and a read can verify
-//! the checksums of pages against that of their sector.
+//! The checksum of a sector can be computed from the checksums of its pages, and that of the block from its
+//! sectors. So a put reads its bytes only once, and a read can verify the page checksums against the sector
+//! checksum.
 
 use std::sync::LazyLock;
 
@@ -33,7 +34,7 @@ pub(super) fn of_whole(sectors: &[u32], len: usize) -> Checksum {
 
 /// A CRC is linear: the checksum of two parts is the first part's checksum, shifted by the length of the
 /// second, XOR the second part's checksum. This table looks up the shift for one fixed length, byte by byte.
-/// Computing the shift for each sector took as long as the checksum itself.
+/// Without the table, the shift for each sector would take as long to compute as the checksum itself.
 struct Shift([[u32; 256]; 4]);
 
 impl Shift {

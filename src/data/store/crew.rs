@@ -2,10 +2,10 @@
 //!
 //! `directory` and `open` run all work that touches the disk on these threads. Holds: a caller waits for a
 //! call no longer than the call's time limit, and is then told that the directory is [`Silent`]. From then on
-//! no call begins, until every hanging call has returned and [`Crew::resume`] was called. So a mount whose
-//! program has stopped, or a dead disk, holds up a few threads of its own and no other work. A thread that
-//! hangs cannot be freed, because the system lets no thread out of such a call (decision 0024). If the disk
-//! has no threads (in a simulation), the caller does the work itself.
+//! no call begins, until every hanging call has returned and [`Crew::resume`] was called. So a dead disk, or
+//! a mount whose program has stopped, blocks only a few threads of its directory. All other work goes on. A
+//! thread that hangs cannot be freed, because the system lets no thread out of such a call (decision 0024).
+//! If the disk has no threads (in a simulation), the caller does the work itself.
 //! Not here: the work itself, and what happens to the blocks of a silent directory.
 
 use std::collections::VecDeque;

@@ -45,10 +45,10 @@ use crate::types::{PAGE_LEN, SECTOR_LEN};
 const SYNC_FOLDER: &str = "fsync of the folder";
 /// Why a silent directory is not used.
 pub(super) const NO_ANSWER: &str = "does not answer: check its disk, or the program that serves its mount";
-/// How long a reader of a whole block waits for the previous reader. Blocks that are read in parallel all
-/// arrive at the same time, and are then checked and sent while the disk is idle. If they are read one after
-/// the other, the first is sent while the next is read. The wait is limited, because a disk that takes longer
-/// for a block is the bottleneck anyway, or works better with several requests at a time.
+/// How long a reader of a whole block waits for the previous reader. If blocks are read in parallel, they all
+/// arrive at once, and the disk is idle while they are checked and sent. If they are read in turn, one block
+/// is sent while the next is read. The wait is limited: a disk that needs longer than this for one block is
+/// the bottleneck anyway, or works better with several requests at a time.
 const TURN_PATIENCE: Duration = Duration::from_millis(10);
 /// The timeout for a filesystem to report its space. A filesystem answers from memory, or asks the program
 /// that serves its mount.
@@ -58,8 +58,8 @@ pub(super) const BLOCK_PATIENCE: Duration = Duration::from_secs(10);
 /// Longest time for one step of opening a directory: reading some ten thousand names from a cold disk, or
 /// creating 256 folders.
 pub(super) const OPEN_PATIENCE: Duration = Duration::from_secs(60);
-/// Once a directory has been silent for this long, its blocks get new copies elsewhere. The machine or
-/// program that serves its mount restarts in less time.
+/// Once a directory has been silent for this long, its blocks get new copies elsewhere. The time is long
+/// enough for a restart of the machine or program that serves the directory's mount.
 const GIVEN_UP_AFTER: Duration = Duration::from_secs(60);
 /// Time until a directory that is out of use is tried again. If the directory soon fails again, this time
 /// doubles, up to `AGAIN_MAX`.
@@ -90,7 +90,8 @@ struct Condition {
     /// Why it is not healthy.
     reason: Option<String>,
     since: Instant,
-    /// When the directory is tried again, and how long to wait after that.
+    /// `again_at` is the time of the next attempt to use the directory; `again` is the pause between
+    /// attempts.
     again_at: Instant,
     again: Duration,
 }
@@ -108,7 +109,8 @@ pub(super) struct Files {
     pub(super) turn: FairMutex<()>,
 }
 
-/// Counts the bytes of a write as pending. Dropped when the write has ended, or was given up before it began.
+/// A guard that keeps the bytes of one write counted in `pending_bytes`. The guard is dropped when the write
+/// ends, or when the write is given up before it has begun.
 struct Pending {
     files: Arc<Files>,
     len: u64,
@@ -123,7 +125,7 @@ impl Drop for Pending {
 /// A write that has begun: see [`Directory::end_write`].
 pub(super) type Writing = Ticket<Result<(), (&'static str, io::Error)>>;
 
-/// The fsync that the writers in one folder share.
+/// One folder of block files. The writers in a folder share its fsyncs.
 #[derive(Debug)]
 struct Folder {
     path: PathBuf,
@@ -181,7 +183,7 @@ fn read_bytes(file: &dyn DiskFile, offset: u64, len: usize, way: Way) -> io::Res
     if len < BUFFER_KEPT_MIN {
         return Ok(file.read_at(offset, len)?.into());
     }
-    // Direct reads need whole pages; what follows the data is cut off.
+    // Direct reads need whole pages, so round the length up. `freeze` cuts off the extra bytes.
     let mut room = Buffer::new(len.next_multiple_of(PAGE_LEN as usize), 0, 0);
     let read = file.read_into(&mut room, offset, way)?;
     Ok(room.freeze(read.min(len)))
@@ -241,7 +243,7 @@ impl Directory {
         }
     }
 
-    /// Has a thread of the directory run `work` with its disk and its path.
+    /// Runs `work` on a thread of the directory, and passes it the disk and the directory's path.
     ///
     /// # Errors
     /// [`Silent`] if that takes longer than `patience`.
@@ -447,8 +449,8 @@ impl Directory {
         if let Some(program) = program
             && self.crew.watchdog().is_some_and(|watchdog| watchdog.has_ended())
         {
-            // The old watchdog has ended, and its lock with it. The new watchdog is kept even if the
-            // directory has not answered it yet: the watchdog will report the first answer.
+            // The old watchdog has ended, which released its lock. Keep the new watchdog even if the
+            // directory is still silent: the watchdog will report when the directory answers.
             let Some(watchdog) = start_watchdog(program, &self.path) else { return false };
             let is_seen = watchdog.first_look().is_some();
             self.crew.set_watchdog(Some(watchdog));

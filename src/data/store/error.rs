@@ -1,9 +1,9 @@
 //! Errors of the block store.
 //!
 //! Returned by the methods of `BlockStore`. Holds: each error names the block or the directory concerned, and
-//! says whether asking again may help ([`StoreError::retry`]). After a failed `put`, a whole copy may be
-//! stored all the same; sending the block again is harmless, because ids are never reused and the same block
-//! is stored once.
+//! says whether asking again may help ([`StoreError::retry`]). A `put` that failed may still have stored a
+//! whole copy. Sending the block again is harmless: ids are never reused, and the store recognizes a block
+//! that it already has.
 
 use std::io;
 use std::path::PathBuf;

@@ -29,8 +29,8 @@
 //! ```
 //!
 //! One checksum covers header, table and padding, so a change to any byte of the head is noticed. The head
-//! takes 512 bytes, not a page: the blocks of small files are a few KiB long, and one page more would take a
-//! third more disk.
+//! takes 512 bytes, not a whole page. The blocks of small files are only a few KiB long, so an extra page for
+//! each would need a third more disk space.
 //!
 //! The name holds all that the index needs, so a store opens by listing directories, without reading files.
 //!
@@ -71,8 +71,9 @@ const _: () =
 const _: () =
     assert!(HEAD_LEN == HEAD_ROOM, "what is received to be stored leaves room for the head in its page");
 
-/// Data of this length or more is followed by a page table, and by zeros that fill the last page of its file:
-/// whole pages can be written past the page cache (`direct`), and take no more room than a partly filled one.
+/// If a block has at least this length, its file ends with a page table and then zeros up to a whole page.
+/// Only whole pages can be written with direct I/O (`direct`). The zeros cost no disk space, because a partly
+/// filled page takes as much room as a full one.
 const LARGE_LEN_MIN: usize = 256 << 10;
 
 /// Length of the page table of a block of `len` bytes.
@@ -80,7 +81,7 @@ pub(super) fn page_table_len(len: usize) -> usize {
     if len < LARGE_LEN_MIN { 0 } else { len / SECTOR_LEN as usize * checksums::SECTOR_PAGES * 4 }
 }
 
-/// Length of what follows `len` bytes of data in the file of a block.
+/// Length of the page table and the zeros at the end of the file, for a block of `len` bytes.
 fn tail_len(len: usize) -> usize {
     let end = HEAD_LEN + len;
     if len < LARGE_LEN_MIN {

@@ -4,8 +4,8 @@ use super::format::{Head, block_name, parse_name, reseal};
 use super::identity::{self, Member, Record};
 use crate::types::{BlockId, ClusterId, NodeId, SessionId, codec};
 
-/// Decodes bytes as the head of a block, unchanged and with a valid checksum, and as the name of a block's
-/// file.
+/// Decodes `input` in three ways: as the name of a block's file, as the head of that file, and as a head
+/// after `reseal` has made its checksum valid.
 pub(crate) fn block(input: &[u8]) {
     if let Ok(name) = std::str::from_utf8(input)
         && let Some(block) = parse_name(name)

@@ -104,7 +104,7 @@ pub(super) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Record>, StoreE
     })
 }
 
-/// The identity in the bytes of its file.
+/// Decodes the contents of an identity file.
 pub(super) fn decode(bytes: &[u8]) -> Result<Record, String> {
     const DAMAGED: &str = "is damaged; copy it from a backup, or empty the directory and let the other data \
                            servers fill it again";

@@ -73,11 +73,11 @@ const CLOSE_PERIOD: Duration = Duration::from_millis(5);
 /// How blocks are distributed over the directories of a store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Spread {
-    /// Each block in one directory, in proportion to free space.
+    /// Each block is stored in one directory. The directories get blocks in proportion to their free space.
     #[default]
     Spread,
-    /// Each block in this many directories, at least 1. Slow directories (remote mounts) belong at the end of
-    /// the list: reads take the first directory that has the block.
+    /// Each block is stored in this many directories, at least 1. Slow directories (remote mounts) belong at
+    /// the end of the list: reads take the first directory that has the block.
     Mirror(u8),
 }
 
@@ -97,7 +97,7 @@ impl Spread {
 pub struct StoreConfig {
     /// The directories, 1 to 16.
     pub directories: Vec<PathBuf>,
-    /// How blocks are distributed over them.
+    /// How blocks are distributed over the directories.
     pub mode: Spread,
     /// Bytes that stay free on each filesystem, so that its other users and the store's own renames never
     /// meet a full disk.
@@ -119,8 +119,8 @@ pub struct StoreConfig {
 }
 
 impl StoreConfig {
-    /// The defaults for `directories`: spread, a reserve of 1 GiB, 16 Mi blocks (1 GiB of index, up to 64
-    /// TiB).
+    /// The default configuration for `directories`: one copy of each block, a reserve of 1 GiB, and at most
+    /// 16 Mi blocks. That many blocks take 1 GiB of index and hold up to 64 TiB.
     #[must_use]
     pub fn new(directories: Vec<PathBuf>) -> Self {
         Self {
@@ -383,8 +383,8 @@ impl BlockStore {
         })
     }
 
-    /// Durably makes the directories belong to `cluster`, into which the state of their present cluster was
-    /// restored. If this move is interrupted, the next open or another call completes it.
+    /// Durably moves the directories to `cluster`, which was restored from a dump of their present cluster.
+    /// If this move is interrupted, the next open or another call completes it.
     ///
     /// # Errors
     /// The directories have left `cluster` earlier, or no directory could be written.
@@ -409,8 +409,8 @@ impl BlockStore {
         change: impl Fn(&Record, &Directory) -> Result<Option<Record>, StoreError>,
     ) -> Result<(), StoreError> {
         let _changing = self.changing.lock();
-        // Work on a copy of the records, so that other threads can call `cluster` while a slow disk is
-        // written.
+        // Work on a copy, so that `self.records` is not locked during a write to a slow disk. Other threads
+        // need that lock to call `cluster`.
         let records = self.records.lock().clone();
         let mut written = Err(StoreError::NoDirectory);
         for (index, directory) in self.directories.iter().enumerate() {
@@ -482,8 +482,8 @@ impl BlockStore {
     }
 
     /// Releases the locks of all directories and begins no more calls. Waits a moment for running calls, and
-    /// returns the directories where some have not returned: the process cannot end before they do, whatever
-    /// signal it gets.
+    /// returns the directories in which a call still hangs. Until those calls return, no signal can end the
+    /// process.
     pub fn close(&self) -> Vec<PathBuf> {
         let is_busy = |directory: &&Directory| directory.running_count() > 0;
         let began = runtime::now();

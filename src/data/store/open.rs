@@ -120,8 +120,9 @@ pub(super) fn open(disk: &Arc<dyn Disk>, config: &StoreConfig, who: &Identity) -
 
     let mut records: BTreeMap<usize, Record> =
         known.iter().map(|&(index, record)| (index, record.clone())).collect();
-    // A new directory first gets its own record; only then do the others learn of it. So after a crash
-    // between two writes, no record lists a member that was never created.
+    // First write the identity record of a new directory. Only then add the directory to the records of the
+    // other directories. So after a crash between two writes, no record lists a member that was never
+    // created.
     for &(index, exists) in &fresh {
         let directory = &directories[index];
         let path = &directory.path;
@@ -284,9 +285,9 @@ pub(super) fn lock(directory: &Directory) -> Result<Result<(), String>, StoreErr
     }
 }
 
-/// The node and cluster on which all directories and the configuration agree, and the earlier clusters. If
-/// only some directories have moved to another cluster with their server, the directory with the most moves
-/// decides.
+/// Returns the node, the cluster and the earlier clusters of the store. All directories and the configuration
+/// must agree on the node and the cluster. There is one exception: when the server moved to another cluster,
+/// some directories may have missed the move. Then the directory that has moved furthest decides.
 pub(super) fn agree(
     paths: &[PathBuf],
     known: &[(usize, &Record)],

@@ -1,7 +1,9 @@
 //! Reads a few pages of a large block, without the rest of their sectors.
 //!
-//! `directory` tries this first. Holds: bytes are returned only if they match the page table, and the table
-//! matches the head. So the table needs no version: where it is missing or damaged, whole sectors are read.
+//! `directory` tries this before it reads whole sectors. The page table in a block's file has a checksum for
+//! each page. Holds: bytes are returned only if they match the page table, and the table matches the sector
+//! checksums in the file's head. If the table is missing or damaged, whole sectors are read instead. So no
+//! version number has to say whether a file has a table.
 
 use bytes::Bytes;
 

@@ -233,8 +233,8 @@ impl BlockStore {
         let mut surplus: DirectorySet = 0;
         if trusted(copies) == copies && silent == 0 && mended == 0 {
             // Drop surplus copies: a directory that was away or had failed may come back with copies that
-            // were replaced meanwhile. A copy that was just written has not been read back, so it makes no
-            // other copy surplus.
+            // were replaced meanwhile. Nothing is dropped if this call wrote a copy, because that copy has
+            // not been read back yet.
             surplus = self.holders(good).skip(wanted).fold(0, |set, (index, _)| set | 1 << index);
             (copies, good) = (copies & !surplus, good & !surplus);
         }

@@ -35,7 +35,7 @@ const STEP_MAX: u64 = 1 << 30;
 
 static SUCCESSOR_FAILURES: Failures = Failures::new();
 
-/// Copies that should move.
+/// A plan to move copies of blocks out of one directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shift {
     /// The directory that the copies leave.
@@ -201,8 +201,9 @@ impl BlockStore {
         successor.map_or_else(Vec::new, |index| self.directories[index].path.as_os_str().as_bytes().into())
     }
 
-    /// Reads the marker of a directory that is taken into use. If the directory is known to be leaving,
-    /// writes the marker instead: the drain may have been ordered while the directory took no writes.
+    /// Reads the marker file when a directory is put into use. If the store already knows that the directory
+    /// is leaving, writes the marker instead. The marker may be missing then, because the drain may have been
+    /// ordered while the directory took no writes.
     pub(super) fn read_marker(&self, index: usize) -> io::Result<()> {
         if self.is_leaving(index) {
             return write_marker(&self.directories[index], Some(self.marker(self.successor(index))));
@@ -246,10 +247,10 @@ impl BlockStore {
         })
     }
 
-    /// The shifts that are due now. During a drain, they move all copies out of the leaving directories.
-    /// Without a drain they even out the directories; the first shift takes from the fullest directory that
-    /// can give copies. With mirrors a shift may move nothing, because its target may have all blocks of its
-    /// source already.
+    /// The shifts that are due now. During a drain, the shifts move all copies out of the leaving
+    /// directories. Otherwise they make the directories equally full, starting with the fullest directory
+    /// that has copies to move. With mirrors, a shift may move nothing: the target directory may already have
+    /// every block of the source.
     #[must_use]
     pub fn shifts(&self) -> Vec<Shift> {
         let leaving =
@@ -271,8 +272,8 @@ impl BlockStore {
         let mut shifts = Vec::new();
         for &(most, from_total, from_device, from) in all.iter().rev() {
             for &(least, to_total, device, to) in all.iter().take_while(|to| to.0 + FULL / GAP_PARTS < most) {
-                // Move half of the gap, measured on the smaller disk, so that the target never becomes fuller
-                // than the source.
+                // Move half of the difference in fullness, converted to bytes with the size of the smaller
+                // disk. So the target never becomes fuller than the source.
                 let len =
                     u64::try_from((most - least) * from_total.min(to_total) / FULL / 2).unwrap_or(STEP_MAX);
                 if device != from_device && len >= BLOCK_LEN_MAX.into() && self.held_in(from).0 > 0 {
@@ -303,8 +304,9 @@ impl BlockStore {
         }
         let entry = || self.index.lock().get(id).ok_or(StoreError::NotFound(id));
         let from: DirectorySet = 1 << shift.from;
-        // The other copies of the block count only if they were read just now. `mend_locked` reads them. If
-        // it had to write a copy, it is called a second time to read that copy back.
+        // Before deleting this copy, make sure that the other copies are good: `mend_locked` reads them. If
+        // it had to write a copy, call it again to read that copy back. If the second call has to write too,
+        // give up.
         let had_to_write = || Ok::<_, StoreError>(self.mend_locked(id, entry()?)?.mended_count > 0);
         if entry()?.copies != from && had_to_write()? && had_to_write()? {
             return Err(StoreError::BlockCorrupt { block: id, fault: CopyFault::Io });
@@ -364,8 +366,8 @@ fn write_marker(directory: &Directory, content: Option<Vec<u8>>) -> io::Result<(
         let marker = path.join(MARKER);
         if let Some(content) = content {
             let mut file = disk.create(&marker)?;
-            // On a full disk the marker stays empty, and the drain goes on without a successor after a
-            // restart.
+            // If the disk is full, the marker stays empty and so names no successor. After a restart the
+            // drain still goes on, but without the successor.
             if let Err(error) = file.write(&[&content]) {
                 tracing::warn!(dir = %path.display(), %error, "cannot record the successor of a data directory");
             }

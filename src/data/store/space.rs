@@ -14,26 +14,27 @@ use crate::types::{BLOCK_LEN_MAX, Capacity, Storage, fitting};
 struct Filesystem {
     total: u64,
     free: u64,
-    /// Directories in it, and how many of them take writes.
+    /// The number of the store's directories on this filesystem, and how many of them take writes.
     count: u64,
     healthy_count: u64,
 }
 
-/// Bytes written since the watchdog of a directory last looked at its space.
+/// Tracks the bytes that were written since the watchdog of a directory last measured the free space. Each
+/// such measurement is called a look, and has a number.
 #[derive(Debug, Default)]
 pub(super) struct Taken {
-    /// The number of the watchdog's newest look at the space, as last passed to [`Taken::note`].
+    /// The number of the newest look that was passed to [`Taken::note`].
     number: Option<u64>,
-    /// Bytes whose writes had ended before that look.
+    /// Total bytes of the writes that had ended before the newest look.
     before: u64,
-    /// Bytes whose writes had ended at the last call of [`Taken::note`].
+    /// Total bytes of the writes that had ended at the last call of [`Taken::note`].
     last: u64,
 }
 
 impl Taken {
-    /// Notes that writes of `ended` bytes have ended, and that `number` is the watchdog's newest look at the
-    /// space. A look with a new number was made after the previous call of this method, so it has seen the
-    /// bytes that were noted in that call.
+    /// Notes the `number` of the watchdog's newest look, and `ended`, the total bytes of all writes that have
+    /// ended. If the number is new, the watchdog has looked since the previous call. Its look then includes
+    /// the bytes that the previous call noted.
     pub(super) fn note(&mut self, number: u64, ended: u64) {
         if self.number != Some(number) {
             (self.number, self.before) = (Some(number), self.last);
@@ -41,7 +42,8 @@ impl Taken {
         self.last = ended;
     }
 
-    /// Bytes that the newest look may not have seen, out of all bytes ever `given` to the directory.
+    /// The bytes that the newest look at the free space may have missed. `given` is the total of all writes
+    /// that were ever begun in the directory.
     pub(super) const fn since_look(&self, given: u64) -> u64 {
         given.saturating_sub(self.before)
     }

@@ -3,8 +3,8 @@
 //!
 //! The data server calls this every second, in a task for each directory.
 //! Holds: a directory comes back with the same checks as at a start: it belongs to this server, is locked and
-//! takes writes, and its blocks are listed and durable. So the store need not remember the calls that were
-//! given up during a silence.
+//! takes writes, and its blocks are listed and durable. The listing shows which blocks the directory really
+//! has, so the store need not remember the writes and deletes that it gave up while the directory was silent.
 //! Not here: creating directories. While a directory of the store is missing, an empty directory is most
 //! likely the mount point of a disk that is not mounted; only at a start can an operator say that the disk is
 //! lost for good.

@@ -1,18 +1,18 @@
 //! Direct I/O: writes and reads of large files that bypass the page cache.
 //!
 //! `real` writes the files of large blocks through this module. A block is written once and read much later,
-//! if ever. In the page cache a block would cost one copy and one page of memory for each 4 KiB, evict data
-//! that is being read, and be written back all at once by the fsync.
+//! if ever. The page cache would only add costs: each 4 KiB would be copied into a page of memory, these
+//! pages would evict data that is being read, and the fsync would have to write them all back at once.
 //! Holds: the file gets the same bytes at the same offsets whether or not the filesystem supports direct
 //! writes; if it does not, they go through the cache.
 //! Not here: durability; the caller still syncs the file.
 //!
-//! The kernel requires file offsets, lengths and memory addresses in multiples of the device's sector. A page
-//! of the file may come from two pieces of memory, but writing it then takes three times as long (decision
-//! 0012). `net` therefore receives blocks so that the pages of their files line up with pages of memory. Such
-//! blocks are written without a copy, except for the first and the last page. Everything else is first copied
-//! to an aligned buffer, the stage. Each thread that needs a stage keeps one until the thread ends. The store
-//! limits the number of its threads, and they end after some idle seconds.
+//! For direct I/O, file offsets, lengths and memory addresses must be multiples of the device's sector
+//! length. A page of the file may come from two pieces of memory, but writing it then takes three times as
+//! long (decision 0012). `net` therefore receives blocks so that the pages of their files line up with pages
+//! of memory. Such blocks are written without a copy, except for the first and the last page. Everything else
+//! is first copied to an aligned buffer, the stage. Each thread that needs a stage keeps one until the thread
+//! ends. The store limits the number of its threads, and they end after some idle seconds.
 
 use std::cell::RefCell;
 use std::fs::File;
@@ -25,11 +25,12 @@ use rustix::io::Errno;
 pub(super) const ALIGN: usize = 4096;
 /// Parts of this length or more are written without a copy if their alignment allows it.
 const IN_PLACE_MIN: usize = 64 << 10;
-/// Bytes staged at a time. Two or three threads with requests of this size get the full rate of a disk, and
-/// the copied bytes are still in the processor's cache.
+/// Length of the stage, the aligned buffer that bytes are copied to before a write. With writes of this
+/// length, two or three threads reach the full rate of a disk. And the stage is small enough to stay in the
+/// processor's cache.
 const STAGE_LEN: usize = 1 << 20;
 /// Bytes read at a time. Many disks, above all networked ones, answer one request of several megabytes more
-/// slowly than several smaller ones; readers of other blocks keep the disk busy meanwhile.
+/// slowly than several smaller requests. Between these requests, readers of other blocks keep the disk busy.
 const READ_LEN: usize = 1 << 20;
 /// The minimum length for direct I/O. For shorter contents, waiting for the disk costs more than the copy.
 pub(super) const LEN_MIN: usize = 256 << 10;
@@ -38,7 +39,8 @@ thread_local! {
     static STAGE: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Writes `parts`, one after the other, as the first bytes of an empty file. Whole pages go past the cache.
+/// Writes `parts`, one after the other, as the first bytes of an empty file. Whole pages bypass the page
+/// cache.
 ///
 /// # Errors
 /// Any I/O error; part of the bytes may have been written.
@@ -71,8 +73,9 @@ pub(super) fn write(file: &File, parts: &[&[u8]]) -> io::Result<()> {
     })
 }
 
-/// Fills `room` from `offset` on, past the cache, and returns the number of bytes; less than `room.len()`
-/// only where the file ends. `None` if the file or the alignment does not allow direct reads.
+/// Fills `room` with the bytes from `offset` on, bypassing the page cache. Returns the number of bytes, which
+/// is less than `room.len()` only where the file ends. `None` if the file or the alignment does not allow
+/// direct reads.
 ///
 /// # Errors
 /// Any I/O error.
@@ -114,9 +117,9 @@ pub(super) fn aligned(memory: &mut Vec<u8>, len: usize) -> &mut [u8] {
     &mut memory[skip..skip + len]
 }
 
-/// Writes the parts in one call, long ones without a copy. False if the parts do not fill whole pages, if too
-/// much would have to be copied, or if the system took only some of the bytes: then the caller writes all of
-/// them again.
+/// Writes the parts in one system call, without copying the long parts. Returns false if the parts do not
+/// fill whole pages, if too much would have to be copied, or if the system took only some of the bytes. The
+/// caller must then write all parts through the stage.
 fn write_in_place(file: &File, parts: &[&[u8]], memory: &mut Vec<u8>) -> io::Result<bool> {
     let total: usize = parts.iter().map(|part| part.len()).sum();
     let runs = runs(parts);
@@ -247,8 +250,8 @@ mod tests {
         }
     }
 
-    /// A block that `net` has received is written together with the head of its file in one call; only the
-    /// first and the last page are copied.
+    /// One call writes both the head of a file and a block as `net` receives it. Only the first and the last
+    /// page are copied.
     #[test]
     fn a_block_after_its_head_is_written_without_a_copy() {
         let dir = tempfile::tempdir().unwrap();
@@ -279,7 +282,7 @@ mod tests {
             let room = aligned(&mut memory, len);
             let read = read(&file, room, offset as u64).unwrap();
             let wanted = &bytes[offset.min(bytes.len())..(offset + len).min(bytes.len())];
-            // The filesystem may not support direct reads.
+            // `None` is accepted too, because the filesystem may not support direct reads.
             assert!(read.is_none_or(|read| room[..read] == *wanted), "{read:?} of {len} at {offset}");
             assert_eq!(super::read(&file, &mut room[1..], 0).unwrap(), None, "no page begins there");
         }

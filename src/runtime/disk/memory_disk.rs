@@ -3,9 +3,10 @@
 //! Tests and the simulation open the servers' storage on it: one [`MemoryDisk`] stands for all disks of one
 //! machine. Holds: after [`MemoryDisk::crash`] a file has the contents of its last `sync`. Each later write
 //! or change of length is kept, dropped or torn, as drawn from the seed. A directory has the names of its
-//! last `sync_dir`, and each later change of a name is kept or dropped. Every real journal promises at least
-//! that much, so storage that survives here survives there. Files that were open during the crash give errors
-//! from then on. The calls of [`super::Disk`] are in `memory_files`.
+//! last `sync_dir`, and each later change of a name is kept or dropped. Every real journaling filesystem
+//! promises at least that much. So storage code that survives crashes on this disk also survives them on a
+//! real disk. Files that were open during the crash give errors from then on. The calls of [`super::Disk`]
+//! are in `memory_files`.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -265,7 +266,7 @@ impl MemoryDisk {
         self.state.lock().dir_syncs
     }
 
-    /// Number of reads so far that asked to go past the page cache.
+    /// Number of reads so far that asked to bypass the page cache.
     #[must_use]
     pub fn direct_reads(&self) -> u64 {
         self.state.lock().direct_reads

@@ -42,8 +42,8 @@ impl MemoryFile {
         }))
     }
 
-    /// Counts a call on this file. An error if one was planned, or if the process that opened the file is
-    /// gone.
+    /// Counts a call on this file. Fails if an error was planned for this call, or if the process that opened
+    /// the file is gone.
     fn call(&self) -> io::Result<MutexGuard<'_, State>> {
         let mut state = enter(&self.state, &self.changed, &self.path);
         if state.lives != self.life {
@@ -217,7 +217,8 @@ impl Disk for MemoryDisk {
         state.call(path)?;
         state.dir_syncs += 1;
         self.changed.notify_all();
-        // The sync covers the renames from before the call, however long the call takes.
+        // The sync makes only those renames durable that were done before it began, even if it hangs while
+        // more renames are done.
         let dir = state.dir(path)?;
         let (durable, covered) = (dir.live.clone(), dir.synced + dir.pending.len());
         while state.hold_dir_syncs {

@@ -110,8 +110,8 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
 pub enum Way {
     /// Through the page cache: the next read of the same bytes gets them from memory.
     Cached,
-    /// Past the page cache, if the disk can, and if the offset, length and memory address are multiples of a
-    /// page.
+    /// Bypasses the page cache if possible. For that, the disk must support direct I/O, and the offset,
+    /// length and memory address must be multiples of a page.
     Direct,
 }
 
@@ -144,7 +144,7 @@ pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// A disk, or several: paths are absolute.
+/// Access to files by absolute path. One `Disk` may therefore stand for several physical disks.
 pub trait Disk: Send + Sync + fmt::Debug + 'static {
     /// Makes an empty file to write to, or empties the existing file of that name. Neither name nor contents
     /// are durable.

@@ -1,7 +1,7 @@
 //! The disks of this machine.
 //!
 //! Holds: each call costs its system calls and nothing more. Not here: what a call promises (`super`), and
-//! how large writes and reads go past the page cache (`direct`).
+//! how large writes and reads bypass the page cache (`direct`).
 
 use std::fs;
 use std::io::{self, Write};
@@ -78,8 +78,8 @@ impl DiskFile for RealFile {
             return Ok(read);
         }
         if room.len() >= READ_AHEAD_MIN {
-            // Ask for the whole range, because the kernel's own read-ahead covers only a thirtieth of a block
-            // at a time. `fadvise` is only advice, so a failure does no harm.
+            // Ask the kernel to fetch the whole range now. By itself, it reads ahead only about 1/30 of a
+            // block at a time. `fadvise` is only advice, so a failure does no harm.
             let len = NonZeroU64::new(room.len() as u64);
             if let Err(error) = rustix::fs::fadvise(&self.file, offset, len, Advice::WillNeed) {
                 tracing::debug!(%error, "cannot ask the kernel to read ahead");

@@ -1,15 +1,16 @@
 //! Small sequential writes that are durable when the call returns, into space that the file already has.
 //!
-//! `real` writes the raft log through here. A write and an fsync are two requests to the disk, one after the
-//! other, with the page cache between them. A single write with `O_DIRECT | O_DSYNC` is durable, avoids the
-//! cache, and does not wait for other data to be written back. Holds: if the system does not support such
-//! writes, nothing is written and the caller is told so. Not here: making space in the file.
+//! `real` writes the raft log through here. An ordinary write followed by an fsync goes through the page
+//! cache, and makes two requests to the disk, one after the other. A single write with `O_DIRECT | O_DSYNC`
+//! is durable, avoids the cache, and does not wait for other data to be written back. Holds: if the system
+//! does not support such writes, nothing is written and the caller is told so. Not here: making space in the
+//! file.
 //!
-//! A disk takes only whole sectors, so each write is padded to whole blocks; in this file a block is an
-//! aligned 4 KiB. The bytes between the start of the first block and the write are remembered from the
-//! previous write, or read from the file. The bytes between the write and the end of its last block become
-//! zeros. Old bytes in a rewritten block are rewritten unchanged, so they survive a power cut that leaves any
-//! mixture of old and new sectors.
+//! A disk takes only whole sectors, so each write is padded to whole blocks. In this module, "block" means an
+//! aligned 4 KiB. The padding in front consists of the bytes that the file already has there; they are
+//! remembered from the previous write, or read from the file. The padding at the end is zeros. A power cut
+//! may leave any mixture of old and new sectors. The bytes in front survive that, because they are the same
+//! in both.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -24,7 +25,7 @@ use super::direct::{ALIGN, aligned};
 /// The maximum length of a write that uses this method. For longer writes the extra fsync hardly matters.
 const LEN_MAX: usize = 256 << 10;
 
-/// Durable writes past the page cache to one file.
+/// Makes durable writes to one file, bypassing the page cache.
 #[derive(Debug, Default)]
 pub(super) enum Through {
     /// Not tried yet.
@@ -124,8 +125,8 @@ impl Blocks {
 mod tests {
     use super::*;
 
-    /// The file has the bytes of all writes, of any length and one after the other, even if another kind of
-    /// write comes between them.
+    /// After consecutive writes of various lengths, the file has the bytes of all of them. This holds even if
+    /// one of the writes is an ordinary write that does not use `Through`.
     #[test]
     fn bytes_written_through_are_in_the_file() {
         let dir = tempfile::TempDir::new().unwrap();

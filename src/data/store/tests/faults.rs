@@ -26,7 +26,8 @@ fn bytes_that_do_not_match_are_refused_and_leave_nothing() {
     assert_eq!(store.get(id(1, 1), 5..5).unwrap(), Bytes::new());
 }
 
-/// Each call of a put fails once with each error. The store stays whole and has no leftovers.
+/// A put makes several calls to the disk. The test lets each call fail in turn, with each of several errors.
+/// The store stays intact and has no leftover files.
 #[test]
 fn a_failed_call_fails_the_put_and_leaves_no_debris() {
     let block = id(1, 2);
@@ -133,7 +134,8 @@ fn blocks_of_a_failed_directory_are_stored_elsewhere_and_once_when_it_is_back() 
     store.distrust_failed();
     let lacking = store.corrupt(99);
     assert_eq!(lacking.len(), 5, "half of the blocks stored before the failure");
-    // The blocks cannot be read here: they come from another server, and there is room for them.
+    // These blocks cannot be read here, but the store has room for new copies. The puts stand for fetches
+    // from another server.
     for block in &lacking {
         assert!(store.has_place(*block, 1000));
         assert!(store.verify(*block).is_err());
@@ -180,8 +182,8 @@ fn blocks_that_can_still_be_read_are_moved_if_there_is_room() {
     }
 }
 
-/// A copy in a failed directory never counts, even if the directory of its replacement has failed too: the
-/// block goes to a third directory.
+/// A directory fails, and its block is copied to a second directory, which then fails too. Neither copy
+/// counts, so the block goes to a third directory.
 #[test]
 fn blocks_of_two_failed_directories_go_to_the_third() {
     let disk = Arc::new(MemoryDisk::new());

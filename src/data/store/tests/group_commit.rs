@@ -14,8 +14,8 @@ fn writers_that_wait_share_one_directory_fsync() {
             let store = &store;
             scope.spawn(move || put(store, id(1, index), &bytes_of(id(1, index), 100)).unwrap());
         }
-        // All files have their names. One fsync of the folder is held up; the other writers can only share
-        // the next one.
+        // Wait until every writer has renamed its file and the first fsync of the folder hangs. The other
+        // writers then have to share the next fsync.
         disk.wait_until(|r, s| r == renames + WRITERS && s == syncs + 1);
         assert_eq!(store.list(None, 100), [], "nothing is acknowledged or listed before the fsync");
         disk.hold_dir_syncs(false);

@@ -91,8 +91,8 @@ fn run(mode: Spread, steps: Vec<Step>) {
             }
             Step::Verify(n) => match store.verify(block(n)) {
                 Ok(verified) => {
-                    // The block has a surplus copy if a crash brought back a stale copy and this call
-                    // repaired it.
+                    // There may be more copies than the mode asks for: a crash may have brought back a stale
+                    // copy, which `verify` has just repaired.
                     assert!(verified.copy_count >= u32::from(mode.copy_count()));
                     damaged = damaged.filter(|&d| d != block(n));
                 }

@@ -55,8 +55,8 @@ fn a_directory_with_other_contents_is_refused() {
     );
 }
 
-/// If the machine stops while a store moves to another cluster, the directories that have moved take the
-/// others along at the next start.
+/// The machine stops while a store moves to another cluster, so only some directories name the new cluster.
+/// The next start moves the remaining directories too.
 #[test]
 fn an_interrupted_move_to_another_cluster_is_completed() {
     let disk = Arc::new(MemoryDisk::new());

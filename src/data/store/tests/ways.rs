@@ -1,11 +1,11 @@
-//! When reads go through the page cache and when past it.
+//! Tests of which reads use the page cache and which bypass it.
 
 use std::sync::Arc;
 
 use super::{bytes_of, config, id, open, put};
 use crate::data::store::{MemoryDisk, Spread};
 
-/// A whole block is read past the page cache the first time, so that one pass over a large file does not push
+/// The first read of a whole block bypasses the page cache, so that one pass over a large file does not push
 /// out blocks that are read often.
 #[test]
 fn a_whole_block_goes_through_the_page_cache_from_the_second_read_on() {
