@@ -12,7 +12,8 @@ use crate::wire::message::*;
 use crate::wire::traffic::RequestKind;
 use crate::wire::{Class, Greeting, Hello, Program, Role, RpcError, VersionRange};
 
-/// Checks an enum that has a file of its own, with samples of every variant.
+/// Compares `values`, samples of the enum `name`, with the enum's golden `file`. Also checks that every
+/// variant in the `source` file has a sample.
 fn freeze<T>(name: &str, file: &str, source: &str, values: Vec<T>)
 where
     T: serde::Serialize + serde::de::DeserializeOwned + std::fmt::Debug + PartialEq,

@@ -51,7 +51,7 @@ pub(super) fn error(e: &StatusError) -> Response {
     json(StatusCode::from_u16(e.http).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), e)
 }
 
-/// A response for an error that arises in this folder.
+/// A response for an error that the HTTP code finds itself, such as a bad request.
 pub(super) fn refuse(
     http: StatusCode,
     code: u16,

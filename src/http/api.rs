@@ -35,8 +35,8 @@ const TURN_TIMEOUT: Duration = Duration::from_secs(2);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest path of the filesystem (`PATH_MAX` of Linux).
 const PATH_LEN_MAX: usize = 4096;
-/// Longest request target in bytes: the endpoint, and a path of `PATH_LEN_MAX` bytes that are all
-/// percent-encoded.
+/// Longest request target in bytes. It has room for the endpoint and for a path of `PATH_LEN_MAX` bytes, even
+/// if each byte is percent-encoded as three.
 const TARGET_LEN_MAX: usize = 3 * PATH_LEN_MAX + 64;
 
 /// State shared by the handlers.
@@ -306,8 +306,8 @@ fn bad_query(route: &str, what: &str) -> Response {
     responses((status = 200, body = String, content_type = "text/plain")))]
 async fn prometheus(State(app): Shared) -> Response {
     let server = app.source.server().await;
-    // Only a metadata server adds the figures of the cluster. A data server would have to wait for a metadata
-    // server, only to repeat its figures.
+    // Only a metadata server adds the figures of the cluster. A data server would have to ask a metadata
+    // server and wait for the answer, and would merely repeat that server's figures.
     let cluster = if server.meta.is_some() { app.source.cluster().await.ok() } else { None };
     let body = metrics::render(app.metrics.as_ref(), &server, cluster.as_ref());
     text(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", body)
@@ -333,8 +333,8 @@ async fn status_page(State(app): Shared) -> Response {
 
 fn html(markup: maud::Markup) -> Response {
     let mut response = text(StatusCode::OK, "text/html; charset=utf-8", markup.into_string());
-    // The page loads nothing from elsewhere. The policy lets the page connect to any address, because the
-    // page learns of the other servers only after it has been loaded.
+    // The page loads no scripts, styles or images from elsewhere. But it must be allowed to connect to any
+    // address, because it learns the addresses of the other servers only after it has been loaded.
     let policy = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; connect-src 'self' http: https:; \
                   img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
     response.headers_mut().insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(policy));

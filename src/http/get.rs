@@ -18,7 +18,7 @@ pub enum GetError {
     Connect {
         /// The address.
         address: String,
-        /// Why.
+        /// The error of the operating system.
         source: std::io::Error,
     },
     /// The connection was lost.
@@ -26,7 +26,7 @@ pub enum GetError {
     Broken {
         /// The address.
         address: String,
-        /// Why.
+        /// The error of the operating system.
         source: std::io::Error,
     },
     /// The response took too long.

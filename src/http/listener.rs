@@ -52,7 +52,8 @@ impl Bounded {
             .await
             .map_err(|e| runtime::cannot_listen(format_args!("{listen} for HTTP"), &e))?;
         let address = listener.local_addr()?;
-        // One permit stays free, so that a new connection can be accepted and displace an older one.
+        // The lobby holds one connection less than the semaphore allows. So a new connection can always be
+        // accepted, and can then displace an older one.
         let lobby = Lobby::new(CONNECTION_COUNT_MAX - 1);
         Ok(Self { listener, address, key, lobby, free: Arc::new(Semaphore::new(CONNECTION_COUNT_MAX)) })
     }
@@ -98,7 +99,7 @@ impl axum::serve::Listener for Bounded {
     }
 }
 
-/// Tells whether a connection is hidden from the network: it uses TLS, or comes from a loopback address.
+/// Tells whether a connection is safe from eavesdroppers: it uses TLS, or comes from a loopback address.
 #[derive(Clone)]
 pub(super) struct Privacy(Arc<AtomicBool>);
 

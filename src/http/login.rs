@@ -1,7 +1,7 @@
 //! On a server that requires keys, asks for a login token before a route shows names of files.
 //!
-//! Holds: a token is accepted only over TLS or from this machine, so nobody gets used to sending it in clear
-//! text.
+//! Holds: a token is accepted only over TLS or from this machine. This keeps users from the habit of sending
+//! tokens over the network in clear text.
 
 use axum::extract::{ConnectInfo, Request, State};
 use axum::http::{HeaderValue, StatusCode, header};

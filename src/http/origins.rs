@@ -1,9 +1,11 @@
 //! Decides which web pages may read the answers of this server.
 //!
-//! A status page asks another server when its own server dies, so pages of the cluster's servers may read
-//! across origins. Holds: no other page may read the answers. A foreign page cannot get around that by
-//! letting its own host name resolve to this server: the server lists files only if the request's `Host`
-//! header is an IP address, or a host name that the cluster knows.
+//! When the server of a status page dies, the page asks another server. So the pages of the cluster's servers
+//! may read answers across origins.
+//!
+//! Holds: no other page may read the answers. A foreign page could try to let its own host name resolve to
+//! this server. That gives it no names of files: the server lists files only if the request's `Host` header
+//! is an IP address, or a host name that the cluster knows.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -36,9 +38,9 @@ impl Origins {
         self.known(source).await.pages.contains(&page)
     }
 
-    /// True if `host`, the value of a `Host` header, is either an IP address or a host name that the cluster
-    /// knows. An attacker can make a host name of their own resolve to this server, but controls neither of
-    /// these.
+    /// True if `host`, the value of a `Host` header, is an IP address or a host name that the cluster knows.
+    /// Other names are not trusted, because an attacker can make a name of their own resolve to this server
+    /// (DNS rebinding).
     pub(super) async fn has_host(&self, source: &dyn StatusSource, host: &str) -> bool {
         let (host, _) = host_and_port(host);
         host.parse::<IpAddr>().is_ok() || self.known(source).await.hosts.contains(&host)
@@ -70,7 +72,8 @@ impl Known {
     }
 }
 
-/// Splits HOST or HOST:PORT. All spellings of a host give the same text.
+/// Splits HOST or HOST:PORT. The host is normalized, so that for example `LOCALHOST` and `127.0.0.1` give the
+/// same text.
 fn host_and_port(address: &str) -> (String, u16) {
     let split = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
     let (host, port) = split.unwrap_or((address, 80));

@@ -1,8 +1,9 @@
 //! Permissions: mode bits, access control lists, ownership, the sticky bit, the loss of setuid and setgid.
 //!
-//! The rules are those of Linux (`generic_permission`, `check_sticky`, `setattr_should_drop_suidgid`) for a
-//! root with all capabilities and other users with none. The kernel of a mount knows more about its callers,
-//! so it checks their permissions itself, and the mount vouches for them (decision 0023).
+//! The rules are those of Linux (`generic_permission`, `check_sticky`, `setattr_should_drop_suidgid`). They
+//! assume that root has all capabilities and that other users have none. On a mount, the kernel knows more
+//! about a caller, so the kernel checks the permissions itself. The mount then *vouches* for the caller: it
+//! marks the request as already checked (decision 0023).
 
 use super::records::Inode;
 use super::{View, ViewError, level_record};
@@ -17,8 +18,9 @@ const ANY_EXEC: u32 = 0o111;
 
 static ROOT: Cred = Cred::root();
 
-/// The credentials against which a request of `cred` is checked. They are root's if the client vouches for
-/// the caller and the cluster works at format level 3 or above.
+/// The credentials against which a request of `cred` is checked. A client may *vouch* for a caller, that is,
+/// say that the caller's permissions are checked already. From format level 3 on, such a request is checked
+/// as root.
 pub(super) fn rights_of<'a>(view: &dyn View, cred: &'a Cred) -> Result<&'a Cred, ViewError> {
     let is_trusted = cred.is_vouched() && level_record::level(view)?.0 >= Level::CALLERS;
     Ok(if is_trusted { &ROOT } else { cred })
@@ -27,7 +29,8 @@ pub(super) fn rights_of<'a>(view: &dyn View, cred: &'a Cred) -> Result<&'a Cred,
 /// True if the permission bits, or the access control list in their place, let `cred` do all of `access`.
 pub(super) fn may(inode: &Inode, cred: &Cred, access: Access) -> bool {
     if cred.is_root() {
-        // Root needs one execute bit to run a file; it searches any directory.
+        // Root may do everything, with one exception: it may run a file only if at least one execute bit is
+        // set.
         return access.0 & Access::EXEC.0 == 0 || inode.is_dir() || inode.mode & ANY_EXEC != 0;
     }
     // The first class that matches the caller decides, even if a later one would grant more.
@@ -81,12 +84,14 @@ fn keeps_setgid(gid: u32, cred: &Cred) -> bool {
     cred.is_root() || cred.in_group(gid)
 }
 
-/// The mode after a write or truncate by `cred`: a changed program loses setuid and setgid.
+/// The mode after a write or truncate by `cred`. Unless `cred` is root, a program file that is changed loses
+/// its setuid and setgid bits.
 pub(super) fn mode_after_write(inode: &Inode, cred: &Cred) -> u32 {
     if cred.is_root() { inode.mode } else { mode_without_privileges(inode, cred) }
 }
 
-/// The mode after a change of owner or group by `cred` (root too).
+/// The mode after `cred` has changed the owner or the group. Unlike a write, this clears setuid and setgid
+/// even if `cred` is root.
 pub(super) fn mode_after_chown(inode: &Inode, cred: &Cred) -> u32 {
     if inode.is_dir() { inode.mode } else { mode_without_privileges(inode, cred) }
 }
@@ -149,9 +154,9 @@ mod tests {
         assert!(may(&f, &cred(11, 1, &[3]), Access::READ));
     }
 
-    /// An access list is checked in the order of POSIX 1003.1e, 23.1.5: the owner; named users; the owning
-    /// and the named groups, one of which must grant all wanted permissions; others. The mask limits neither
-    /// the owner nor others.
+    /// An access list is checked in the order of POSIX 1003.1e, 23.1.5: first the owner, then named users,
+    /// then groups, then others. The groups are the owning group and the named groups; a single one of them
+    /// must grant all wanted permissions. The mask limits neither the owner nor others.
     #[test]
     fn an_access_list_decides_in_the_order_of_posix() {
         let named = |list: &[(u32, u8)]| list.iter().map(|&(id, perm)| Named { id, perm }).collect();

@@ -173,7 +173,7 @@ impl Acl {
         out.into()
     }
 
-    /// The permission bits of a mode, and the entries that do not fit into it.
+    /// Splits the list in two: the permission bits of a mode, and the entries that do not fit into the mode.
     pub(super) fn into_mode(self) -> (u32, Option<Box<Extended>>) {
         let middle = self.mask.unwrap_or(self.group);
         let mode = u32::from(self.owner) << 6 | u32::from(middle) << 3 | u32::from(self.other);

@@ -1,9 +1,11 @@
 //! Decides which inodes a confined key may use, and which tokens it gets with an answer (decision 0030).
 //!
+//! The path to which a key is bound leads to the *key's directory*. For a key that is bound to `/photos`:
+//!
 //! ```text
-//! /           on the way: attributes, and the next name of the key's path
-//! /photos     inside: a directory whose parents lead here
-//! /photos/a   a file: only with a token from an answer that named it
+//! /           on the way: the key may read the attributes, and look up the next name of its path
+//! /photos     inside: the key may use this directory, and every directory below it
+//! /photos/a   a file: the key needs a token, which comes with an answer that names the file
 //! ```
 //!
 //! Holds: without a token, an inode that does not exist is never allowed, because its number may be given out
@@ -21,8 +23,8 @@ use crate::types::{
     ROOT_INODE, Scope, UpdateReply, Use,
 };
 
-/// Maximum number of directories that are read for one request: twice as many as the longest Linux path can
-/// name.
+/// Maximum number of directories that are read for one request. The longest path in Linux has half as many
+/// components.
 const DEPTH_MAX: usize = 4096;
 
 /// Whether a key may use inodes.
@@ -52,8 +54,8 @@ pub fn judge(
     reached: &BTreeSet<InodeId>,
 ) -> Result<Verdict, ViewError> {
     let first_objection = || {
-        // To learn the outcome of an earlier update, a client sends an empty change of the root. That must
-        // work even if the key's directory is gone.
+        // A client settles an earlier update by sending an update of the root directory that changes nothing.
+        // That must work even if the key's directory is gone.
         if matches!(uses, [] | [(ROOT_INODE, Use::Walk([]))]) {
             return Ok(Verdict::Allowed);
         }
@@ -74,8 +76,8 @@ pub fn judge(
     }
 }
 
-/// The grants on the directories above the key's directory. The owner of such a grant may have made the key's
-/// directory without having sent that change yet.
+/// The grants on the directories above the key's directory. They matter if the key's directory seems to be
+/// missing: the owner of such a grant may have made it, and not have sent that change yet.
 ///
 /// # Errors
 /// When the view cannot be read.
@@ -90,8 +92,8 @@ pub fn grants_on_the_way(view: &dyn View, key: &KeyInfo) -> Result<Vec<Claim>, V
 /// The directories above the key's directory, each with the next name of the key's path.
 type Way = Vec<(InodeId, Name)>;
 
-/// Follows the key's path as far as it leads through directories. Also returns the key's directory, if that
-/// exists.
+/// Walks down the path to which the key is bound, and stops at the first name that is not a directory.
+/// Returns the steps of the walk, and the directory at the end of the path if it exists.
 fn follow(view: &dyn View, key: &KeyInfo) -> Step<(Way, Option<InodeId>)> {
     let (mut way, mut top, rule) = (Vec::new(), ROOT_INODE, hash_rule(view)?);
     for name in key.path.iter().flat_map(|path| path.split('/')).filter(|name| !name.is_empty()) {
@@ -122,8 +124,8 @@ impl Bounds<'_> {
             return Ok(if is_on_the_way { Verdict::Allowed } else { Verdict::Outside });
         }
         let inode = match usable(self.view, id) {
-            // The token proves that the inode once existed, so its number is not given out again. Let the
-            // request pass: the namespace answers it with an error.
+            // The inode is gone. The token proves that it once existed, so no new inode can get its number.
+            // It is therefore safe to let the request pass: the namespace will answer with an error.
             Err(Stop::Fs(_)) if has_token => return Ok(Verdict::Allowed),
             found => found?,
         };
@@ -166,8 +168,8 @@ fn may(users: KeyUsers, inode: &Inode, access: Access) -> bool {
         let cred = users.map(&Cred { uid, gid, groups: Vec::new() });
         access::owns(inode, &cred) || access::may(inode, &cred, access)
     };
-    // The client may claim to be any user. So try one user of each class that the inode's permissions
-    // distinguish.
+    // The client may claim to be any user, but the inode's permissions tell only a few users apart. So try
+    // one of each: root, the owner, each user in the access list, and a member of each group in it.
     permits(0, 0)
         || permits(inode.uid, inode.gid)
         || inode.acl.as_ref().is_some_and(|acl| {

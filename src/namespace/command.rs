@@ -69,8 +69,8 @@ pub enum Op {
     Reclaimed(Vec<BlockId>),
     /// A metadata server was removed from the cluster: it leaves the cluster map.
     RemoveMeta(NodeId),
-    /// Raises the cluster's format level to this one, which every member knows by now. A program must know
-    /// the level to apply this command.
+    /// Raises the cluster's format level to this one. By now, all metadata servers understand that level; a
+    /// program that does not cannot apply this command.
     RaiseLevel(Level),
     /// One step of filling an empty cluster with the state of a dump.
     Restore(RestoreStep),
@@ -125,6 +125,7 @@ pub(super) struct Caller<'a> {
     pub(super) request: RequestId,
     /// The caller's credentials. New inodes belong to this user.
     pub(super) cred: &'a Cred,
-    /// The rights that are checked: those of `cred`, or root's if the client vouches for the caller.
+    /// The credentials against which permissions are checked: `cred`, or root's if the client has checked the
+    /// caller's permissions already (see `access::rights_of`).
     pub(super) rights: &'a Cred,
 }

@@ -1,8 +1,9 @@
 //! The dentries of a directory: where each name is stored, and how it is found.
 //!
-//! A dentry is stored in the slot (parent, cookie). The hash of its name is its home cookie; if that slot is
-//! taken, the dentry goes into the next free one (linear probing). `chain` in a home slot says how many of
-//! the following slots may hold names with this home, so that a lookup of a missing name costs one read:
+//! A dentry is stored in a *slot*, whose key is (parent, cookie). The hash of a name gives its *home* cookie.
+//! If the home slot is taken, the dentry goes into the next free slot (linear probing). The field `chain` of
+//! a slot says how many of the following slots may hold names whose home is this slot. It is nearly always 0,
+//! so a lookup of a missing name costs one read:
 //!
 //! ```text
 //! cookie      h          h+1         h+2        h+3
@@ -22,7 +23,7 @@ use super::txn::{Overlay, Step};
 use super::{View, ViewError};
 use crate::types::{Cookie, FileKind, FsError, InodeId, Name};
 
-/// Cookies below this are reserved for the start of a listing, `.` and `..`.
+/// Cookies below this value are reserved: one for the start of a listing, one for `.` and one for `..`.
 const COOKIE_MIN: u64 = 3;
 /// Number of cookies: 63 bits, as the kernel and NFS need, without the reserved ones.
 const COOKIE_COUNT: u64 = (1 << 63) - COOKIE_MIN;
@@ -160,7 +161,7 @@ mod tests {
         let parent = InodeId(1);
         let names: Vec<Name> = (0..12).map(|i| name(&format!("n{i}"))).collect();
         let mut there = std::collections::BTreeSet::new();
-        // A fixed shuffle: 5 is prime to 12 and 7 is prime to 12.
+        // Visit the 12 names in a fixed but mixed order. The strides 5 and 7 share no factor with 12.
         for round in 0..200usize {
             let n = &names[(round * 5 + round / 12 * 7 + round / 31) % 12];
             match find(records, rule, parent, n).unwrap() {

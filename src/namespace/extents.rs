@@ -106,9 +106,9 @@ pub(super) struct Edit<'r, 'v> {
     blocks: BTreeMap<BlockId, (BlockRef, u64, u64)>,
 }
 
-/// The change in the number of bytes that extents cover. During an edit, it can exceed the largest file size:
-/// an extent of the largest size is cut, split or moved by removing it as a whole and inserting its parts
-/// again.
+/// The change in the number of bytes that extents cover. During an edit, this change can exceed the largest
+/// file size, hence the `i128`. The reason: to cut, split or move an extent, the edit removes it whole and
+/// inserts its parts again, and the extent may itself have the largest size.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Used(i128);
 
@@ -228,8 +228,8 @@ impl<'r, 'v> Edit<'r, 'v> {
         Ok(())
     }
 
-    /// Moves all extents from `start` on, so that what began at `start` begins at `to`. No extent may cross
-    /// `start`. If `to` is before `start`, the range between them must be a hole.
+    /// Moves the extents that lie at or after `start`, so that the byte at `start` ends up at `to`. No extent
+    /// may cross `start`. If `to` is before `start`, the range between them must be a hole.
     pub(super) fn shift(&mut self, start: u64, to: u64) -> Result<(), ViewError> {
         let (mut moved, _) = touching(self.records, self.inode, start, u64::MAX, usize::MAX)?;
         for extent in &moved {
@@ -271,8 +271,9 @@ impl<'r, 'v> Edit<'r, 'v> {
                     self.records.put(&key, &new)?;
                 }
             } else {
-                // A new block has no record to delete if a later extent of the same publish has overwritten
-                // all its bytes. The block has replicas, though, so it is queued for reclaim too.
+                // A new block has no record yet. It ends up here if a later extent of the same publish has
+                // overwritten all its bytes. Its replicas exist all the same, so it is queued for reclaim
+                // like any other block.
                 if old.is_some() {
                     self.records.delete(&key)?;
                 }
@@ -283,7 +284,8 @@ impl<'r, 'v> Edit<'r, 'v> {
     }
 }
 
-/// Changes the reference count of a block by `gained` and `lost`, for references that are not extents.
+/// Adds `gained` to the reference count of a block, and subtracts `lost`. This is for references that are not
+/// extents, such as the one that retains a block for a dump.
 pub(super) fn count_references(
     records: &Overlay<'_>,
     block: BlockRef,
@@ -308,8 +310,8 @@ fn is_possible(extent: &Extent) -> bool {
     fits && extent.len > 0
 }
 
-/// The extent of a client's request, moved by `base` bytes; an error if its length, its source or its end is
-/// impossible.
+/// Checks an extent from a client's request, and returns it with `base` added to its offset. Fails if the
+/// length, the source or the end of the extent is impossible.
 pub(super) fn checked(extent: &Extent, base: u64) -> Result<Extent, FsError> {
     let offset = base.checked_add(extent.offset).ok_or(FsError::TooBig)?;
     match offset.checked_add(extent.len) {
@@ -348,8 +350,8 @@ pub(super) fn bit_is_set(bits: &[u8], id: BlockId) -> bool {
     bits.get(byte).is_some_and(|b| b & bit != 0)
 }
 
-/// Takes a block out of the reclaim queue. While the block's session is open, a bit records that the block
-/// must not be published again.
+/// Takes a block out of the reclaim queue. If the session that wrote the block is still open, the block is
+/// marked in a bitmap, so that the session cannot publish it again.
 pub(super) fn reclaimed(records: &Overlay<'_>, id: BlockId) -> Result<(), ViewError> {
     let key = keys::reclaim(id);
     if records.get(&key)?.is_none() {

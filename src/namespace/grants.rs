@@ -16,7 +16,7 @@ use super::view::scan;
 use super::{Touched, View, ViewError, keys};
 use crate::types::{Claim, InodeId, SessionId, Update};
 
-/// The grant that covers an inode, as the `Claim` with which it is recalled.
+/// The grant that covers an inode. It is returned as a `Claim`, because a grant is recalled like a claim.
 ///
 /// # Errors
 /// When the view cannot be read.
@@ -27,7 +27,7 @@ pub fn grant_on(view: &dyn View, inode: InodeId) -> Result<Option<Claim>, ViewEr
 fn in_record(view: &dyn View, inode: InodeId, record: Option<&Bytes>) -> Result<Option<Claim>, ViewError> {
     let grant = match record {
         None => reserving(view, inode)?,
-        // Most records need not be decoded.
+        // Only one version of the inode record can name a grant, so the others need not be decoded.
         Some(record) if record.first() != Some(&StoredInodeOwned::VERSION) => None,
         Some(record) => unless_ended(view, StoredInodeOwned::decode(record)?.grant)?,
     };
@@ -57,7 +57,8 @@ pub(super) fn reserving(view: &dyn View, inode: InodeId) -> Result<Option<(Sessi
     Ok(found)
 }
 
-/// The inodes and names that decide the result of an update. The directories of the names come first.
+/// The inodes and names on which the result of an update depends. In `inodes`, the directories that hold the
+/// names come first.
 #[must_use]
 pub fn needed_by(update: &Update) -> Touched {
     let only_read = match update {

@@ -22,7 +22,7 @@ pub struct RestoringInfo {
     pub dump: DumpStamp,
     /// The lowest number for new ids after the restore.
     pub floor: u64,
-    /// The number of blocks of the dump that have arrived.
+    /// The number of parts of the dump that have arrived.
     pub next: u32,
     /// The number of records that have arrived.
     pub records: u64,
@@ -79,7 +79,7 @@ pub struct OrphanInfo {
     pub at: Timestamp,
     /// Only sessions with an id below this can hold the orphan: later sessions were opened after `at`.
     pub sessions_below: SessionId,
-    /// If set, only this session can hold it: the session made the inode without a dentry.
+    /// Set if a session made the inode without a dentry (`O_TMPFILE`). Only that session can hold the orphan.
     pub holder: Option<SessionId>,
     /// True if a command has begun to free the orphan. Nobody can use it any more then.
     pub freeing: bool,
@@ -92,8 +92,8 @@ pub enum BlockUse {
     Referenced(BlockRef),
     /// Nothing refers to it, and nothing ever will: its replicas must be deleted.
     Queued,
-    /// No extent refers to it. It may still be published while the session of its writer is open; afterwards
-    /// it may be deleted.
+    /// No extent refers to the block. While the session of its writer is open, the block may still be
+    /// published. After that session has ended, the block may be deleted.
     Unknown {
         /// The session that wrote it is open.
         session_alive: bool,
@@ -142,7 +142,8 @@ pub(super) fn info(s: &Superblock) -> SuperblockInfo {
     }
 }
 
-/// The format level at which the cluster works, and since when; no time if the level was never raised.
+/// The format level at which the cluster works, and when it was raised to that level. The time is `None` if
+/// the level was never raised.
 ///
 /// # Errors
 /// When the view cannot be read.

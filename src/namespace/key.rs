@@ -1,9 +1,12 @@
 //! The key of a record, in the form that maps of records use.
 //!
-//! Views take keys as slices; maps that keep records in order hold them under a [`Key`]. Only extended
-//! attributes and retained blocks have keys of more than 17 bytes. A `Key` stores a short key inline and
-//! compares it as three numbers, so that a search does not follow a pointer for each of the twenty keys that
-//! it compares. Holds: keys are equal, ordered and hashed as their bytes are.
+//! Views take keys as slices; maps that keep records in order hold them under a [`Key`].
+//!
+//! Nearly all keys are short: only those of extended attributes and retained blocks have more than 17 bytes.
+//! A `Key` stores a short key inline and compares it as three numbers. A search in a map compares about
+//! twenty keys, so this saves following twenty pointers.
+//!
+//! Holds: keys are equal, ordered and hashed as their bytes are.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;

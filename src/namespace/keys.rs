@@ -71,8 +71,8 @@ pub(super) const ROUTE: u8 = 21;
 pub(super) const REVOKED: u8 = 24;
 pub(super) const GRANT: u8 = 25;
 
-/// The key length of a table whose keys end in a sequential number; none for the other tables. In such a
-/// table, records that are written together are adjacent.
+/// The length of the keys in the table `tag`, if these keys end in a number that counts up, such as an inode
+/// id. None for the other tables. In such a table, records that are written together are adjacent.
 #[must_use]
 pub fn counting_key_len(tag: u8) -> Option<usize> {
     match tag {
@@ -216,7 +216,7 @@ pub(super) struct Range {
 }
 
 impl Range {
-    /// The range of all keys that begin with `prefix`. The prefix must have a byte other than 0xff, as every
+    /// The range of all keys that begin with `prefix`. The prefix must not consist of 0xff bytes alone; no
     /// key does.
     fn prefix(prefix: &[u8]) -> Self {
         let mut to = prefix.to_vec();
@@ -384,8 +384,8 @@ mod tests {
         bytes.iter().map(|b| format!("{b:02x}")).collect()
     }
 
-    /// These bytes are on the disks of running clusters: a difference needs a migration, not a new
-    /// expectation.
+    /// Running clusters have these bytes on their disks. A change of the keys needs a migration; do not just
+    /// change the expected bytes.
     #[test]
     fn key_bytes_are_frozen() {
         let block_id = BlockId { session: SessionId(7), index: 0x0102_0304 };

@@ -32,7 +32,8 @@ pub(crate) fn decode(record: &[u8]) -> Result<(Level, Timestamp), ViewError> {
     Ok((Level(level), Timestamp(at)))
 }
 
-/// The format level at which the cluster works, and since when; no time if the level was never raised.
+/// The format level at which the cluster works, and when it was raised to that level. The time is `None` if
+/// the level was never raised.
 pub(crate) fn level(view: &dyn View) -> Result<(Level, Option<Timestamp>), ViewError> {
     match view.get(keys::LEVEL)? {
         Some(record) => decode(&record).map(|(level, at)| (level, Some(at))),

@@ -6,13 +6,19 @@
 //! C asks for                      [- read -]     and gets it at once: no lock and no request is in the way
 //! ```
 //!
-//! `ops/lock` loads the table of a file, changes it and stores it; `query` and `check` read it. Holds: locks
-//! held by different owners do not conflict; locks of one owner do not overlap, and those of the same mode do
-//! not touch; a request waits only if a held lock, or an earlier request that waits, conflicts with it.
-//! Requests wait in the order of their commands, so none starves. One exception: an owner that already held
-//! locks when it asked does not wait for earlier requests. An earlier request may itself wait for a lock of
-//! this owner, and then both would wait for ever. Not here: sessions, permissions (an open file is enough),
-//! how the waiting client learns that it has the lock.
+//! `ops/lock` loads the table of a file, changes it and stores it; `query` and `check` read it.
+//!
+//! Holds:
+//! - Locks held by different owners do not conflict.
+//! - The locks of one owner do not overlap. Two of them with the same mode do not touch either.
+//! - A request waits only if it conflicts with a held lock, or with an earlier request that waits.
+//! - Requests wait in the order of their commands, so none starves.
+//!
+//! The order has one exception: an owner that already held locks when it asked does not wait for earlier
+//! requests. An earlier request may itself wait for a lock of this owner, and then both would wait for ever.
+//!
+//! Not here: sessions; permissions (an open file is enough); how a waiting client learns that it has the
+//! lock.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,19 +32,20 @@ use super::view::{corrupt, scan};
 use super::{View, ViewError, keys};
 use crate::types::{FsError, HeldLock, InodeId, Lock, LockKind, LockOwner, LockRange, RequestId, SessionId};
 
-/// Limit on the locks and waiting requests of one file, because each change reads the file's whole table. A
-/// request that would exceed the limit is refused. Granting a waiting request may split a lock of the same
-/// owner in two, so the table can still grow to twice this number.
+/// Limit on the locks and waiting requests of one file. The limit exists because each change reads the file's
+/// whole table. A request that would exceed it is refused. The table can still grow to twice this number,
+/// because granting a waiting request may split an older lock of its owner in two.
 pub(super) const LOCKS_MAX: usize = 1024;
-/// Maximum number of files on which one session has locks: when the session ends, one command looks at all of
-/// them.
+/// Maximum number of files on which one session has locks. The limit exists because a single command visits
+/// all these files when the session ends.
 pub(super) const FILES_MAX: u64 = 4096;
 /// The number of owners that the search for a deadlock visits before it gives up.
 const DEADLOCK_STEPS: usize = 64;
 /// Maximum number of a session's files that are searched for the locks of one owner.
 const SEARCHED_FILES: usize = 16;
 
-/// A lock that is held or waited for. The keys are ordered by the arrival of the requests.
+/// A lock that is held or waited for. The records of a file's locks are sorted in the order in which the
+/// requests arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct StoredLock {
     pub(super) session: SessionId,
@@ -337,8 +344,8 @@ pub(super) fn files_of(view: &dyn View, session: SessionId, limit: usize) -> Res
     Ok(files)
 }
 
-/// The file and the position in its lock table that `key` names; none if `key` is not the key of a lock or a
-/// waiting request.
+/// Decodes the key of a lock or of a waiting request. Returns the file, and the position in the file's lock
+/// table. None for any other key.
 #[must_use]
 pub fn lock_place(key: &[u8]) -> Option<(InodeId, u64)> {
     if key.first() != Some(&keys::LOCK) {
@@ -403,8 +410,9 @@ pub(super) fn holds_nothing(view: &dyn View, locker: Locker) -> Result<bool, Vie
 }
 
 /// True if waiting would deadlock: an owner in `in_the_way` already waits for `locker`, directly or through
-/// others. Only locks of processes count: any thread may release the lock of an open file, so waiting for
-/// such a lock proves no deadlock. Like Linux, the search gives up after some steps.
+/// others. Only the locks that belong to a process (POSIX locks) count. The other locks belong to an open
+/// file, and any thread may release them, so waiting for one proves no deadlock. As in Linux, the search
+/// gives up after some steps.
 pub(super) fn deadlocks(
     view: &dyn View,
     locker: Locker,
@@ -447,8 +455,8 @@ mod tests {
     use super::super::records::tests::frozen;
     use super::*;
 
-    /// These bytes are on the disks of running clusters: a difference needs a new version, not a new
-    /// expectation.
+    /// Running clusters have these bytes on their disks. If this test fails, give the record a new version;
+    /// do not change the expected bytes.
     #[test]
     fn record_bytes_are_frozen() {
         let held = StoredLock {

@@ -43,7 +43,8 @@ pub(super) fn named(view: &dyn View, id: InodeId) -> Result<Inode, ViewError> {
     usable::named(inode_of(view, id)?, id)
 }
 
-/// One step of a path: the directory `parent`, and the id and the inode to which `name` leads there.
+/// Looks up `name` in the directory `parent`, as one step of a path. Returns the inode of that directory, and
+/// then the id and the inode that the name leads to.
 pub(super) fn step(
     view: &dyn View,
     rule: HashRule,

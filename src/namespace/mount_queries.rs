@@ -2,8 +2,8 @@
 //! facts that decide whether a kernel may keep the answer.
 //!
 //! Permissions are those of a lookup and of a listing (`query`).
-//! Holds: a directory counts as *open* only if everybody may search it. So a kernel may cache the names of an
-//! open directory without checking permissions: the namespace would refuse nobody.
+//! Holds: a directory counts as *open* only if everybody may search it. The namespace would refuse nobody a
+//! lookup in such a directory, so a kernel may cache its names without checking permissions.
 
 use super::View;
 use super::lookup::{dentries, hash_rule, named, step, usable, usable_dir};
@@ -37,7 +37,8 @@ pub(super) fn steps(view: &dyn View, cred: &Cred, start: InodeId, names: &[Name]
                 steps.push(seen(id, &inode, is_open(&dir)));
                 at = id;
             }
-            // Not an error: the caller may never need this name.
+            // A later name that fails only ends the list: the client asks ahead, and may never need this
+            // name.
             Err(Stop::Fs(_)) if !steps.is_empty() => break,
             Err(stop) => return Err(stop),
         }
@@ -52,7 +53,8 @@ pub(super) fn here(view: &dyn View, cred: &Cred, start: InodeId, names: &[Name])
     if !names.is_empty() {
         match steps(view, cred, start, names) {
             Ok(steps) => all.extend(steps),
-            // The names are only a guess at what the caller asks next, so their errors do not matter.
+            // The client sent these names only as a guess at its next lookups, so an error about them does
+            // not matter.
             Err(Stop::Fs(_)) => {}
             Err(stop) => return Err(stop),
         }

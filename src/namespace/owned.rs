@@ -125,14 +125,14 @@ impl Owned {
         let mut needed = grants::needed_by(update);
         needed.names.retain(|(parent, _)| self.has(*parent));
         needed.targets = !needed.names.is_empty();
-        // Names in owned directories can always be read.
+        // Only names in owned directories are left. All their records are here, so the lookup cannot fail.
         let targets = needed.find_targets(self).unwrap_or_default();
         needed.inodes.into_iter().chain(targets).filter(|inode| self.has(*inode)).collect()
     }
 
-    /// An inode that has the same policy as `inode`, and that the cluster knows already. The search goes up
-    /// through the directories that were made under the grant. They have no policy of their own, because
-    /// setting a policy ends the grant.
+    /// Finds an inode that has the same policy as `inode`, and that the cluster knows already. The search
+    /// goes from `inode` towards the root, and skips the directories that were made under the grant. These
+    /// directories have no policy of their own, because setting a policy ends the grant.
     #[must_use]
     pub fn policy_source(&self, mut inode: InodeId) -> InodeId {
         while let Ok(Some(owned)) = inode_of(self, inode) {
@@ -145,7 +145,8 @@ impl Owned {
         inode
     }
 
-    /// Adds the result of [`owned_records`], except for inodes that are here already or not `wanted`.
+    /// Adds the records that [`owned_records`] has returned. Skips the records of an inode if that inode is
+    /// here already, or if `wanted` rejects it.
     pub fn learn(&mut self, mut records: Records, wanted: impl Fn(InodeId) -> bool) {
         records
             .single
@@ -183,7 +184,7 @@ impl Owned {
         self.inodes.contains(&inode)
     }
 
-    /// True if a new inode may still get this id.
+    /// True if the grant has reserved this id for a new inode, and has not used it yet.
     #[must_use]
     pub fn reserves(&self, inode: InodeId) -> bool {
         self.grant.ids.contains(&inode.0)

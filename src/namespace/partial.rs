@@ -1,4 +1,4 @@
-//! A part of the state, from which a client answers questions by itself.
+//! A part of the state, from which a client answers queries by itself.
 //!
 //! ```text
 //!   meta:   query over a Recorder ──> answer, and the records that it rests on
@@ -33,11 +33,12 @@ struct Known {
     as_of: LogIndex,
 }
 
-/// Records of some inodes, and the records of the cluster that questions need as well.
+/// The records of some inodes, and the cluster-wide records that queries need too.
 #[derive(Debug, Default)]
 pub struct Partial {
     records: BTreeMap<Key, Known>,
-    /// By inode: ranges of keys in which every record is known. They are in order, and no two touch.
+    /// For each inode, the ranges of keys in which every record is known. The ranges are sorted, and no two
+    /// of them touch.
     whole: BTreeMap<InodeId, Vec<(Key, Key)>>,
     /// Records that belong to no inode: the format level, groups of data servers, the rule for cookies.
     cluster: BTreeMap<Key, Option<Bytes>>,
@@ -76,8 +77,8 @@ fn weight(key: &[u8], value: Option<&Bytes>) -> usize {
 }
 
 impl Partial {
-    /// Makes a `Partial` that is just enough to answer one question: the records that came for that question,
-    /// and the records of the cluster that `other` knows.
+    /// Makes a `Partial` that is just enough to answer one query. It holds `records`, which were fetched for
+    /// that query, and a copy of the cluster-wide records in `other`.
     #[must_use]
     pub fn for_one_answer(records: Records, other: &Self) -> Self {
         let groups = other.cluster.iter().map(|(key, value)| (key.clone(), value.clone()));
@@ -86,15 +87,15 @@ impl Partial {
         part
     }
 
-    /// Answers a question.
+    /// Answers a query from the records that are known here.
     ///
     /// # Errors
-    /// When a record is missing here that the answer needs.
+    /// When the answer needs a record that is not known here.
     pub fn answer(&self, cred: &Cred, query: &Query) -> Result<(FsResult<QueryReply>, Footprint), Lacking> {
         self.answer_with(None, cred, query)
     }
 
-    /// Answers a question from this part and from the records that the client owns.
+    /// Like [`Partial::answer`], but also uses the records that the client owns.
     ///
     /// # Errors
     /// As [`Partial::answer`].
@@ -121,7 +122,8 @@ impl Partial {
             .is_ok_and(|claims| claims.iter().all(|c| c.session == own))
     }
 
-    /// The home slot of a name; none if the hash rule is not known.
+    /// The home slot of a name: the slot of `parent` to which the name hashes. None if the hash rule is not
+    /// known.
     #[must_use]
     pub fn slot(&self, parent: InodeId, name: &Name) -> Option<(InodeId, Cookie)> {
         let rule = hash_rule(&self.reader()).ok()?;
@@ -160,8 +162,8 @@ impl Partial {
         self.records.is_empty()
     }
 
-    /// Adds records as they were at `as_of`, except where a newer copy of a record is here. `keeps` says how
-    /// much may be kept for each inode.
+    /// Adds `records`, which were read at the log index `as_of`. A record is skipped if a newer copy of it is
+    /// here already. `keeps` says how much may be kept for each inode.
     pub fn learn(&mut self, records: Records, as_of: LogIndex, keeps: impl Fn(InodeId) -> Keeps) {
         for (key, value) in records.single {
             let Some(inode) = subject(&key) else {
@@ -233,7 +235,7 @@ impl Partial {
         keys::of_inode(inode).into_iter().for_each(|range| self.remove(&range));
     }
 
-    /// Forgets all records of an inode except its dentries, which only updates of names change.
+    /// Forgets all records of an inode except its dentries. They stay valid unless an update changes names.
     pub fn forget_but_names(&mut self, inode: InodeId) {
         let names = keys::dentries(inode);
         if let Some(whole) = self.whole.get_mut(&inode) {
@@ -300,7 +302,7 @@ fn has_no_names(record: &[u8]) -> bool {
 /// How much of the records of an inode may be kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keeps {
-    /// None of them.
+    /// No record.
     Nothing,
     /// Single records, but no ranges.
     Single,
@@ -369,7 +371,8 @@ impl View for Reader<'_> {
             let of = if from[0] == keys::DENTRY { &mut footprint.listed } else { &mut footprint.inodes };
             of.push(inode);
         }
-        // Ranges that touch are joined, so the keys right after this range are unknown.
+        // Known ranges are joined whenever they touch. So no other known range continues this one, and the
+        // keys right after `end` are unknown.
         let Some(end) = self.known_until(inode, from) else { return Err(self.lacking(Lacking::Inode)) };
         let until = if end.as_ref() < to { end.as_ref() } else { to };
         for (key, known) in self.part.records.range::<[u8], _>((Included(from), Excluded(until))) {
@@ -414,7 +417,7 @@ mod tests {
         }
     }
 
-    /// Records that answer a question, as a server sends them.
+    /// The records that a server would send to answer `question`.
     fn read(bench: &Bench, cred: &Cred, question: &Query) -> Records {
         let recorder = Recorder::new(&bench.view);
         let _ = query(&recorder, cred, question).unwrap();

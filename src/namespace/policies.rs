@@ -1,10 +1,13 @@
 //! Finds the policy that applies to a file or directory.
 //!
-//! A directory inherits each value from the nearest directory above that sets it. A file follows the
-//! directory in its field `parent`. That field is [`NO_DIR`] in files from before level 3. It also becomes
-//! `NO_DIR` when a file has several names and one of them moves or is removed. The rewriter then finds a
-//! directory that adopts the file. Holds: a file that has names follows only a directory that contains one of
-//! them.
+//! A directory inherits each value from the nearest directory above that sets it. A file follows the policy
+//! of the directory in its field `parent`.
+//!
+//! That field is [`NO_DIR`] in files that were made before format level 3. It also becomes `NO_DIR` when a
+//! file has several names and one of them moves or is removed. The rewriter then finds a directory that
+//! adopts the file.
+//!
+//! Holds: unless a file is an orphan, the directory that it follows contains one of its names.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -42,7 +45,8 @@ pub(super) fn own(view: &dyn View, dir: InodeId) -> Result<Policy, ViewError> {
     Ok(read(view, &keys::policy(dir))?.unwrap_or_default())
 }
 
-/// The policy that applies in `dir`; none unless `parent_of` leads from there to the root.
+/// The policy that applies in `dir`. `parent_of` gives a directory's parent and the directory's own policy.
+/// Returns `None` if the chain of parents does not reach the root.
 pub(super) fn walk_up(
     mut dir: InodeId,
     mut parent_of: impl FnMut(InodeId) -> Result<Option<(InodeId, Policy)>, ViewError>,
@@ -64,8 +68,8 @@ pub(super) fn losses_max(class: StorageClass, cluster: Layout) -> usize {
     usize::from(class.width().unwrap_or(cluster.replica_count)).saturating_sub(class.needed())
 }
 
-/// Ranks a policy by how many servers its files can lose. The first number is the losses that every file
-/// survives, cold or not. The second number breaks ties: the losses that a file survives until it is cold.
+/// Ranks a policy by how many data servers may be lost without loss of data. The first number holds for every
+/// file, cold or not. The second number holds for a file that is not cold yet; it breaks ties.
 pub(super) fn safety(policy: Policy, cluster: Layout) -> (usize, usize) {
     let warm = losses_max(policy.class(), cluster);
     match policy.erasure {

@@ -1,10 +1,12 @@
 //! Answers queries about the namespace.
 //!
-//! `meta/service` calls it with a view that is recent enough. A lookup needs search permission on the
-//! directory; extended attributes have their own rules. What a client reads through a handle (attributes,
-//! extents, pages of a directory) is not checked again: as in POSIX, permission is checked when the handle is
-//! opened, which the client does with [`Query::Access`]. Holds: the size of an answer is bounded, whatever
-//! the query says.
+//! `meta/service` calls this module with a view that is recent enough.
+//!
+//! A lookup needs search permission on the directory; extended attributes have their own rules. Reads through
+//! a handle (attributes, extents, pages of a directory) are not checked. As in POSIX, permission is checked
+//! once, when the handle is opened: the client sends [`Query::Access`] for that.
+//!
+//! Holds: the size of an answer is bounded, whatever the query says.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -118,9 +120,10 @@ fn answer(view: &dyn View, cred: &Cred, query: &Query) -> Step<QueryReply> {
     }
 }
 
-/// The intermediate sizes with which a client can split a truncate to `size` into steps: the end of every
-/// [`Query::CUT_EXTENTS`]th extent after `size`. Every size is below `file_len`, so the first truncate, to
-/// the largest size, also frees all ranges that are reserved beyond the end of the file.
+/// Lets a client truncate a large file to `size` in several steps. Returns the sizes for these steps: the end
+/// of every [`Query::CUT_EXTENTS`]th extent after `size`. The client begins with the largest size. Even that
+/// one is below `file_len`, so the first step also frees all ranges that are reserved beyond the end of the
+/// file.
 fn cuts(view: &dyn View, id: InodeId, size: u64, file_len: u64) -> Result<QueryReply, ViewError> {
     let (mut sizes, mut count) = (Vec::new(), 0);
     scan(view, &keys::extents(id).behind(&keys::extent(id, size)), |key, _| {
@@ -166,8 +169,8 @@ fn walk(view: &dyn View, cred: &Cred, start: InodeId, names: &[Name]) -> Step<Qu
     Ok(QueryReply::Walked { found: found(view, id, &inode)?, rest, parent })
 }
 
-/// The attributes of an inode. For a file, the result also names the data servers of the group of its first
-/// block (`home`), or those of a proposed group if `home` is not set.
+/// The attributes of an inode. For a file, the result also names the data servers of one group. That group is
+/// `inode.home`, the group of the file's first block. If `home` is not set, [`proposed_group`] chooses one.
 fn found(view: &dyn View, id: InodeId, inode: &Inode) -> Step<Found> {
     let mut servers = Vec::new();
     if inode.kind == FileKind::File {
@@ -221,9 +224,9 @@ fn totals(view: &dyn View) -> Step<FsTotals> {
     })
 }
 
-/// How many bytes fit into `nodes`, if `of` gives the room of each server and each byte is stored on
-/// `replicas` of them. As in a group, the replicas are in different failure domains if there are enough
-/// domains.
+/// How many bytes of files fit on the data servers `nodes`, if each byte is stored on `replicas` of them. The
+/// function `of` gives the room of one server. As in a group, the replicas are in different failure domains
+/// if there are enough domains.
 fn room(nodes: &[DataNode], of: impl Fn(&DataNode) -> u64, replicas: usize) -> u64 {
     let mut domains: BTreeMap<&DomainLabel, u64> = BTreeMap::new();
     for node in nodes {
@@ -304,8 +307,8 @@ mod tests {
         assert_eq!((totals.total, totals.free, totals.inode_count), (1000, 900, 1));
     }
 
-    /// Free space counts only what fits with the replicas of each block in different failure domains: the
-    /// third domain here is the bottleneck, however much room the servers of the other two have.
+    /// The replicas of a block must lie in different failure domains, and the figure for free space respects
+    /// that. Here the small third domain limits the figure, however much room the other two have.
     #[test]
     fn free_space_counts_only_what_fits_in_different_domains() {
         let node = |id: u64, domain: &str, free| DataNode {

@@ -1,7 +1,7 @@
-//! Notes which records a question reads, so that a client can answer the question by itself.
+//! Notes which records a query reads, so that a client can answer the query by itself.
 //!
 //! `meta` runs [`super::query`] over a [`Recorder`] and sends what was read; a client keeps the records in a
-//! [`super::Partial`]. Holds: a question that is asked again over the noted records reads nothing else.
+//! [`super::Partial`]. Holds: the noted records are enough to answer the same query again.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -95,7 +95,8 @@ pub(super) struct Superblock {
     pub(super) next_inode: InodeId,
     pub(super) next_session: SessionId,
     pub(super) inode_count: u64,
-    /// Bytes that all extents cover, reserved ranges included. A few sparse files can overflow a u64.
+    /// Bytes that all extents cover, reserved ranges included. This is a `u128` because a few files with huge
+    /// reserved ranges could overflow a `u64`.
     pub(super) used: u128,
     /// Set while the namespace is being restored from a dump and cannot be used. Meanwhile, the superblock is
     /// stored as version 2 of its record.
@@ -108,9 +109,9 @@ pub(super) struct Superblock {
 pub(super) struct Restoring {
     pub(super) dump: DumpStamp,
     pub(super) floor: u64,
-    /// Number of the next block of the dump.
+    /// Number of the part of the dump that must come next.
     pub(super) next: u32,
-    /// Sum over the records that have arrived.
+    /// The count and the hash of the records that have arrived.
     pub(super) tally: Tally,
     /// Key of the last record that has arrived.
     pub(super) last_key: Bytes,
@@ -152,8 +153,8 @@ impl Record for Superblock {
 }
 
 impl Superblock {
-    /// The superblock, or an error if a counter is close to overflow: no cluster lives that long, so the
-    /// record is damaged.
+    /// Returns the superblock unless one of its counters is close to overflow. No cluster lives long enough
+    /// to reach such a value, so it means that the record is damaged.
     fn checked(self) -> Result<Self, ViewError> {
         const ROOM: u64 = 1 << 32;
         let numbers = [self.epoch.0, self.next_inode.0, self.next_session.0, self.inode_count];
@@ -200,7 +201,8 @@ pub(super) struct Inode {
     pub(super) freeing: bool,
     /// For a file with a claim: the session and the number of the claim.
     pub(super) claim: Option<(SessionId, u64)>,
-    /// The session and the number of a grant. The grant covers the inode unless the grant has ended.
+    /// The grant that took this inode: the owner's session and the grant's number. If that grant has ended,
+    /// the inode is no longer owned, even if this field is still set.
     pub(super) grant: Option<(SessionId, u64)>,
 }
 
@@ -254,7 +256,8 @@ impl Record for StoredInodeClaimed {
     const NAME: &'static str = "inode";
 }
 
-/// An inode that names a grant. This version wraps a record of any other version.
+/// The version of the inode record for an inode that a grant has taken. It holds the grant, and the inode's
+/// ordinary record in any of the other versions.
 #[derive(Serialize, Deserialize)]
 pub(super) struct StoredInodeOwned {
     pub(super) grant: (SessionId, u64),
@@ -407,9 +410,9 @@ impl Inode {
 /// A slot of a directory; see `dentry.rs`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Slot {
-    /// The maximum distance, in slots, from this slot to a name whose home it is.
+    /// The maximum distance, in slots, from this slot to a name that hashes to this slot.
     pub(super) chain: u32,
-    /// None in a tombstone, which only keeps `chain`.
+    /// None if the slot is a tombstone: it has no dentry, and exists only to keep `chain`.
     pub(super) entry: Option<Entry>,
 }
 
@@ -484,7 +487,7 @@ pub(super) struct Orphan {
 /// How an inode without a dentry was made (`O_TMPFILE`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Born {
-    /// The session that made it, and that alone may have it open.
+    /// The session that made the inode. No other session may have the inode open.
     pub(super) session: SessionId,
     /// True if that session may give it a dentry.
     pub(super) linkable: bool,
@@ -504,14 +507,15 @@ pub(super) struct Session {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Grant {
     pub(super) number: u64,
-    /// Ids for the inodes that its batches make, in this order.
+    /// Ids that are reserved for the inodes that the owner's batches make. They are used in order.
     pub(super) ids: std::ops::Range<u64>,
 }
 
 /// The reply to a request, given again if the request is sent again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct StoredReply {
-    /// The request's id minus the lowest unanswered id that the session announced in that request.
+    /// Stores the `lowest_unanswered` that came with the request, as a distance: the request's id minus
+    /// `lowest_unanswered`.
     pub(super) behind: u64,
     pub(super) reply: UpdateResult,
 }
@@ -528,8 +532,8 @@ pub(super) struct Reclaim {
     pub(super) group: GroupId,
 }
 
-/// Groups whose members are all Up: 4-byte ids after the version byte, so that a lookup picks one without
-/// decoding the others.
+/// The record that lists the groups whose members are all Up. After the version byte come the group ids, 4
+/// bytes each. The fixed size lets a lookup pick one id without decoding the others.
 pub(super) struct Healthy;
 
 impl Healthy {
@@ -548,7 +552,8 @@ impl Healthy {
         Bytes::from(out)
     }
 
-    /// The group that `rank` selects. Every rank selects a group, unless the record is empty.
+    /// Picks one group from the record: the one at position `rank`, modulo the number of groups. None if the
+    /// record lists no group.
     pub(super) fn pick(record: &[u8], rank: u64) -> Result<Option<GroupId>, ViewError> {
         let bad = |reason| Err(ViewError { reason: format!("healthy groups record: {reason}") });
         match record.split_first() {

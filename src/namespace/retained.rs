@@ -18,17 +18,18 @@ use crate::types::{BlockId, BlockRef, RewriteStep, SessionId, Timestamp};
 
 /// How long the blocks of a dump are retained: eight days, enough for weekly dumps.
 const RETAINED_MS: u64 = 8 * 24 * 3_600_000;
-/// Maximum number of open sessions that a dump notes. Each costs up to 65 scans in `apply`.
+/// Maximum number of open sessions that [`note_dump`] records. The limit exists because each session costs
+/// `apply` up to 65 scans, in the binary search of [`next_index`].
 const SESSIONS_MAX: usize = 1024;
 
-/// When the last two dumps began, and which blocks existed at the last dump. Two times are kept because the
-/// last dump may have failed.
+/// When the last two dumps began, and which blocks existed at the last dump. The time of the dump before the
+/// last is kept too, because the last dump may have failed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Dumps {
     pub(super) last: Timestamp,
     pub(super) before: Timestamp,
-    /// A bound on session ids: each session below it had ended when the last dump began, or is in
-    /// `next_indexes`.
+    /// Divides the sessions into old and new ones. A session with a lower id is old: either it had ended when
+    /// the last dump began, or it is listed in `next_indexes`.
     pub(super) next_session: SessionId,
     /// For each session that was open at the last dump, the index after its last published block.
     pub(super) next_indexes: BTreeMap<SessionId, u64>,
@@ -55,12 +56,13 @@ impl Dumps {
         Ok(read(view, keys::DUMPS)?.unwrap_or_default())
     }
 
-    /// True if a dump that is recent at `now` may refer to the block `id` of `file`.
+    /// True if a dump may refer to the block `id` of `file`. Only dumps that are still recent at `now` count.
     pub(super) fn need(&self, file: &Inode, id: BlockId, now: Timestamp) -> bool {
         let is_older = id.session < self.next_session
             && self.next_indexes.get(&id.session).is_none_or(|next| id.index < *next);
-        // The dump copies the state a moment after `note_dump`. So if the file has not changed since the dump
-        // began, the dump may refer even to a block that is newer than the note.
+        // `note_dump` records which blocks exist, but the dump copies the state a moment later. So the dump
+        // may also refer to a block that was published in between. To be safe, count every block of a file
+        // that has not changed since the dump began.
         let is_unchanged = file.mtime.min(file.ctime).max(file.btime) <= self.last;
         (is_older || is_unchanged) && now < self.last.plus_millis(RETAINED_MS)
     }
@@ -68,7 +70,7 @@ impl Dumps {
 
 /// Notes that a dump begins.
 pub(super) fn note_dump(txn: &mut Txn<'_>, at: Timestamp) -> Result<(), ViewError> {
-    // An unused cluster stays empty, so that a dump can be restored into it.
+    // Note nothing in an unused cluster: it must stay empty, so that a dump can still be restored into it.
     if txn.founded()?.inode_count <= 1 {
         return Ok(());
     }
@@ -86,7 +88,8 @@ pub(super) fn note_dump(txn: &mut Txn<'_>, at: Timestamp) -> Result<(), ViewErro
     txn.records.put(keys::DUMPS, &Dumps { last: at, before, next_session, next_indexes })
 }
 
-/// The index after the last published block of `session`. A view scans only forward, so this bisects.
+/// The index after the last published block of `session`. A view cannot scan backward from the end, so this
+/// function finds that block by a binary search.
 fn next_index(view: &dyn View, session: SessionId) -> Result<u64, ViewError> {
     let key = |index| keys::block(BlockId { session, index });
     let (mut low, mut high, mut probe) = (0, u64::MAX, 0);
@@ -105,8 +108,9 @@ fn next_index(view: &dyn View, session: SessionId) -> Result<u64, ViewError> {
     Ok(low)
 }
 
-/// Gives `block` the reference for dumps, or renews that reference. The block needs the reference even if
-/// files still use a part of the block, because these files may be removed later.
+/// Retains `block` for the dumps by giving it one extra reference. If it is retained already, only renews the
+/// time. This is needed even if files still use a part of the block, because these files may be removed
+/// later.
 pub(super) fn retain(records: &Overlay<'_>, block: &BlockRef, at: Timestamp) -> Result<(), ViewError> {
     match read(records, &keys::retained_at(block.id))? {
         Some(RetainedAt(earlier)) => records.delete(&keys::retained(earlier, block.id))?,
@@ -136,7 +140,8 @@ pub(super) fn oldest(
     Ok(found)
 }
 
-/// Removes the reference for dumps from some of the blocks that were retained before `until`.
+/// Releases some of the blocks that were retained before `until`. Each of them loses the reference that kept
+/// it for the dumps.
 pub(super) fn release(records: &Overlay<'_>, until: Timestamp) -> Result<(), ViewError> {
     for (key, block) in oldest(records, until, RewriteStep::ITEMS_MAX)? {
         records.delete(&key)?;

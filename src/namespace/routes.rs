@@ -24,7 +24,8 @@ use crate::types::{BlockId, BlockRef, Extent, ExtentSource, GroupId};
 /// Where the blocks with one tag are.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Route {
-    /// The blocks are divided between these higher tags. The first tag leads to the group that was split.
+    /// The blocks are divided between these tags, which are all higher than the divided tag. The first of
+    /// them leads to the group that was split.
     Parts(Vec<GroupId>),
     /// The blocks are in this group.
     Group(GroupId),
@@ -34,7 +35,7 @@ impl Record for Route {
     const NAME: &'static str = "route";
 }
 
-/// Follows routes, and reads each of them once.
+/// Follows routes from tags to groups. It caches the routes, so each is read from the view only once.
 pub(super) struct Routes<'v> {
     view: &'v dyn View,
     known: BTreeMap<GroupId, Option<Route>>,
@@ -66,8 +67,8 @@ impl<'v> Routes<'v> {
         Ok(self.follow(group, |_| 0)?.0)
     }
 
-    /// The tag to store with a block that a client publishes. A block that is published again keeps its tag,
-    /// whether the client names the group from before a split or the group from after it.
+    /// The tag to store with a block that a client publishes. A block that is published again keeps its tag.
+    /// If its group was split meanwhile, the client may name either the old group or the new one.
     pub(super) fn tag_to_store(&mut self, block: &BlockRef) -> Result<GroupId, ViewError> {
         match read::<Block>(self.view, &keys::block(block.id))? {
             Some(known) if self.route(known.group)?.is_some() => Ok(known.group),
@@ -75,7 +76,8 @@ impl<'v> Routes<'v> {
         }
     }
 
-    /// The last tag on the way from `tag`, and its group. At each split, `draw` selects the part.
+    /// Follows the routes from `tag` to a group. Returns the last tag on the way, and the group. At each
+    /// split, `draw` selects the part.
     fn follow(
         &mut self,
         mut tag: GroupId,

@@ -1,9 +1,11 @@
 //! The inodes and names that an update may change, as far as the update itself shows.
 //!
-//! Before the leader proposes an update, it recalls from other clients the records that the update touches
-//! (`meta::recalls`). The client that sends the update answers nothing from these records until the reply has
-//! arrived (`client::records`). Holds: if an update changes records of an inode, [`Touched`] lists the inode
-//! or one of its names, unless the update itself makes the inode.
+//! Before the leader proposes an update, it recalls the leases that other clients have on the touched records
+//! (`meta::recalls`). The client that sends the update stops using its own copies of these records until the
+//! reply has arrived (`client::records`).
+//!
+//! Holds: if an update changes records of an inode, [`Touched`] lists the inode or one of its names. The only
+//! exception is an inode that the update itself makes.
 
 use super::lookup::hash_rule;
 use super::txn::Stop;
@@ -30,7 +32,8 @@ impl Touched {
             Update::Make(make) | Update::MakeClaimed { make, .. } => {
                 (vec![(make.parent, make.name.clone())], false)
             }
-            // Nobody has a lease on what a batch changes.
+            // Only the inodes that the owner takes count. A batch changes owned inodes, and nobody has a
+            // lease on those.
             Update::Owner(update) => return Self { inodes: update.taken().to_vec(), ..Self::default() },
             Update::Accessed(reads) => {
                 return Self { inodes: reads.iter().map(|read| read.inode).collect(), ..Self::default() };

@@ -1,10 +1,13 @@
 //! A run of commands over one view: it reads its own writes, caches what it read, and ends as one change set.
 //!
 //! `meta` makes a run for each batch of log entries, hands it to `apply` command by command and stores what
-//! `finish` returns. Inodes and the superblock are kept decoded, so that the attributes of a parent are
-//! encoded once for the run and not once for each child. Holds: the superblock and the inodes (tables 01 and
-//! 02) are only in the decoded caches, all other records only in [`Overlay`]. Not here: the rules of
-//! operations. Nothing is rolled back, so an operation must not write anything before it answers an error.
+//! `finish` returns. Inodes and the superblock are kept decoded. So if a run makes many files in one
+//! directory, the directory's inode is encoded only once.
+//!
+//! Nothing is rolled back, so an operation must not fail after it has written something.
+//!
+//! Holds: the superblock and the inodes (tables 01 and 02) are only in the decoded caches; all other records
+//! are only in [`Overlay`]. Not here: the rules of operations.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -139,7 +142,8 @@ impl Overlay<'_> {
         self.put_bytes_fresh(key, record.encode());
     }
 
-    /// Like `put_bytes`, for a key that the view cannot hold.
+    /// Like `put_bytes`, but does not read the old value. Use it only for a key that is certainly not in the
+    /// view.
     pub(super) fn put_bytes_fresh(&self, key: &[u8], value: Bytes) {
         self.records.borrow_mut().entry(Key::from(key)).or_insert(Held { old: None, now: None }).now =
             Some(value);
@@ -179,13 +183,13 @@ struct CachedSuperblock {
 /// Cached facts about a session, in addition to its stored records; see `ops/session.rs`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Announced {
-    /// The lowest request id that the session has not announced as answered, according to its requests from
-    /// `scanned_from` on.
+    /// The session's newest announcement: the client waits for no reply below this request id. Only the
+    /// announcements in requests from `scanned_from` on have been looked at.
     pub(super) lowest: RequestId,
     pub(super) scanned_from: RequestId,
     /// No request above this id has a reply.
     pub(super) newest: RequestId,
-    /// The `oldest` in the session's record.
+    /// A copy of `Session::oldest`: the replies to requests below this id are deleted.
     pub(super) oldest: RequestId,
 }
 
@@ -225,7 +229,7 @@ impl<'v> Txn<'v> {
         self.finish_knowing().0
     }
 
-    /// As [`Txn::finish`], with the memo for the state that the changes lead to.
+    /// Like [`Txn::finish`], but also returns the memo. The memo describes the state after the changes.
     pub fn finish_knowing(self) -> (ChangeSet, Memo) {
         let room = self.inodes.len() + self.records.records.borrow().len() + 1;
         // The tables come in the order of their tags, so the changes come in the order of their keys.
@@ -357,7 +361,7 @@ impl<'v> Txn<'v> {
         Ok(HashRule::of(self.founded()?))
     }
 
-    /// The dentry of a name and its cookie.
+    /// Looks up `name` in the directory `parent`. Returns the cookie and the dentry.
     pub(super) fn child(
         &mut self,
         parent: InodeId,

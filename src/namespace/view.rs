@@ -10,8 +10,8 @@ use bytes::Bytes;
 
 use super::{Key, keys};
 
-/// The stored state could not be read. During `apply` this stops the node: a silent difference between voters
-/// is worse than a missing voter.
+/// The stored state could not be read. During `apply` this stops the server: it is better to lose a voter
+/// than to let its state differ from the others unnoticed.
 #[derive(Debug, thiserror::Error)]
 #[error("the view cannot be read: {reason}")]
 pub struct ViewError {

@@ -1,9 +1,10 @@
 //! Decides which failures of a repeated attempt are logged.
 //!
 //! Each task that retries holds one [`Failures`] for the operation that it retries.
-//! Holds: the log says when the failures begin, when their reason changes and when they are over. In between
-//! it only gets reminders with a count, less and less often. So the log grows by a few lines a day, however
-//! long a server is away and however often it is tried.
+//!
+//! Holds: the log says when the failures begin, when their reason changes and when they are over. In between,
+//! the log only gets reminders with a count, less and less often. So the log grows by a few lines a day,
+//! however long a server is away and however often the task retries.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -17,10 +18,10 @@ const REMINDER_MIN: Duration = Duration::from_secs(60);
 /// Longest time between two reminders.
 const REMINDER_MAX: Duration = Duration::from_secs(3600);
 /// Maximum number of new reasons that are logged in quick succession. After that, only one new reason per
-/// [`CHANGE_PERIOD`] is logged, because an operation may fail and succeed in turns, or name another file each
-/// time.
+/// [`CHANGE_PERIOD`] is logged. Without this limit, an operation could flood the log: it may fail and succeed
+/// in turns, or its error may name another file each time.
 const CHANGES_MAX: u32 = 8;
-/// How long it takes until one more new reason may be logged.
+/// The budget for logging new reasons grows by one reason in this time, up to [`CHANGES_MAX`].
 const CHANGE_PERIOD: Duration = Duration::from_secs(300);
 /// After this long without a failure the next one begins a new series, even if no success was noted.
 const QUIET: Duration = Duration::from_secs(120);
@@ -46,13 +47,13 @@ struct Row {
     count: u64,
     /// The reasons that were logged. Empty: the log does not mention this series yet.
     told: Vec<String>,
-    /// When the next reminder is due, and how long that is after the previous one.
+    /// When the next reminder is due, and the interval between the previous reminder and that one.
     reminder: (Instant, Duration),
 }
 
 impl State {
-    /// Counts one new reason against the limit of `paid_until`. False if the limit is reached, so that the
-    /// reason may not be logged.
+    /// Asks whether one more new reason may be logged. If so, charges the reason to `paid_until` and returns
+    /// true.
     fn pay(&mut self, now: Instant) -> bool {
         let paid = self.paid_until.map_or(now, |until| until.max(now));
         let is_free = paid < now + CHANGE_PERIOD * CHANGES_MAX;
@@ -70,8 +71,9 @@ impl Failures {
         Self(Mutex::new(State { row: None, paid_until: None }))
     }
 
-    /// Notes a failure. `Some(count)`: log this failure; it is number `count` since the last success. Reasons
-    /// that differ only in their numbers (a time, a block, a port) count as the same reason.
+    /// Notes a failure. Returns `Some(count)` if the caller should log it; `count` is the number of failures
+    /// since the last success. Reasons that differ only in their numbers (a time, a block, a port) count as
+    /// the same reason.
     pub fn failed(&self, reason: impl Display) -> Option<u64> {
         let (mut state, now) = (self.0.lock(), now());
         let row = state.row.take().filter(|row| now.saturating_duration_since(row.last) < QUIET);
@@ -100,8 +102,8 @@ impl Failures {
         (is_new || is_due).then_some(count)
     }
 
-    /// Notes a success. `Some`: failures were logged, so log that they are over; the values are their count
-    /// and how long they lasted.
+    /// Notes a success, which ends the series of failures. If the series was logged, returns its number of
+    /// failures and its duration; the caller should then log that it is over.
     pub fn ended(&self) -> Option<(u64, Duration)> {
         let row = self.0.lock().row.take()?;
         (!row.told.is_empty()).then(|| (row.count, now().saturating_duration_since(row.began)))
@@ -162,7 +164,7 @@ mod tests {
             lines += usize::from(failures.ended().is_some());
             sleep(second).await;
         }
-        // Each failure that is logged has its end logged too.
+        // Each logged failure counts as two lines, because its end is logged too.
         assert!((20..50).contains(&lines), "{lines}");
     }
 

@@ -1,8 +1,9 @@
 //! A runtime of one thread: its tasks run while that thread waits for a result.
 //!
-//! Several runtimes live in one process: the shared one, which `cli` makes, and one for each thread that
-//! answers requests itself instead of waking another thread (the queues of a mount). Holds: the tasks of a
-//! [`Local`] never leave its thread, and end with it.
+//! Several runtimes live in one process. `cli` makes the shared one. Besides, each thread that serves a queue
+//! of a mount has its own, so that it can answer requests without waking another thread.
+//!
+//! Holds: the tasks of a [`Local`] never leave its thread, and end with it.
 
 use std::future::Future;
 use std::io;
@@ -34,7 +35,8 @@ impl Local {
         Builder::new_current_thread().enable_all().build().map(Self)
     }
 
-    /// Runs `future` until it ends, together with all tasks [spawned](super::spawn) meanwhile.
+    /// Runs `future` until it ends. The tasks that are [spawned](super::spawn) on this runtime run during
+    /// that time too.
     pub fn run<T>(&self, future: impl Future<Output = T>) -> T {
         self.0.block_on(future)
     }

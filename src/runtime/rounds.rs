@@ -1,9 +1,12 @@
 //! One answer for all callers that ask at about the same time.
 //!
-//! Some facts (how far a log goes, which server leads) can be fetched once and given to many callers.
-//! Holds: a caller gets the answer of a round that began *after* its own call, never of a round that was
-//! already under way: only the later round proves something about the time after the call began (the
-//! read-index method, Ongaro's thesis, 6.4). A caller that goes away costs the others at most a new round.
+//! Some facts (how far a log goes, which server leads) can be fetched once and given to many callers. One
+//! such fetch is a *round*.
+//!
+//! Holds: a caller gets the answer of a round that began *after* its own call. The answer of an earlier round
+//! could miss something that happened before the call (the read-index method, Ongaro's thesis, 6.4). If a
+//! caller goes away, the others need at most one new round.
+//!
 //! Not here: what is asked.
 
 use std::future::Future;
@@ -17,8 +20,8 @@ use super::{spawn, yield_now};
 /// Lets concurrent callers share rounds: a round asks one question once, and gives the answer to all of its
 /// callers. All clones of a `Rounds` share the same rounds.
 ///
-/// A caller that is alone runs the round in its own task. All others are served by separate tasks, so a
-/// caller that is dropped, or not polled for a while, keeps no other caller waiting.
+/// A caller that is alone runs the round itself. When there are several callers, spawned tasks run the rounds
+/// for them. So no caller has to wait because another caller is dropped, or is not polled for a while.
 pub struct Rounds<T> {
     state: Arc<Mutex<RoundState<T>>>,
     max: usize,
@@ -40,8 +43,9 @@ impl<T> Clone for Rounds<T> {
 }
 
 impl<T: Clone + Send + 'static> Rounds<T> {
-    /// Allows at most `max` shared rounds at a time. If `max` is 1, a caller waits on average for half of an
-    /// earlier round before its own round begins. If `max` is large, each round serves only few callers.
+    /// Allows at most `max` shared rounds at a time. The choice is a trade-off. If `max` is 1, a caller must
+    /// first wait for the running round to end, on average for half a round. If `max` is large, callers wait
+    /// less, but each round serves only a few of them.
     #[must_use]
     pub fn new(max: usize) -> Self {
         let state = RoundState { alone: false, running: 0, next: Vec::new() };
@@ -113,8 +117,8 @@ impl<T> Drop for Alone<'_, T> {
 
 /// Runs rounds until no caller waits.
 async fn run<T: Clone, F: Fn() -> R, R: Future<Output = T>>(rounds: Rounds<T>, ask: F) {
-    // If a round panics, each of its callers runs `ask` in its own task. So do the callers that wait for the
-    // next round, unless another task is still running rounds and answers them.
+    // If a round panics, each of its callers falls back to running `ask` itself. The callers that wait for
+    // the next round do the same, unless another task still runs rounds and can answer them.
     let mut running = Running { rounds: &rounds, armed: true };
     loop {
         // Yield so that concurrent callers can join this round.
@@ -213,7 +217,7 @@ mod tests {
         assert!(futures::poll!(alone.as_mut()).is_pending());
         let mut waiting = Box::pin(rounds.join(ask.clone()));
         assert!(futures::poll!(waiting.as_mut()).is_pending());
-        // From here on neither future is polled.
+        // From here on, the two earlier callers are no longer polled.
         assert!(rounds.join(ask.clone()).await >= 1);
         drop(alone);
         assert!(rounds.join(ask.clone()).await >= 2);

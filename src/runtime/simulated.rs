@@ -1,9 +1,12 @@
 //! The replacements for random numbers, the wall clock and blocking threads in a seeded simulation.
 //!
-//! Only with the feature `simulation`: `tests/simulation` runs a whole cluster in one thread and calls these
-//! functions. Holds: in a simulated thread all random numbers come from its seed, and [`super::blocking`]
-//! does its work in the calling thread. Time itself is tokio's paused clock, one for each simulated host. Not
-//! here: the network (`net::simulated`) and the disks (`disk::MemoryDisk`).
+//! This module exists only with the feature `simulation`. `tests/simulation` runs a whole cluster in one
+//! thread and calls these functions.
+//!
+//! Holds: in a simulated thread, all random numbers come from the thread's seed, and [`super::blocking`] does
+//! its work in the calling thread. Time comes from tokio's paused clock; each simulated host has its own.
+//!
+//! Not here: the network (`net::simulated`) and the disks (`disk::MemoryDisk`).
 
 use std::cell::{Cell, RefCell};
 

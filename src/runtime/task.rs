@@ -19,8 +19,8 @@ use tokio::task::{AbortHandle, JoinHandle};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// How long [`Tasks::stop`] waits for tasks to end by themselves before it aborts them. Longer than a
-/// connection takes to finish its requests and a small cluster to write its last snapshot; shorter than the
+/// How long [`Tasks::stop`] waits for tasks to end by themselves before it aborts them. This is enough for a
+/// connection to finish its requests, and for a small cluster to write its last snapshot. It is less than the
 /// ten seconds after which `docker stop` kills a container.
 pub const STOP_TIMEOUT: Duration = Duration::from_secs(8);
 

@@ -32,8 +32,8 @@ pub fn claims_in(view: &dyn View, reply: &QueryReply) -> Result<Vec<Claim>, View
     files.filter_map(|attr| claim_on(view, attr.inode).transpose()).collect()
 }
 
-/// Refuses an update of a file that another session has claimed. The refusal must not be remembered, because
-/// the update will be tried again.
+/// Refuses an update of a file that another session has claimed. The refusal must not be stored as the reply
+/// to the request, because the same request will be tried again.
 pub(crate) fn admit(txn: &mut Txn<'_>, session: SessionId, update: &Update) -> Step<()> {
     let Some(inode) = update.subject() else { return Ok(()) };
     match txn.any_inode(inode)?.and_then(|inode| inode.claim) {

@@ -29,7 +29,7 @@ pub(crate) fn standing(txn: &mut Txn<'_>, id: InodeId) -> Result<Option<(Session
     }
 }
 
-/// The inodes that decide the result of an update.
+/// The inodes on which the result of an update depends.
 fn needed(txn: &mut Txn<'_>, update: &Update) -> Result<Vec<InodeId>, ViewError> {
     let mut needed = grants::needed_by(update);
     for (parent, name) in &needed.names {
@@ -38,8 +38,8 @@ fn needed(txn: &mut Txn<'_>, update: &Update) -> Result<Vec<InodeId>, ViewError>
     Ok(needed.inodes)
 }
 
-/// Refuses an update that needs an owned inode. The refusal must not be remembered, because the update comes
-/// again.
+/// Refuses an update that needs an owned inode. The refusal must not be stored as the reply to the request,
+/// because the same request will be tried again.
 pub(crate) fn admit(txn: &mut Txn<'_>, update: &Update) -> Step<()> {
     for id in needed(txn, update)? {
         if standing(txn, id)?.is_some() {
@@ -92,7 +92,8 @@ fn take(
         inode.nlink > 0 && !is_too_large && inode.claim.is_none_or(|(writer, _)| writer == session)
     };
     for id in ids {
-        // No grant covers the root: every client needs it, and a dead owner would hold them all up.
+        // No grant covers the root directory: every client needs the root, so a dead owner of it would block
+        // all clients.
         if *id != ROOT_INODE && txn.any_inode(*id)?.is_some_and(can_be_owned) && standing(txn, *id)?.is_none()
         {
             txn.with_inode(*id, |inode| inode.grant = Some((session, grant.number)))?;
@@ -115,8 +116,9 @@ fn batch(
     steps: &[Logged],
     run: Run,
 ) -> Step<bool> {
-    // The batch itself refers to its block. Otherwise a step that truncates the first file in the block would
-    // free the block before the second file is published.
+    // The batch packs several files into one block. While the steps run, the batch holds a reference of its
+    // own to that block. Otherwise a step that truncates the first file could free the block before the
+    // second file is published.
     if let Some(block) = &mut block {
         if !(1..=BLOCK_LEN_MAX).contains(&block.len) {
             return Err(FsError::BadExtent.into());

@@ -13,8 +13,8 @@ pub(crate) fn label(view: &dyn View) -> Result<String, ViewError> {
 
 /// Sets the label, which only root may do. An empty text removes the label.
 pub(crate) fn set(txn: &mut Txn<'_>, caller: &Caller<'_>, set: &SetLabel) -> Step<UpdateReply> {
-    // Below the level of `SetLabel`, no leader proposes this command, because an older program would stop on
-    // it.
+    // No leader proposes this command before the cluster has reached the format level of `SetLabel`. A server
+    // with an older program would stop when it met the command.
     if level_record::level(&txn.records)?.0 < Update::SetLabel(set.clone()).level() {
         return Err(FsError::Unsupported.into());
     }

@@ -21,9 +21,9 @@ pub(crate) fn raise(txn: &mut Txn<'_>, at: Timestamp, to: Level) -> Step<UpdateR
     if from < to {
         txn.records.put_bytes(keys::LEVEL, encode(to, at))?;
     }
-    // Below `Level::POLICIES` the cluster does not record dumps, so there may be a recent dump that it does
-    // not know of. Record the upgrade as if it were a dump, so that rewrites retain the blocks of such a
-    // dump.
+    // Below `Level::POLICIES` the cluster does not record dumps, so an unknown recent dump may exist. To
+    // protect it, record a dump at the time of the upgrade. Rewrites then retain the blocks that the unknown
+    // dump may need.
     if from < Level::POLICIES && to >= Level::POLICIES {
         retained::note_dump(txn, at)?;
     }

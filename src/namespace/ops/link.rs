@@ -20,10 +20,10 @@ pub(crate) fn link(txn: &mut Txn<'_>, caller: &Caller<'_>, link: &Link) -> Step<
     match inode.nlink {
         _ if inode.is_dir() => return Err(FsError::NotOwner.into()),
         0 => {
-            // An orphan gets no new dentry: the leader may have learnt from all sessions that none holds the
-            // orphan, and be about to free it. The exception is an inode that was made without a dentry. For
-            // such an inode, the leader asks only the session that made it, and that session holds it during
-            // the link.
+            // An orphan gets no new dentry, because the leader may be about to free it: all sessions may have
+            // told the leader that they do not hold it. The exception is an inode that was made without a
+            // dentry (`O_TMPFILE`). Before the leader frees such an inode, it asks only the session that made
+            // it. That session holds the inode during the link, so it may link the inode safely.
             let orphan = read::<Orphan>(&txn.records, &keys::orphan(link.inode))?;
             if !orphan.and_then(|o| o.born).is_some_and(|b| b.linkable && b.session == caller.session) {
                 return Err(FsError::NotFound.into());

@@ -11,8 +11,7 @@ pub(crate) fn lock(txn: &mut Txn<'_>, caller: &Caller<'_>, lock: &Lock) -> Step<
     let wanted = locks::wanted(caller.session, lock)?;
     let locker = wanted.locker();
     let mut table = Table::load(&txn.records, lock.inode)?;
-    // Leave room for two more records: a new lock in the middle of an old lock splits the range into three
-    // locks.
+    // Leave room for two more records: a new lock in the middle of an old one turns one lock into three.
     if table.len() + 2 > LOCKS_MAX || !table.has_room(&txn.records, caller.session)? {
         return Err(FsError::TooManyLocks.into());
     }
@@ -26,8 +25,9 @@ pub(crate) fn lock(txn: &mut Txn<'_>, caller: &Caller<'_>, lock: &Lock) -> Step<
         table.store(&txn.records)?;
         return Ok(UpdateReply::Locked);
     }
-    // An owner without locks waits not only for held locks, but also for the requests that came earlier. So
-    // does the owner of a flock, because it gives up its lock before it waits for a stronger one.
+    // Every request waits for conflicting locks that are held. An owner that holds no locks also waits for
+    // earlier requests. An owner that upgrades its flock counts as holding none, because it gives up the
+    // weaker lock before it waits.
     let heeds_waiters = match wanted.owner.kind {
         LockKind::Flock => !table.has_as_strong(&wanted),
         _ => !table.is_holder(locker) && locks::holds_nothing(&txn.records, locker)?,
@@ -40,7 +40,7 @@ pub(crate) fn lock(txn: &mut Txn<'_>, caller: &Caller<'_>, lock: &Lock) -> Step<
     if queued {
         if wanted.owner.kind == LockKind::Flock {
             // As in flock(2): an owner gives up its lock before it waits for a stronger one. Otherwise two
-            // readers would wait for each other.
+            // readers that both ask for the write lock would wait for each other.
             table.release(locker, LockRange::WHOLE);
         }
         table.queue(wanted, Waiting { request: caller.request, heeds_waiters });
@@ -158,7 +158,8 @@ mod tests {
             assert_eq!(self.send(who, Update::Unlock(unlock)), Ok(UpdateReply::Done));
         }
 
-        /// For each byte, the session whose lock prevents a write lock of a new owner.
+        /// Draws the locks, one character for each byte: the letter of a session that has locked the byte
+        /// (upper case for a write lock), or `.` if the byte is free.
         fn map(&self, kind: LockKind, len: u64) -> String {
             let at = |byte| {
                 let range = LockRange { first: byte, last: byte };

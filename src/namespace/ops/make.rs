@@ -72,8 +72,8 @@ pub(crate) fn make(txn: &mut Txn<'_>, caller: &Caller<'_>, make: &MakeNode) -> S
 }
 
 /// The id and the record of a new inode in the directory `parent_id`. The inode has one link, the inherited
-/// group and permissions, and no content. The caller must not answer an error after this call, because the
-/// inherited default list is stored already.
+/// group and permissions, and no content. This function may already write a record: the default ACL that a
+/// new directory inherits. So the caller must not fail the update after this call.
 pub(super) fn born(
     txn: &mut Txn<'_>,
     caller: &Caller<'_>,
@@ -155,9 +155,9 @@ mod tests {
         })
     }
 
-    /// The kernel has checked a vouched caller, so the namespace does not check again. Older programs do not
-    /// know the mark of a vouched caller, and all servers must reach the same state, so the mark counts only
-    /// from format level 3 on.
+    /// A mount marks a caller as *vouched* if the kernel has checked its permissions. The namespace then does
+    /// not check them again. Older programs do not know this mark, and all servers must reach the same state.
+    /// So the mark counts only from format level 3 on.
     #[test]
     fn from_level_3_on_a_vouched_caller_makes_files_without_a_permission_check() {
         let mut bench = Bench::new();

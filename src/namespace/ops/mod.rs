@@ -1,5 +1,5 @@
-//! One operation per file. Each decides first and writes afterwards: after its first write it must not answer
-//! an error.
+//! Each source file here holds one operation. An operation decides first and writes afterwards: after its
+//! first write it must not return an `FsError`.
 
 pub(super) mod accessed;
 pub(super) mod acl;

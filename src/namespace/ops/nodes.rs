@@ -59,7 +59,8 @@ pub(crate) fn healthy_groups(view: &dyn View) -> Result<Vec<GroupId>, ViewError>
     Ok(if healthy.is_empty() { groups.iter().map(|g| g.group).collect() } else { healthy })
 }
 
-/// Raises the epoch after a change of the map, and stores the groups that lookups propose.
+/// Raises the epoch after a change of the map. Also stores the list of healthy groups, from which a lookup
+/// proposes a group for a file without blocks.
 pub(super) fn map_changed(txn: &mut Txn<'_>) -> Result<(), ViewError> {
     let superblock = txn.founded()?;
     superblock.epoch = superblock.epoch.next();
@@ -173,8 +174,8 @@ pub(crate) fn put_groups(txn: &mut Txn<'_>, groups: &[Group]) -> Step<UpdateRepl
         if !(1..=Group::MEMBERS_MAX).contains(&group.members.len()) {
             return Err(FsError::Invalid.into());
         }
-        // The leader may have chosen this id for a new group, and a split may have taken the id as a tag
-        // since then. Refuse such an id.
+        // Refuse an id that has a route but no group. That happens when the leader chooses an id for a new
+        // group, and a split takes the same id as a tag before this command is applied.
         if txn.records.get(&keys::route(group.group))?.is_some()
             && txn.records.get(&keys::group(group.group))?.is_none()
         {
@@ -254,7 +255,8 @@ mod tests {
         assert_eq!(bench.command(Op::RegisterData(node_spec(11))), Err(FsError::NodeConflict));
     }
 
-    /// The epoch tells clients that a metadata server is gone. Its successor may have the same name.
+    /// The removal raises the epoch, which tells clients that the metadata server is gone. A new server may
+    /// then take the same name.
     #[test]
     fn a_metadata_server_leaves_the_map() {
         let mut bench = Bench::new();

@@ -23,8 +23,8 @@ fn free_one(txn: &mut Txn<'_>, id: InodeId, budget: &mut usize) -> Result<(), Vi
     let key = keys::orphan(id);
     let Some(orphan) = read::<Orphan>(&txn.records, &key)? else { return Ok(()) };
     super::lock::inode_freed(txn, id)?;
-    // If the removal uses up the budget exactly, more extents may be left. So the orphan stays in that case,
-    // and the next command finds out.
+    // If the removal uses up the whole budget, it is unknown whether extents are left. The orphan then stays,
+    // and the next command frees the rest, if there is any.
     let mut edit = Edit::new(&txn.records, id);
     let mut freed = edit.remove_some(*budget)?;
     let used = edit.write_counts()?;

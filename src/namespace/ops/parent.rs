@@ -7,8 +7,9 @@ use super::super::{Txn, ViewError};
 use super::level;
 use crate::types::{FileKind, InodeId, Level};
 
-/// The value for the `parent` field of an inode whose only name is in `dir`. A directory always gets `dir`. A
-/// regular file gets `dir` from [`Level::POLICIES`] on. In all other cases the value is `NO_DIR`.
+/// The value for the `parent` field of an inode whose only name is in `dir`. For a directory, the value is
+/// always `dir`. For a regular file, it is `dir` once the cluster has reached [`Level::POLICIES`]. In all
+/// other cases it is `NO_DIR`.
 pub(super) fn parent_in(txn: &Txn<'_>, kind: FileKind, dir: InodeId) -> Result<InodeId, ViewError> {
     let knows = kind == FileKind::Dir || (kind == FileKind::File && level::is_reached(txn, Level::POLICIES)?);
     Ok(if knows { dir } else { NO_DIR })

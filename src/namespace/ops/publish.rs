@@ -23,7 +23,7 @@ pub(crate) fn publish(txn: &mut Txn<'_>, caller: &Caller<'_>, publish: &Publish)
     for extent in &publish.extents {
         let piece = extents::checked(extent, base)?;
         if let ExtentSource::Block { block, .. } = piece.source {
-            // All references to a block within one publish must agree.
+            // All references to one block within a publish must describe the block in the same way.
             if *blocks.entry(block.id).or_insert(block) != block {
                 return Err(FsError::BadExtent.into());
             }

@@ -1,7 +1,8 @@
-//! fallocate: reserve, punch, zero, collapse, insert. Done through a handle that may write, like a publish.
+//! fallocate: reserve, punch, zero, collapse, insert. As for a publish, write permission was checked when the
+//! file was opened.
 //!
-//! Collapse and insert need no alignment, because extents have none. They rewrite the records of all extents
-//! after the range, one write for each.
+//! Collapse and insert accept any offset and length, because extents need not be aligned. They rewrite the
+//! records of all extents after the range, one write for each.
 
 use super::super::command::Caller;
 use super::super::extents::{Edit, SIZE_MAX};
@@ -104,8 +105,9 @@ mod tests {
         assert_eq!(change(1, SIZE_MAX - 5, FallocateMode::Insert), refused(FsError::TooBig));
     }
 
-    /// Totals are exact even for the largest reservations, despite two risks of overflow: the sum over all
-    /// files may not fit into a u64, and moving such an extent takes it out and puts it in again.
+    /// The counts of used bytes are exact even for the largest reserved ranges. Two things could overflow.
+    /// The sum over all files may not fit into a `u64`. And a collapse or an insert removes a huge extent and
+    /// adds it again, both in one command.
     #[test]
     fn the_largest_reservations_are_counted_right() {
         let mut bench = Bench::new();

@@ -145,7 +145,7 @@ fn replace(
         dentry::remove(&txn.records, rename.from_parent, from.cookie)?;
     }
     if let Some(to) = &to {
-        // The name keeps its place in listings.
+        // The target name exists. Reuse its dentry, so that the name keeps its place in listings.
         dentry::point(&txn.records, rename.to_parent, to.cookie, id, from.inode.kind)?;
     } else {
         let rule = txn.hash_rule()?;

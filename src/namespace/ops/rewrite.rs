@@ -1,5 +1,5 @@
-//! Steps of the rewriter: set a policy, swap a new block into files, assign files to the directory whose
-//! policy they follow.
+//! Applies the steps of the rewriter. A step sets a policy, swaps a new block into files, or tells files
+//! which directory's policy to follow.
 //!
 //! Holds: no step changes the contents or an attribute of a file, not even its version. So a swap need not
 //! wait for a claim, and a writer does not notice it. Not here: which step is right (`rewrite`).
@@ -21,7 +21,8 @@ use crate::types::{
     RewriteStep, SwapPiece, Timestamp, UpdateReply,
 };
 
-/// Counts the clones from or into a file. Several files share one counter, so that the table stays small.
+/// Counts the clone operations that had a file as their source or target. Several files share one counter, so
+/// that the table of counters stays small.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CloneCount(pub(crate) u64);
 
@@ -60,7 +61,8 @@ fn set_policy(txn: &mut Txn<'_>, dir: InodeId, old: Policy, new: Policy) -> Step
 
 fn swap(txn: &mut Txn<'_>, at: Timestamp, named: BlockRef, pieces: &[SwapPiece]) -> Step<()> {
     let block = BlockRef { group: Routes::new(&txn.records).tag_to_store(&named)?, ..named };
-    // Data servers delete the unpublished blocks of a session that has ended.
+    // The session that wrote the block must still be open: once it has ended, data servers delete its
+    // unpublished blocks.
     txn.records.get(&keys::session(block.id.session))?.ok_or(FsError::SessionExpired)?;
     extents::admit(&txn.records, block.id.session, &block, named.group)?;
     let (mut runs, mut dumped) = (Vec::<(InodeId, Extent)>::new(), BTreeMap::new());
@@ -101,7 +103,8 @@ fn swap(txn: &mut Txn<'_>, at: Timestamp, named: BlockRef, pieces: &[SwapPiece])
     }
     dumped.values().try_for_each(|block| retained::retain(&txn.records, block, at))?;
     for (inode, mut run) in runs {
-        // An earlier step may have put the preceding bytes into the same block: then the extents are joined.
+        // An earlier step may have moved the bytes right before this range into the same block. If so, join
+        // the two extents.
         let (near, _) = extents::touching(&txn.records, inode, run.offset.saturating_sub(1), run.offset, 1)?;
         if let Some(near) = near.into_iter().find(|near| continues(near, &run)) {
             run = Extent { len: near.len + run.len, ..near };
@@ -126,7 +129,8 @@ pub(crate) fn range_now(
     Ok(whole.map(|there| extents::part(there, extent.offset, extent.end())))
 }
 
-/// The identity of an extent's bytes; none for reserved zeros, which are never copied.
+/// A value that identifies the bytes of an extent: their place in a block, or a hash of inline bytes. None
+/// for reserved zeros, which are never copied.
 pub(crate) fn copied(extent: &Extent) -> Option<Copied> {
     match &extent.source {
         ExtentSource::Block { block, block_offset } => Some(Copied::Block(block.id, *block_offset)),
@@ -158,8 +162,8 @@ pub(super) fn note_clone(txn: &Txn<'_>, files: [InodeId; 2]) -> Result<(), ViewE
     Ok(())
 }
 
-/// Makes the file under a dentry follow the policy of `dir`, if that policy is safer than the file's current
-/// one.
+/// Makes a file follow the policy of `dir`, if that policy is safer than the one that the file follows now.
+/// The file is the entry of `dir` at `cookie`.
 fn adopt(txn: &mut Txn<'_>, dir: InodeId, cookie: Cookie) -> Result<(), ViewError> {
     let entry = read::<Slot>(&txn.records, &keys::dentry(dir, cookie))?.and_then(|slot| slot.entry);
     let Some(entry) = entry.filter(|entry| entry.kind == FileKind::File) else { return Ok(()) };

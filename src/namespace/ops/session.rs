@@ -4,10 +4,12 @@
 //! request ids  ... forgotten ... | oldest ... remembered ... lowest | unanswered ... lowest + 4096 | refused
 //! ```
 //!
-//! Each reply is stored under (session, request) until a later request of the session announces that
-//! everything below `lowest_unanswered` is answered. Replies are pruned [`PRUNE_BATCH`] at a time, so that
-//! not every command rewrites the session's record. So between two prunings, the newest announcement is not
-//! in that record, but in a stored reply: each reply keeps the announcement that came with its request.
+//! Each request carries an *announcement*, `lowest_unanswered`: the client waits for no reply below that id.
+//! A reply is stored under (session, request) until an announcement has passed its id.
+//!
+//! Replies are pruned [`PRUNE_BATCH`] at a time, and only a pruning writes the announcement into the
+//! session's record. To keep the announcements in between, each stored reply also holds the announcement that
+//! came with its request.
 //!
 //! When a request R arrives that has no stored reply, R is either new, or answered and forgotten. Only a
 //! later request (one above R) can have announced that R is answered, so the replies above R are scanned. One
@@ -24,17 +26,17 @@ use crate::types::{FsError, OpenSession, RequestId, SessionId, Timestamp, Update
 
 /// Maximum number of replies remembered for a session: a client with more unanswered requests must wait.
 const REPLIES_MAX: u64 = 4096;
-/// Replies are pruned in batches of this size, so that the session's record is written only once in 16
-/// commands. The sooner replies are pruned, the fewer of them reach the database.
+/// Replies are pruned in batches of this size, because each pruning writes the session's record. The batches
+/// are small, because a reply that is pruned soon may never have to be written to the database.
 const PRUNE_BATCH: u64 = 16;
-/// If at most this many request ids are pruned, their replies are deleted one by one. That is cheaper than a
-/// scan for the ids that have a reply.
+/// If a pruning covers at most this many request ids, it deletes the reply of each id directly, whether one
+/// exists or not. That is cheaper than scanning for the replies that exist.
 const PRUNE_SINGLY_MAX: u64 = 4 * PRUNE_BATCH;
 /// A session keeps at most this many replies: those that its client may still lack, and the older ones that
 /// are not pruned yet.
 pub(crate) const KEPT_MAX: u64 = REPLIES_MAX + PRUNE_BATCH;
-/// Shortest ttl, in milliseconds. Four keep-alives within such a ttl are no burden, even from each of
-/// thousands of sessions.
+/// Shortest ttl, in milliseconds. A client sends four keep-alives per ttl. At this ttl that is still no
+/// burden for the servers, even with thousands of sessions.
 const TTL_MS_MIN: u32 = 1_000;
 /// Longest ttl, in milliseconds: the handles of a dead client can keep orphans alive for this long.
 const TTL_MS_MAX: u32 = 600_000;
@@ -90,16 +92,17 @@ pub(crate) fn admit(
     if request < announced(txn, session, request, oldest)?.max(lowest) {
         return Err(FsError::ReplyForgotten.into());
     }
-    // A server's memo may know of more announcements than its state holds, depending on how the server cuts
-    // the log into runs. So compute the session's window only from inputs that are the same on every voter:
-    // the session's record and the command itself.
+    // Compute the session's window only from inputs that are the same on every voter: the session's record
+    // and the command itself. The memo is no such input. It may know more announcements than the stored state
+    // shows, and how many depends on how the server has cut the log into runs of commands.
     if request.0 - oldest.max(lowest).0 >= REPLIES_MAX {
         return Err(FsError::TooManyInFlight.into());
     }
     Ok(None)
 }
 
-/// The lowest request id that the session has not announced as answered, for a `request` that has no reply.
+/// The session's newest announcement: the client waits for no reply below this request id. Call this only for
+/// a `request` that has no stored reply.
 ///
 /// All voters agree on whether `request` is below the result. But the result itself may differ between
 /// voters, because the memo may know a higher id than the stored state shows.
@@ -155,7 +158,7 @@ pub(crate) fn remember(
     };
     let oldest = std::mem::replace(&mut record.oldest, lowest);
     known.oldest = lowest;
-    // There are no replies below `oldest`.
+    // Earlier prunings have deleted all replies below `oldest`, so begin there.
     if lowest.0 - oldest.0 <= PRUNE_SINGLY_MAX {
         for request in oldest.0..lowest.0 {
             txn.records.delete(&keys::reply(session, RequestId(request)))?;
@@ -213,15 +216,17 @@ mod tests {
         assert!(bench.lookup("a").is_ok());
     }
 
-    /// Once a later request has announced an abandoned request as answered, the abandoned request must not
-    /// take effect. This holds even before its range of ids is pruned.
+    /// A client may abandon a request, and announce in a later request that it waits for no reply below some
+    /// higher id. From then on the abandoned request must not take effect, even if no pruning has reached its
+    /// id yet.
     #[test]
     fn an_overtaken_request_is_refused() {
         for batched in [false, true] {
             let mut bench = Bench::new();
             bench.make_file("a");
             let s = bench.session;
-            // The ids are too low for pruning: only the reply to request 12 holds the announcement.
+            // Request 12 announces that all lower ids are answered. The ids are too low to cause a pruning,
+            // so the announcement is stored only in the reply to request 12, not in the session's record.
             let later = [unlink(s, 12, 12), unlink(s, 11, 10), unlink(s, 13, 11)];
             if batched {
                 let replies = bench.commands(&later);

@@ -69,7 +69,8 @@ fn check_size(inode: &Inode, cred: &Cred, size: u64, by_handle: bool) -> Result<
     if size > SIZE_MAX { Err(FsError::TooBig) } else { Ok(()) }
 }
 
-/// Root may set any owner and group. The owner of a file may only choose one of the owner's own groups.
+/// Root may set any owner and group. The owner of a file may change only its group, and only to a group of
+/// which the owner is a member.
 fn check_owner(inode: &Inode, cred: &Cred, uid: Option<u32>, gid: Option<u32>) -> Result<(), FsError> {
     // -1 means "unchanged" to chown(2), so it cannot be an owner or a group.
     if uid == Some(u32::MAX) || gid == Some(u32::MAX) {

@@ -68,7 +68,8 @@ pub(super) fn drop_dentry(
         // An orphan leaves its grant, because the leader frees orphans without asking an owner.
         inode.grant.take_if(|_| nlink == 0);
         if nlink > 0 {
-            // Forget the directory whose policy the file follows: the removed name may have been in it.
+            // The file forgets the directory whose policy it follows, because it may have just lost its name
+            // in that directory.
             inode.parent = NO_DIR;
         }
         inode.changed(at);

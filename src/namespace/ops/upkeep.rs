@@ -62,8 +62,9 @@ fn split(txn: &mut Txn<'_>, group: GroupId, part_count: u8) -> Step<()> {
     let highest = groups.iter().map(|group| group.group).rfind(|id| ids.contains(id)).unwrap_or(group).0;
     let last =
         highest.checked_add(part_count.into()).filter(|last| *last <= ids.end().0).ok_or(FsError::NoSpace)?;
-    // The lowest new id becomes the new tag of the split group, and the other ids become groups. So the
-    // highest id in use is always a group's, and the ids after it are free for new groups.
+    // The lowest new id becomes the new tag of the group that is split, and the other new ids become groups.
+    // So the highest id in use always belongs to a group, never to a mere tag, and all ids above the highest
+    // group are free.
     let parts: Vec<GroupId> = (highest + 1..=last).map(GroupId).collect();
     let tag = Routes::new(&txn.records).newest_tag(group)?;
     txn.records.put(&keys::route(parts[0]), &Route::Group(group))?;
@@ -79,7 +80,7 @@ fn order(txn: &mut Txn<'_>, at: Timestamp, orders: &Orders) -> Step<()> {
     }
     txn.records.put(keys::ORDERS, orders)?;
     for server in nodes::data_nodes(&txn.records)?.iter().filter(|server| server.state.answers()) {
-        // `set_state` chooses between Up and Draining by the orders.
+        // `set_state` turns Up into Draining if the new orders drain this server.
         nodes::set_state(txn, at, server.node, NodeState::Up)?;
     }
     Ok(())
@@ -102,7 +103,8 @@ mod tests {
         bench.command(Op::Upkeep(step))
     }
 
-    /// Publishes blocks of the first group as the bytes of `inode`, one byte of each.
+    /// Publishes one block for each of `indexes` as the contents of `inode`. Each block is one byte long and
+    /// belongs to the first group.
     fn publish(bench: &mut Bench, inode: InodeId, indexes: std::ops::Range<u64>) {
         let extent = |(index, offset)| {
             let block = BlockRef {

@@ -1,8 +1,10 @@
 //! Extended attributes: who may read and change them, and their bounds.
 //!
-//! The rules are those of Linux (`xattr_permission`). Only files and directories have `user.` attributes,
-//! which follow the permission bits; `trusted.` attributes are for root alone; everyone reads `security.`
-//! attributes, and root writes them; of `system.` there are only access control lists (`acl`).
+//! The rules are those of Linux (`xattr_permission`). They depend on the prefix of the name:
+//! - `user.`: only on files and directories; the permission bits decide.
+//! - `trusted.`: for root alone.
+//! - `security.`: everyone may read, only root may write.
+//! - `system.`: only the access control lists exist (`acl`).
 
 use std::ops::ControlFlow;
 

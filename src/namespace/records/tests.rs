@@ -4,7 +4,7 @@ use super::super::acl::Named;
 use super::*;
 use crate::types::{Capacity, DomainLabel, FsError, NodeAddress, NodeId, NodeState, UpdateReply};
 
-/// An inode of root with mode 0 that was never changed.
+/// An inode that belongs to the user root, has mode 0, and was never changed.
 pub(in crate::namespace) fn sample_inode(kind: FileKind) -> Inode {
     let at = Timestamp(1_700_000_000_000_000_000);
     Inode {
@@ -42,8 +42,8 @@ pub(in crate::namespace) fn frozen<T: Record + PartialEq + std::fmt::Debug>(reco
     assert_eq!(T::decode(&record.encode()).unwrap(), *record);
 }
 
-/// These bytes are on the disks of running clusters: a difference needs a new version, not a new
-/// expectation.
+/// Running clusters have these bytes on their disks. If this test fails, give the record a new version; do
+/// not change the expected bytes.
 #[test]
 fn record_bytes_are_frozen() {
     let layout = Layout::default();

@@ -33,14 +33,14 @@ use crate::types::{
     Timestamp,
 };
 
-/// Maximum number of restores that a cluster remembers. A data server that has missed more restores is not
-/// taken back.
+/// Maximum number of restores that a cluster remembers. A data server that was away during more restores than
+/// this cannot rejoin the cluster.
 pub(super) const LIVES_MAX: usize = 16;
 
 /// A restore that has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restored {
-    /// The cluster that was dumped: its data servers belong to this cluster now.
+    /// The cluster that was dumped. Its data servers now belong to the restored cluster.
     pub cluster: ClusterId,
     /// Hash of the restored state.
     pub dump: StateHash,
@@ -98,7 +98,8 @@ pub(super) fn obstacles(view: &dyn View, inode_count: u64) -> Result<Option<Stri
         note(count, what);
     }
     if found.is_empty() {
-        // Look for other records too: they would survive the restore, and not fit the state of the dump.
+        // Any other record also makes the cluster non-empty: it would survive the restore, and would not fit
+        // the state of the dump.
         let after_root = [&keys::inode(ROOT_INODE)[..], &[0]].concat();
         let own = [(after_root, vec![keys::META_NODE]), (vec![keys::META_NODE + 1], keys::HEALTHY.to_vec())];
         // The format level may stay: it describes the servers' programs, not the stored data.
@@ -163,7 +164,8 @@ pub(super) enum Fate {
     DataNode(DataNode),
     /// Stores the lineage, and adds this restore at the end.
     Lineage(Lineage),
-    /// Only compares the level: the cluster must work at this level or above, and keeps its own level.
+    /// Stores nothing: the cluster keeps its own format level. That level must be at least this one, which is
+    /// the level of the dump.
     Level(Level),
     /// Stores the record as it is.
     Kept,
@@ -172,8 +174,8 @@ pub(super) enum Fate {
 }
 
 impl Fate {
-    /// Validates a record and decides how to restore it. If the record is accepted, the code that reads its
-    /// table can decode it.
+    /// Validates a record and decides how to restore it. An accepted record is sure to decode when it is read
+    /// later.
     pub(super) fn of(key: &[u8], value: &Bytes) -> Result<Self, ViewError> {
         let wrong_key = || corrupt(format!("key {key:02x?} is of no table that this program knows"));
         let one = || keys::first(key).filter(|_| key.len() == 9).ok_or_else(wrong_key);
@@ -240,8 +242,8 @@ mod tests {
     use super::super::records::tests::frozen;
     use super::*;
 
-    /// These bytes are on the disks of running clusters: a difference needs a new version, not a new
-    /// expectation.
+    /// Running clusters have these bytes on their disks. If this test fails, give the record a new version;
+    /// do not change the expected bytes.
     #[test]
     fn record_bytes_are_frozen() {
         let restored = Restored {

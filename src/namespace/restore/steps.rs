@@ -1,13 +1,16 @@
-//! Fill an empty cluster with the state of a dump, block after block.
+//! Fills an empty cluster with the state of a dump, one part after the other.
 //!
 //! ```text
 //! founded, empty --Begin--> restoring --Part 0..n--> restoring --End--> whole again
 //!                              |  anything else is refused: FsError::Restoring
 //! ```
 //!
-//! Holds: a step takes effect only once, so the sender may repeat steps, even after a crash; parts are taken
-//! in order and summed; the restore ends only if the sum is that of the dump; the restored cluster reuses no
-//! id that the dumped cluster gave out, whether before or after the dump.
+//! Holds:
+//! - A step takes effect only once, so the sender may repeat steps, even after a crash.
+//! - The parts are taken in order, and the state hash of their records is summed up. The restore ends only if
+//!   the sum is the hash of the dump.
+//! - The restored cluster reuses no id that the dumped cluster gave out, whether before or after the dump.
+//!
 //! Not here: what becomes of each record (`mod.rs`).
 
 use super::super::ops::nodes;
@@ -31,7 +34,7 @@ pub(crate) fn restore(txn: &mut Txn<'_>, at: Timestamp, step: &RestoreStep) -> S
 /// ENOTEMPTY if the cluster is not empty, EBUSY if it is being restored from another dump.
 fn begin(txn: &mut Txn<'_>, dump: DumpStamp, floor: u64) -> Step<UpdateReply> {
     if let Some(restoring) = &txn.founded()?.restoring {
-        // Two dumps of the same state differ only in the time when they were taken.
+        // Ignore `taken` in the comparison: two dumps of the same state differ only in that time.
         let same = DumpStamp { taken: restoring.dump.taken, ..dump } == restoring.dump;
         return if same { Ok(UpdateReply::Done) } else { Err(FsError::Busy.into()) };
     }

@@ -19,8 +19,8 @@ use crate::types::{BlockId, ExtentSource, InodeId, Timestamp};
 
 /// The number of extents that the first pass reads in one call.
 const PAGE: usize = 256;
-/// Maximum number of extents of a window: twice as many as writes of 4 KiB can make. A window with more
-/// extents is judged in parts.
+/// Maximum number of extents that are judged together in one window. This is twice the number of 4 KiB writes
+/// that fill a window of 4 MiB. A window with more extents is judged in parts.
 const WINDOW_EXTENTS_MAX: usize = 2048;
 
 /// The file's use of a block that has several references.
@@ -89,13 +89,13 @@ impl FileScan {
         }))
     }
 
-    /// When the file becomes cold. It then needs another scan, even if it has not changed.
+    /// The time at which the file becomes cold. The file then needs another scan, even if it has not changed.
     #[must_use]
     pub fn cold_at(&self) -> Option<Timestamp> {
         self.target.cold_at
     }
 
-    /// Does the next part of the scan; none at the end of the file.
+    /// Does the next part of the scan. Returns `None` at the end of the file.
     ///
     /// # Errors
     /// When the view cannot be read.
@@ -145,7 +145,7 @@ impl FileScan {
         let (mut private, mut shared) = (Vec::new(), Vec::new());
         for extent in there.into_iter().filter(|extent| extent.source != ExtentSource::Zero) {
             match block_of(&extent).and_then(|block| Some((*block, self.blocks.get(&block.id)?))) {
-                // The previous window has reported this extent.
+                // This shared extent begins in an earlier window, which has reported it already.
                 Some((_, uses)) if !uses.is_private && extent.offset < start => {}
                 Some((block, uses)) if !uses.is_private => {
                     let is_suspect = target.flaw(&block, uses.live).is_some();

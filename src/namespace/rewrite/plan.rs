@@ -35,9 +35,9 @@ pub struct Rewrite {
 }
 
 impl Rewrite {
-    /// Updates the plan with the groups that hold the source blocks now. Returns `None` if a clone has made
-    /// the plan useless, or if the plan is for a shared block and the planned bytes have changed. Call this
-    /// once, right before the copy.
+    /// Updates the plan with the groups that hold the source blocks now. Call this once, right before the
+    /// copy. Returns `None` if a clone has made the plan useless. A plan for a shared block also gives `None`
+    /// if the planned bytes have changed.
     ///
     /// # Errors
     /// When the view cannot be read.
@@ -52,8 +52,9 @@ impl Rewrite {
         }
         let mut routes = Routes::new(view);
         for part in &mut self.parts {
-            // The plan for a shared block has no clone counts yet. The check of its references above has
-            // shown that no clone was made.
+            // A changed clone count means that a clone was made since the planning. A plan for a shared block
+            // has no counts yet, so it only stores them here. For such a plan, the check of the block's
+            // references above has already ruled out a clone.
             let count = clone_count(view, part.inode)?;
             if std::mem::replace(&mut part.clone_count, count) != count && self.shared.is_none() {
                 return Ok(None);

@@ -1,7 +1,7 @@
 //! The rules that decide which bytes are worth a rewrite.
 //!
-//! A file is judged in *windows*: aligned ranges of one block length.
-//! Holds: the result of a rewrite breaks no rule, and crosses no window boundary, so rewriting terminates.
+//! A file is judged in *windows*: aligned ranges of one block length. Holds: a rewritten block lies within
+//! one window, and no rule asks to rewrite it again. So rewriting terminates.
 
 use super::super::policies::losses_max;
 use super::super::records::Inode;
@@ -9,13 +9,13 @@ use crate::types::{BlockRef, Erasure, Extent, ExtentSource, Layout, Policy, Stor
 
 /// Folding must save at least this many extents.
 const SAVED_MIN: u64 = 8;
-/// Maximum number of bytes that folding copies for each extent that it saves. Longer extents need no folding,
-/// because they are read nearly as fast as whole blocks.
+/// Folding may copy at most this many bytes for each extent that it saves. Extents that are longer than this
+/// need no folding, because they are read nearly as fast as whole blocks.
 const COPIED_PER_SAVED_MAX: u64 = 128 << 10;
 /// If a window has at least this many inline bytes, they move into a block, even if holes lie between them.
 const INLINE_MIN: u64 = 64 << 10;
-/// Files with fewer bytes are not coded: a data server stores each shard as a file of its own, which takes
-/// whole pages of a disk.
+/// Files with fewer bytes than this are not coded. Coding them would waste space: a data server stores each
+/// shard as a file of its own, and even a tiny file takes a whole page of the disk.
 const CODED_LEN_MIN: u64 = 64 << 10;
 
 /// Why bytes are rewritten; the most urgent reason first.
@@ -23,8 +23,8 @@ const CODED_LEN_MIN: u64 = 64 << 10;
 pub enum Reason {
     /// Their block's class differs from the class in the policy.
     Class,
-    /// More than a quarter of their block is dead. This rule keeps the space of blocks within 4/3 of the
-    /// bytes in use.
+    /// More than a quarter of their block is dead. With this rule, blocks take at most 4/3 of the space that
+    /// their live bytes need.
     Dead,
     /// Their block's length differs from the length in the policy.
     Length,
@@ -52,7 +52,8 @@ impl Target {
     pub(super) fn of(file: &Inode, policy: Policy, cluster: Layout, now: Timestamp) -> Self {
         let (class, also, cold_at) = match policy.erasure {
             Some(Erasure::On { class: coded, cold_ms }) if file.used >= CODED_LEN_MIN => {
-                // A program may have set the mtime to the far future.
+                // Count from the earlier of the two times, because a program may have set the mtime to the
+                // far future.
                 let cold_at = file.mtime.min(file.ctime).plus_millis(cold_ms);
                 if now < cold_at { (policy.class(), coded, Some(cold_at)) } else { (coded, coded, None) }
             }
@@ -62,8 +63,9 @@ impl Target {
         Self { class, also, block_len, is_len_chosen: policy.block_len.is_some(), cold_at, cluster }
     }
 
-    /// Orders targets: the safest class ranks highest, and replicas rank above a code. A block of several
-    /// files follows the target with the highest rank.
+    /// Ranks this target against others. The class that survives more lost servers ranks higher; in a tie,
+    /// replicas rank above an erasure code. A block that several files share follows the target with the
+    /// highest rank.
     pub(super) fn rank(&self) -> impl Ord + use<> {
         let losses = |class| losses_max(class, self.cluster);
         (
@@ -85,8 +87,8 @@ impl Target {
     }
 }
 
-/// Chooses the extents of one window that go into a new block. The caller gives each extent with the number
-/// of bytes of its block that are in use, and leaves out zeros and shared blocks.
+/// Chooses the extents of one window that go into a new block. Each extent comes with a number: how many
+/// bytes of its block are in use. The caller must leave out reserved zeros and extents in shared blocks.
 pub(super) fn choose(extents: Vec<(Extent, u64)>, target: &Target) -> Option<(Reason, Vec<Extent>)> {
     let flaw = |(extent, live): &(Extent, u64)| {
         let block = block_of(extent)?;

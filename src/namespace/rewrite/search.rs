@@ -21,13 +21,13 @@ type Dentry = (InodeId, Cookie);
 /// The changes of the state that matter to the rewriter.
 #[derive(Debug, Default)]
 pub struct Changed {
-    /// True if directories have policies; the caller sets this. If false, no inode is decoded, because moves
-    /// and changed times matter only for policies.
+    /// True if directories have policies; the caller sets this. If false, `note` ignores changed inodes: a
+    /// rename or a new mtime matters only for policies.
     pub has_policies: bool,
     /// Files whose extents, `parent` field, link count or mtime have changed.
     pub files: BTreeSet<InodeId>,
-    /// Files whose `parent` field has become `NO_DIR`, or whose link count has changed while that field was
-    /// `NO_DIR`.
+    /// Files that follow the policy of no directory (`parent` is `NO_DIR`), and have just got into that state
+    /// or changed their link count.
     pub relinked: BTreeSet<InodeId>,
     /// The old and the new parent of directories that have moved.
     pub moves: BTreeSet<(InodeId, InodeId)>,
@@ -98,7 +98,8 @@ pub(super) fn has_data(inode: &Inode) -> bool {
     inode.kind == FileKind::File && inode.nlink > 0 && inode.used > inline_max
 }
 
-/// The files that are worth a scan in one page of inodes, and the inode after which the next page begins.
+/// Reads one page of inodes. Returns the files in it that are worth a scan, and the inode after which the
+/// next page begins.
 ///
 /// # Errors
 /// When the view cannot be read.
@@ -113,9 +114,9 @@ pub fn files_after(view: &dyn View, after: InodeId) -> Result<(Vec<InodeId>, Opt
     Ok((files, (count == PAGE).then_some(last)))
 }
 
-/// Looks in one page of dentries for files that should follow the policy of their dentry's directory. These
-/// are the files that follow no directory now, or a directory whose policy is less safe. Returns the step
-/// that adopts these files, and the dentry after which the next page begins.
+/// Reads one page of dentries, and looks for files that should follow the policy of the directory that lists
+/// them. A file should do so if it follows no directory now, or if it follows a directory with a less safe
+/// policy. Returns the step that adopts these files, and the dentry after which the next page begins.
 ///
 /// # Errors
 /// When the view cannot be read.

@@ -1,8 +1,10 @@
 //! Blocks that clones share, or into which several small files were packed.
 //!
-//! No record leads from a block to its files, so a crawl of all files gathers the references. Holds: bytes
-//! that files share are copied once, and stay shared. Files that share no bytes are never put into the same
-//! coded block, because a client that may read a part of a coded block may read all of it.
+//! No record leads from a block to its files, so a crawl of all files gathers the references.
+//!
+//! Holds: bytes that files share are copied once, and stay shared. Two files are put into the same coded
+//! block only if they share bytes. The reason is access: a client that may read a part of a coded block may
+//! read all of it.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +19,7 @@ pub struct SharedUse {
     pub(super) extent: Extent,
     pub(super) refs: u64,
     pub(super) target: Target,
-    /// The block would be rewritten if it belonged to this file alone.
+    /// True if the block would be rewritten if it belonged to this file alone.
     pub is_suspect: bool,
 }
 
@@ -35,7 +37,8 @@ pub struct SharedBlocks {
 }
 
 impl SharedBlocks {
-    /// Gathers the blocks from `from` on, and keeps at most `room` references at a time.
+    /// A crawl that gathers references to the blocks with ids of at least `from`. It keeps at most `room`
+    /// references at a time.
     #[must_use]
     pub fn new(from: Option<BlockId>, room: usize) -> Self {
         Self { open: BTreeMap::new(), room, from, rest: None }
@@ -55,7 +58,8 @@ impl SharedBlocks {
         if self.room == 0 {
             let (last, uses) = self.open.pop_last()?;
             self.room += uses.len();
-            // Skip a block whose references alone exceed the limit.
+            // The block `last` was dropped to make room, and is left to another crawl. But if its references
+            // alone exceed the limit, no crawl could gather them, so the block is skipped.
             let next = BlockId { index: last.index.saturating_add(1), ..last };
             if self.open.is_empty() && last == id {
                 self.from = Some(next);

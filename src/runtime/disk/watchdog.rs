@@ -43,8 +43,8 @@ const LOCK_TRIES: u32 = 60;
 /// Pause between two reads of the process's output, while the server waits for the first check or for the
 /// answer to `lock`.
 const HEAR_PERIOD: Duration = Duration::from_millis(2);
-/// How long to wait for the end of a killed process. A process that hangs in a call ends only later; the
-/// server does not wait for that.
+/// How long the server waits for a killed process to end. A process that hangs in a system call takes longer;
+/// the server then goes on without waiting for it.
 const END_MAX: Duration = Duration::from_secs(1);
 
 /// The result of the watchdog's last check.
@@ -195,8 +195,8 @@ impl Watchdog {
         process.has_ended || process.time.passed().saturating_sub(process.heard_at) > SILENT_AFTER
     }
 
-    /// True if the process has ended. That should not happen while its server runs, and the server then has
-    /// to start another one.
+    /// True if the process has ended. That should not happen while the data server runs. If it does, the
+    /// server has to start a new watchdog.
     #[must_use]
     pub fn has_ended(&self) -> bool {
         self.process.lock().has_ended
@@ -248,8 +248,8 @@ impl Watchdog {
 impl Drop for Watchdog {
     fn drop(&mut self) {
         let process = self.process.get_mut();
-        // The process would end by itself, but a kill ends it now, so that the next server finds the
-        // directory unlocked.
+        // The process would end by itself once its input is closed. Kill it anyway, so that its lock is
+        // released at once and the next server can take the directory.
         process.input = None;
         let _ = process.child.kill();
         let deadline = now() + END_MAX;
@@ -339,7 +339,8 @@ mod tests {
         std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
         loop {
             match Watchdog::start(&program, dir, &dir.join("lock")) {
-                // Another test has just forked while the file was open for writing.
+                // Another test forked while `program` was open for writing, and its child still has the file
+                // open. Try again.
                 Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy => {}
                 started => return started.unwrap(),
             }
