@@ -55,8 +55,9 @@ const UNSETTLED_PAUSE: Duration = Duration::from_millis(500);
 /// after the other, within minutes.
 const UNKNOWN_PAUSE: Duration = Duration::from_secs(10);
 
-/// Maximum number of rounds of recalls for one query. Each round may find other files under the same names.
-/// Without a bound, listing a directory would never end while another client keeps filling it.
+/// A query that finds claims of other clients recalls them and is repeated, at most this many times. Each
+/// repeat may find new claimed files, even under the same names. Without a bound, listing a directory would
+/// never end while another client keeps filling it.
 const RECALL_ROUNDS_MAX: usize = 3;
 
 /// Shared state of a client.
@@ -71,7 +72,7 @@ pub(super) struct Core {
     pub(super) policies: KnownPolicies,
     /// Free units of [`super::blocks::budget`] for blocks in flight.
     pub(super) budget: Arc<Semaphore>,
-    /// Free units for blocks that are read ahead.
+    /// Free units of a second memory budget, for blocks that are read ahead.
     pub(super) ahead: Arc<Semaphore>,
     /// Cached sectors of blocks.
     pub(super) sectors: SectorCache,
@@ -239,7 +240,7 @@ impl Core {
     /// Sends a query to the namespace.
     ///
     /// # Errors
-    /// The error that the namespace answers, or that there was no answer before the call's deadline.
+    /// When the namespace answers with an error; when no server answers before the call's deadline.
     pub(super) async fn query(&self, cred: &Cred, query: Query) -> Result<QueryReply, ClientError> {
         self.query_until(cred, query, self.deadline()).await
     }
@@ -335,7 +336,7 @@ impl Core {
     /// Changes the namespace exactly once, however often the update has to be sent.
     ///
     /// # Errors
-    /// The error that the namespace answers; that the session expired while the outcome was unknown; or that
+    /// When the namespace refuses the update; when the session expired while the outcome was unknown; when
     /// the call's deadline has passed.
     pub(super) async fn update(&self, cred: &Cred, update: Update) -> Result<UpdateReply, ClientError> {
         let deadline = self.deadline();
@@ -403,7 +404,8 @@ impl Core {
     /// As [`Core::update_in`], without a deadline: returns only with an answer, or when the session is gone.
     ///
     /// # Errors
-    /// The error that the namespace answers, or that the outcome will never be known.
+    /// When the namespace refuses the update; when the session is gone, in which case the outcome may stay
+    /// unknown for good.
     pub(super) async fn update_for_sure(
         &self,
         session: &Arc<Session>,
@@ -562,8 +564,8 @@ impl Core {
         self.session.read().as_ref().is_some_and(|last| last.is_gone() && last.is_holding())
     }
 
-    /// Fetches the first map. Waits while the servers of a new cluster have not founded it yet: they answer
-    /// ESTALE until then.
+    /// Fetches the first map. A new cluster has no map until its first leader has founded it. Until then the
+    /// servers answer ESTALE, and this call waits.
     ///
     /// # Errors
     /// When no server has a map before `deadline`.

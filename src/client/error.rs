@@ -102,7 +102,7 @@ pub enum ClientError {
     At {
         /// The path.
         path: PathBuf,
-        /// What happened there.
+        /// The error that occurred at this path.
         source: Box<ClientError>,
     },
     /// A transfer failed after it had changed something.

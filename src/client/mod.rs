@@ -110,7 +110,8 @@ impl Client {
         Self::connect_with_key(addresses, options, key).await
     }
 
-    /// Like [`Client::connect`], with this key or without one, whatever `POHMELFS_KEY` says.
+    /// Like [`Client::connect`], but ignores `POHMELFS_KEY`. The client uses `key`, or no key if `key` is
+    /// `None`.
     ///
     /// # Errors
     /// Those of [`Client::connect`].
@@ -175,8 +176,8 @@ impl Client {
         self.core.is_dirty_full()
     }
 
-    /// True while blocks are being transferred over a slow network. A caller that waits for a block, or for
-    /// memory that a block occupies, may then go on waiting.
+    /// True while blocks are being transferred over a slow network. A long wait for a block, or for the
+    /// memory that a block occupies, is then no sign of a failure: the caller may go on waiting.
     #[must_use]
     pub fn is_moving(&self) -> bool {
         self.core.data.is_moving()
@@ -222,17 +223,17 @@ impl Client {
     }
 
     /// Sends a request to the metadata servers; meant for tools. The request must do no harm when it is
-    /// repeated. `timeout` covers all attempts, and each attempt may take that long too: a check of the
-    /// namespace computes for a while.
+    /// repeated. `timeout` covers all attempts together. One attempt may use all of that time, because some
+    /// requests take long, such as a check of the namespace.
     ///
     /// # Errors
     /// When no server answers in time.
     pub async fn request(&self, request: &MetaRequest, timeout: Duration) -> Result<MetaReply, ClientError> {
         let deadline = runtime::now() + timeout;
         match (self.core.request(request, Patience::Whole, deadline).await?, request) {
-            // The reply says that another client must publish its changes first. But the caller expects the
-            // reply `Answered` to every query, so recall that client's claims or grants and repeat the query
-            // here.
+            // The reply says that another client must publish its changes first. But the caller expects
+            // `Answered` as the reply to every query. So `query_since` recalls that client's claims or grants
+            // and repeats the query.
             (
                 MetaReply::Claimed { .. } | MetaReply::Owner(_),
                 MetaRequest::Query { cred, query, epoch, .. },

@@ -2,8 +2,8 @@
 //!
 //! `file` and `file/put_and_get` read through this module; [`Client::locate`] shows where a file's bytes are.
 //! Holds: the pieces of a plan cover their range without gap or overlap. A block that cannot be read is an
-//! error only if the file still refers to it: it may have been overwritten and reclaimed after the plan was
-//! made.
+//! error only if the file still refers to the block. Otherwise the range was overwritten after the plan was
+//! made, and the block may have been reclaimed.
 
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
@@ -30,7 +30,7 @@ const AGAIN_PAUSE: Duration = Duration::from_millis(200);
 pub(in crate::client) enum Source {
     /// Nowhere: the piece reads as zeros.
     Zeros,
-    /// These bytes, which came with the extents.
+    /// In memory: inline bytes that came with the extents, or unpublished writes of this client.
     Here(Bytes),
     /// In a block, starting at this byte of it.
     Block(BlockRef, u32),
@@ -224,8 +224,8 @@ impl Core {
     }
 
     /// Reads `len` bytes from `offset` on, fewer at the end of the file, and returns them with the attributes
-    /// at that moment. The bytes that one page of the plan covers all show the file at the same moment: if
-    /// one of their blocks is overwritten meanwhile, the whole page is read again.
+    /// at that moment. The read is planned in pages of extents. Within one page, all bytes show the file at
+    /// the same moment: if a block of the page is overwritten meanwhile, the whole page is read again.
     ///
     /// # Errors
     /// Those of the query and of [`Core::read_piece`].
@@ -330,9 +330,9 @@ pub struct Replica {
     pub node: NodeId,
     /// The name of the data server.
     pub name: String,
-    /// The address at which it serves blocks.
+    /// The address at which the data server serves blocks.
     pub address: NodeAddress,
-    /// Its state as the cluster sees it.
+    /// The state of the data server, as the cluster sees it.
     pub state: NodeState,
 }
 
@@ -343,7 +343,7 @@ pub enum Place {
     Hole,
     /// Reserved space that was never written; reads as zeros.
     Zero,
-    /// In the metadata.
+    /// In the extent itself, on the metadata servers.
     Inline,
     /// In a block.
     Block {
@@ -351,7 +351,7 @@ pub enum Place {
         block: BlockRef,
         /// Where in the block the range begins.
         block_offset: u32,
-        /// The data servers that hold it.
+        /// The data servers that hold the block.
         replicas: Vec<Replica>,
     },
 }
@@ -361,9 +361,9 @@ pub enum Place {
 pub struct Located {
     /// First byte of the range.
     pub offset: u64,
-    /// Bytes in it.
+    /// The length of the range in bytes.
     pub len: u64,
-    /// Where they are.
+    /// Where the bytes of the range are.
     pub place: Place,
 }
 

@@ -1,8 +1,9 @@
 //! A cache of the sectors and pages that were read, shared by all files of a client.
 //!
-//! `file/reader` uses it for small reads. Holds: the cache keeps at most the configured number of bytes. It
-//! is never stale, because blocks never change, and each read looks up anew which blocks the file has. Not
-//! here: what is read ahead for a sequential reader, because that is read only once (`file/reader`).
+//! `file/reader` uses the cache for small reads.
+//! Holds: the cache keeps at most the configured number of bytes. It is never stale, because blocks never
+//! change, and each read looks up anew which blocks the file has.
+//! Not here: read-ahead data (`file/reader`). A sequential reader needs those bytes only once.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

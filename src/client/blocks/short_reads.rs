@@ -1,9 +1,8 @@
 //! Further connections to a data server, for short reads: one for each async runtime that sends such reads.
 //!
 //! The thread that waits for the bytes also reads the socket, so no other thread of the client is woken
-//! (decision 0014). `data_servers` uses these connections only for servers on this machine. So a server has
-//! such connections only from the clients on its own machine, and none of these connections crosses a slow
-//! link.
+//! (decision 0014). `data_servers` uses these connections only for servers on this machine. So only local
+//! clients add connections to a server, and no such connection crosses a slow link.
 
 use parking_lot::Mutex;
 

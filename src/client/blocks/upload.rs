@@ -1,11 +1,11 @@
 //! Makes one block durable: chooses a group and sends the block to all its members, without waiting long for
 //! slow ones.
 //!
-//! `file` and `file/put_and_get` call [`Core::upload`]. Holds: a reference is returned only for a block that
-//! at least `durable_min` members of its group have confirmed as durable. An attempt with another group uses
-//! a new block id, so the copies of an abandoned attempt are garbage that nobody reads; an attempt with the
-//! same group sends the same block again.
-//! Not here: publishing the reference.
+//! `file` and `file/put_and_get` call [`Core::upload`]. Holds: an upload returns a [`BlockRef`] only after as
+//! many members of the group as the write rule asks (`durable_min`) have confirmed that the block is durable.
+//! An attempt with another group uses a new block id, so the copies of an abandoned attempt are garbage that
+//! nobody reads; an attempt with the same group sends the same block again.
+//! Not here: publishing the block.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -32,12 +32,12 @@ const STRAGGLER_MIN: Duration = Duration::from_millis(250);
 /// How long an upload waits for the write rule to be met before it tries another group. The wait is longer if
 /// writes usually take long.
 const GROUP_TIMEOUT: Duration = Duration::from_secs(2);
-/// Longest wait for the write rule after the bytes have stopped moving on a slow link. (On such a link, the
-/// usual time of an upload measures the link, not the servers.)
+/// Longest wait for the write rule after the bytes have stopped moving on a slow link. The usual time of an
+/// upload is no guide there: it shows how slow the link is, not how long the servers need.
 const STOPPED_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause after a failed attempt; each further failure doubles it, up to [`NO_GROUP_PAUSE`]. If a server
-/// refuses connections, a call fails at once without yielding: without the pause, a writer's attempts would
-/// block its thread.
+/// refuses connections, an attempt fails at once and never yields to other tasks. Without the pause, such
+/// attempts would keep the writer's thread busy.
 const FAILED_PAUSE: Duration = Duration::from_millis(5);
 /// Pause when there is no group to choose.
 const NO_GROUP_PAUSE: Duration = Duration::from_millis(100);
@@ -105,7 +105,8 @@ impl Core {
     ///
     /// # Errors
     /// ENOSPC when groups accept blocks but none has room for this one; [`ClientError::NotDurable`] when no
-    /// group stored it before `deadline` and nothing is moving any more; [`ClientError::SessionExpired`].
+    /// group stored it before `deadline` and no bytes are moving over the network any more;
+    /// [`ClientError::SessionExpired`].
     pub(in crate::client) async fn upload(
         &self,
         session: &Session,
@@ -120,8 +121,8 @@ impl Core {
     /// applies.
     ///
     /// # Errors
-    /// Those of [`Core::upload`]. Only an upload into the default class waits for servers that are away or
-    /// have just failed.
+    /// Those of [`Core::upload`]. If too few servers are usable (they are away or have just failed), an
+    /// upload into the default class waits for them. An upload into another class fails at once.
     pub(in crate::client) async fn upload_in(
         &self,
         session: &Session,
@@ -276,9 +277,10 @@ async fn store(
             next = running.next() => next,
             () = runtime::sleep_until(late), if !spare.is_empty() => continue,
             () = runtime::sleep_until(limit) => {
-                // On a slow link, a missing answer does not mean that the server has failed, and a copy for
-                // another group would only queue after these bytes. So wait as long as bytes move: there is
-                // no fixed limit, because other blocks may have to be sent first.
+                // On a slow link, a missing answer does not mean that the server has failed. Trying another
+                // group would not help: that copy would wait behind these bytes on the same link. So wait as
+                // long as bytes move. There is no fixed limit, because other blocks may have to be sent
+                // first.
                 let coming = silent.iter_mut().map(|block| block.is_coming(pause)).filter(|comes| *comes).count();
                 let is_met = attempt.durable_count >= durable_min;
                 if !is_met && attempt.durable_count + coming >= durable_min {

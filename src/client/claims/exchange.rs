@@ -118,7 +118,8 @@ async fn answer_recalls(core: &Core) {
     let mut recalls = pin!(stream::repeat(()).then(|()| core.recalled_claims()));
     let (mut running, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
     loop {
-        // No event is lost: both streams keep their futures when a branch is dropped.
+        // `select!` drops the branch that did not win. No event is lost, because each stream keeps its
+        // unfinished futures.
         tokio::select! {
             Some(claims) = recalls.next() => {
                 let new = claims.into_iter().filter(|claim| busy.insert(*claim));

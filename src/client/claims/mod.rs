@@ -136,8 +136,8 @@ impl Drop for HeldClaim {
         let mut table = self.claims.table.lock();
         table.held.remove(&self.number);
         match &self.granted {
-            // The list of dropped claims is full, so the cluster is not told. There the claim stands until
-            // another client recalls it.
+            // The list of dropped claims is full, so the cluster is not told. The cluster keeps the claim
+            // until another client recalls it.
             Some(_) if table.dropped.len() == Claim::BATCH_MAX => {}
             Some((session, inode)) => {
                 table.dropped.push(Claim { session: session.id(), number: self.number, inode: *inode });

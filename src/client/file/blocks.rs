@@ -109,7 +109,8 @@ impl File {
         state.pending[index].finish(&self.core().failed).await
     }
 
-    /// Waits for all uploads. They run in parallel, because readers of the file have to wait meanwhile.
+    /// Waits for all uploads. Failed uploads are all restarted first, so that they run in parallel: readers
+    /// of the file are blocked until this call ends.
     pub(super) async fn finish_uploads(&self, state: &mut State) -> Result<(), ClientError> {
         for index in 0..state.pending.len() {
             self.begin_again(state, index).await;

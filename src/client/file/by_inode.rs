@@ -24,13 +24,13 @@ pub struct Held {
 }
 
 impl Held {
-    /// Its inode.
+    /// The inode that is held.
     #[must_use]
     pub const fn inode(&self) -> InodeId {
         self.attr.inode
     }
 
-    /// Its attributes when it was opened.
+    /// The attributes that the inode had when it was opened.
     #[must_use]
     pub const fn attr(&self) -> &Attr {
         &self.attr
@@ -42,9 +42,9 @@ impl Held {
 pub struct Opened {
     /// The open file.
     pub file: File,
-    /// Its attributes.
+    /// The attributes of the file.
     pub attr: Attr,
-    /// False if it existed already.
+    /// True if the open created the file.
     pub created: bool,
 }
 
@@ -79,8 +79,8 @@ impl Client {
             other => return Err(ClientError::Protocol(format!("{:?} to an open", other))),
         };
         if attr.nlink == 0 && handle.is_late() {
-            // The inode is an orphan, and this session may already have reported the inode as not held. So
-            // the cluster may free the inode at any moment.
+            // The inode is an orphan, and the cluster may already have concluded that this session does not
+            // hold it. So the cluster may free the inode at any moment.
             return Err(FsError::Stale.into());
         }
         Ok((handle, attr))
@@ -89,8 +89,8 @@ impl Client {
     /// Holds an inode of any kind (`opendir(3)`, `O_PATH`), if `access` is permitted.
     ///
     /// # Errors
-    /// [`ClientError::Fs`]: EACCES; ESTALE when the inode is gone, or when it is an orphan that this client
-    /// may already have reported as not held.
+    /// [`ClientError::Fs`]: EACCES; ESTALE when the inode is gone, or when it is an orphan and the handle may
+    /// have come too late to keep it alive (see [`File::is_late`]).
     pub async fn hold(&self, inode: InodeId, access: Access) -> Result<Held, ClientError> {
         let query = if access.0 == 0 { Query::GetAttr { inode } } else { Query::Access { inode, access } };
         let (handle, attr) = self.hold_and(inode, query).await?;
@@ -179,13 +179,14 @@ impl Client {
         Ok(Opened { file, attr, created })
     }
 
-    /// Creates an inode and takes a handle on it, before this client can report the new inode as not held.
-    /// The returned flag is false if the inode existed already.
+    /// Creates an inode and takes a handle on it. The inode counts as held from the start, so the cluster
+    /// cannot free it before the handle exists. The returned flag is false if the inode existed already.
     pub(super) async fn make_held(&self, make: Update) -> Result<(Attr, bool, Handle), ClientError> {
         let deadline = self.core.deadline();
         loop {
             let session = self.core.session(deadline).await?;
-            // Until `making` is dropped, the session does not report the new inode as not held.
+            // While `making` lives, the session answers "yes" if the cluster asks whether it holds the new
+            // inode.
             let making = session.making();
             match self.core.update_in(&session, &self.cred, make.clone(), deadline).await {
                 Ok(UpdateReply::Made { attr, created }) => {
@@ -259,9 +260,10 @@ impl Client {
         what: SeekFor,
         unit_len: u64,
     ) -> Result<u64, ClientError> {
-        // The unit of `offset` may also contain data before `offset`.
+        // Start at the beginning of the unit that contains `offset`: data earlier in that unit makes the
+        // whole unit count as data.
         let mut from = offset - offset % unit_len;
-        // Everything from `offset` to here is data.
+        // The range `offset..data_end` is known to be data.
         let mut data_end = offset;
         loop {
             let page = self.extents_page(inode, from, u64::MAX).await?;
@@ -355,8 +357,8 @@ mod tests {
         let held = one.open_at(ROOT_INODE, &name("a"), OpenOptions::writing()).await.unwrap();
         two.unlink_at(ROOT_INODE, name("a")).await.unwrap();
         assert!(one.open_inode(held.attr.inode, OpenOptions::reading()).await.is_ok());
-        // The file was unlinked between lookup and open. The open succeeds, because the session of `two` has
-        // not yet told the cluster that it does not hold the file.
+        // The file was unlinked between lookup and open. The open still succeeds. It fails only after the
+        // session of `two` has told the cluster "I do not hold this file", which `may_hold` does below.
         assert!(two.open_inode(held.attr.inode, OpenOptions::reading()).await.is_ok());
         assert!(!two.core.live_session().unwrap().may_hold(held.attr.inode));
         let stale = two.open_inode(held.attr.inode, OpenOptions::reading()).await.unwrap_err();

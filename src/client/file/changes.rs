@@ -61,8 +61,8 @@ impl File {
             _ => None,
         };
         let flushed = self.flush_locked(&mut state).await;
-        // A truncate must work on a full cluster, because it frees space: bytes that it cuts off need not be
-        // stored first.
+        // A truncate frees space, so it must work on a full cluster. It therefore goes on if the flush failed
+        // for lack of space: the bytes that it cuts off need not be stored first.
         let kept_from = cut_to.filter(|_| matches!(&flushed, Err(e) if e.fs() == Some(FsError::NoSpace)));
         if kept_from.is_none() {
             flushed?;
@@ -78,8 +78,8 @@ impl File {
             self.give_back(cut).await;
         }
         changed.map(|mut attr| {
-            // The file may still hold bytes that could not be stored. Include them in these attributes, as
-            // every other call does.
+            // The file may still hold bytes that could not be stored. Let the returned attributes show these
+            // unpublished writes, as the attributes from every other call do.
             self.overlay().apply(&mut attr);
             attr
         })

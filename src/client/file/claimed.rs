@@ -1,10 +1,11 @@
 //! Writes that every other client sees at once, although they are not published yet.
 //!
 //! The mount writes this way. The writer claims the file before its first write; another client that finds
-//! the claim makes the writer publish first. Holds: such a write returns only while the file has a claim
-//! whose session is certainly alive, or after the write is published. A claim begins and ends only while the
-//! mutex of the file's state is held. (Decision 0028.) Not here: the table of claims, and messages about them
-//! (`claims`).
+//! the claim makes the writer publish first.
+//! Holds: when such a write returns, either it is published, or the file has a claim in a session that is
+//! certainly alive. A claim begins and ends only while the mutex of the file's state is held.
+//! (Decision 0028.)
+//! Not here: the table of claims, and messages about them (`claims`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,14 +24,15 @@ use crate::types::{
 use crate::wire::Applied;
 
 /// A busy writer keeps a recalled claim until the claim is this old. Otherwise two competing writers would
-/// need three commands for each write.
+/// need three commands for each write: claim, publish, and end the claim.
 const TURN: Duration = Duration::from_millis(50);
 /// A writer is busy while its writes follow each other within this time.
 const BUSY_GAP: Duration = Duration::from_millis(2);
 /// A claim counts as wasted if it is recalled after at most this many writes, because the claim itself costs
 /// two commands.
 const WASTED_WRITES_MAX: u64 = 2;
-/// After a wasted claim, this many small writes are published one by one, without a claim.
+/// If a claim was recalled too soon to pay off ([`WASTED_WRITES_MAX`]), this many small writes are then
+/// published one by one, without a claim.
 const UNCLAIMED_WRITES: u32 = 32;
 /// A claim without unpublished writes ends this long after the last write. Until then, a program that writes
 /// and syncs in turns needs no new claim.
@@ -38,7 +40,7 @@ const IDLE_MIN: Duration = Duration::from_secs(2);
 /// How long a write waits at most for the answer to an overdue keep-alive. The time is longer than an
 /// election takes.
 const DOUBT_MAX: Duration = Duration::from_secs(2);
-/// Pause between two checks whether the keep-alive has been answered.
+/// While a write waits for the answer to an overdue keep-alive, it checks at this interval.
 const DOUBT_PAUSE: Duration = Duration::from_millis(10);
 
 impl Client {
@@ -70,7 +72,8 @@ impl Client {
 
 impl File {
     /// Like [`File::write_at_as`], but other clients read the bytes as soon as the call has returned. The
-    /// bytes are durable only after a flush. Below format level 3, they are also visible only after a flush.
+    /// bytes are durable only after a flush. Below format level 3 there are no claims, so other clients see
+    /// the bytes only after a flush.
     ///
     /// A client must write each inode through one `File` and its clones.
     ///
@@ -94,8 +97,8 @@ impl File {
         }
         let (loss_count, session) = (self.loss_count(), self.session().id());
         self.flush_locked(&mut state).await?;
-        // A flush succeeds even if it has lost bytes. This write must fail, because no reader will see its
-        // bytes.
+        // A flush returns `Ok` even if bytes were lost, so check the count of losses. After a loss this write
+        // must fail, because no reader will see its bytes.
         if self.loss_count() > loss_count {
             return Err(ClientError::SessionExpired { session, applied: Applied::Maybe });
         }
@@ -103,8 +106,11 @@ impl File {
     }
 
     /// Publishes a small write as an update of its own. The bytes are never dirty, so this client does not
-    /// see them earlier than others do. The caller sends the update itself, not through a task: if the caller
-    /// is dropped, the session must give the update up, or the update could overwrite later writes.
+    /// see them earlier than others do.
+    ///
+    /// The update is sent by the calling task, not by a spawned one. So if the caller is dropped, the session
+    /// gives the update up. A spawned task would go on sending the update, which could then overwrite later
+    /// writes.
     async fn write_unclaimed(
         &self,
         state: &mut State,
@@ -125,9 +131,9 @@ impl File {
         };
         state.version = Some(attr.version);
         self.saw(&attr);
-        // A slow write has probably waited while a busy writer kept its claim for a `TURN`. This file gets an
-        // equally long turn only with a claim. So after a slow write `unclaimed_writes` stays 0, which makes
-        // the next write claim the file.
+        // If this write was slow, it probably waited while a busy client kept its claim for a `TURN`. To get
+        // an equally long turn, this client needs a claim too. So after a slow write, leave
+        // `unclaimed_writes` at 0 (it was taken above): the next write then claims the file.
         if began.elapsed() < TURN / 2 {
             state.unclaimed_writes = left - 1;
         }
@@ -135,8 +141,8 @@ impl File {
     }
 
     /// Waits until the client knows whether its session lives. A process that was suspended may have lost its
-    /// session and its connections. A publish would then have an unknown outcome, so the client could not
-    /// repeat the publish.
+    /// session and its connections. If it sent a publish right away, the outcome would be unknown, and the
+    /// client could not repeat that publish in a new session.
     async fn wait_while_session_is_in_doubt(&self) {
         let (session, began) = (self.session(), runtime::now());
         while !session.is_gone() && !session.surely_lives() && began.elapsed() < DOUBT_MAX {

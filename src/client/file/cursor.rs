@@ -40,8 +40,8 @@ const PART_MAX: usize = 1 << 20;
 /// clients have published.
 pub struct FileCursor {
     file: File,
-    /// The losses known when the cursor was made. Each flush gets a copy, so that a repeated flush reports a
-    /// loss again.
+    /// Which losses of written bytes were already reported when the cursor was made. Each flush works on a
+    /// copy of this record, so a later loss is reported by every flush, not only by the first.
     told: Told,
     reader: Arc<Reader>,
     position: u64,
@@ -63,9 +63,9 @@ pub struct FileCursor {
 struct Call<T>(Option<Task<Result<T, ClientError>>>);
 
 impl<T: Send + 'static> Call<T> {
-    /// Polls the call in progress, or begins one. A call that has to wait becomes a task: the call may hold
-    /// the mutex of the file's state and a part of the client's memory budget, so it must go on even if
-    /// nobody polls the cursor.
+    /// Polls the call in progress, or begins one. A call that has to wait is spawned as a task, so that it
+    /// goes on even if nobody polls the cursor. A stalled call could block others: it may hold the mutex of
+    /// the file's state and a part of the client's memory budget.
     fn poll<F>(
         &mut self,
         cx: &mut Context<'_>,
@@ -263,8 +263,9 @@ impl AsyncWrite for FileCursor {
             return Poll::Ready(Err(ClientError::from(FsError::TooBig).into()));
         }
         self.accepted = Some((self.position, Bytes::copy_from_slice(&data[..len])));
-        // The file may take a part of the bytes and then fail, but an error here must mean that nothing was
-        // written. So ignore the error: the next call tries again and reports it.
+        // An error from `poll_write` must mean that nothing was written. But the file may take a part of the
+        // bytes and then fail. So ignore the error here: the next call tries the write again and reports a
+        // failure.
         drop(self.poll_accepted(cx));
         self.move_to(end);
         Poll::Ready(Ok(len))

@@ -1,8 +1,9 @@
 //! Frees the space of blocks that were stored for a file but will not be published.
 //!
 //! A data server keeps a block of a live session until the cluster says that nothing refers to the block any
-//! more. The cluster cannot say that of a block that was never published, and a mount may live for months. So
-//! the blocks are published in a file without a name, which is deleted at once.
+//! more. The cluster says so only about blocks that were once published. An unpublished block would stay
+//! until its session ends, which for a mount may take months. So this module publishes such blocks in a file
+//! without a name, and deletes that file at once.
 //! Holds: a failure here does not fail the caller. The blocks then take space until the session ends.
 
 use crate::types::{
@@ -54,8 +55,9 @@ impl File {
                 Publish { inode: unnamed.inode(), extents, grow_to: None, append: false, mtime: None };
             unnamed.update(&mut state, Update::Publish(publish), 0).await?;
         }
-        // Each publish overwrites and so frees the blocks of the previous publish; the truncate frees those
-        // of the last one. The file itself is deleted when the cluster learns that no client holds it.
+        // Each publish starts at offset 0, so it frees the earlier blocks that it overwrites. The truncate
+        // frees the remaining blocks. The file itself is deleted when the cluster learns that no client holds
+        // it.
         let set = SetAttr { size: Some(0), ..SetAttr::default() };
         let cut = Update::SetAttrs(SetAttrs { inode: unnamed.inode(), set, by_handle: true });
         unnamed.update(&mut state, cut, 0).await?;

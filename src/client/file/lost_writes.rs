@@ -134,8 +134,8 @@ impl File {
         self.0.client.sync_changes(self.inode(), &told.mark).await
     }
 
-    /// Like [`File::flush_and_report`], but only for losses since the opener opened the file. The error does
-    /// not count as reported: the next call returns it again.
+    /// Like [`File::flush_and_report`], but reports only losses that happened after this opener's open. It
+    /// does not mark a loss as reported, so the next call returns the same error again.
     ///
     /// # Errors
     /// Those of [`File::flush_and_report`].
@@ -150,7 +150,7 @@ impl File {
         let blocks = {
             let mut state = self.0.state.lock().await;
             // A long flush may have held the mutex of the state until now. If a program opened the file
-            // meanwhile, the bytes belong to that opener too.
+            // meanwhile, keep the unpublished bytes: they are part of the file that this program sees.
             if !is_closed() {
                 return;
             }
@@ -171,8 +171,8 @@ impl File {
         self.give_back(blocks).await;
     }
 
-    /// The last loss that was not reported to any opener. After the last close, the caller keeps this loss
-    /// for the next opener.
+    /// The latest loss, unless it was reported to an opener. When the file is closed for the last time, the
+    /// caller keeps this value, and passes it to [`File::remember`] at the next open.
     #[must_use]
     pub fn untold(&self) -> Option<Untold> {
         let losses = self.0.losses.lock();
@@ -193,8 +193,8 @@ impl File {
     }
 
     async fn flush_and_tell(&self, told: &Told, counts: bool) -> Result<(), ClientError> {
-        // A temporary error of the flush is returned before any earlier loss. That error does not count as
-        // the report of the loss.
+        // If the flush itself fails, return that error. An earlier loss of bytes stays unreported, and a
+        // later call reports it.
         if let Err(error) = self.flush().await {
             if counts {
                 self.0.overlay.lock().was_told();
@@ -246,8 +246,8 @@ mod tests {
         for _ in 0..2 {
             assert!(expired(file.flush_and_remind(&one).await), "a close does not count");
         }
-        // PostgreSQL syncs what its other processes wrote, through its own descriptor, which may be opened
-        // after the loss.
+        // In PostgreSQL, one process syncs what other processes wrote. That process has its own descriptor,
+        // and may open it only after the loss.
         let late = file.told();
         file.flush_and_remind(&late).await.unwrap();
         assert!(expired(file.flush_and_report(&late).await), "the loss was not reported yet");

@@ -158,8 +158,8 @@ impl Client {
     }
 
     /// Opens a file for several openers at once. The caller checks the permissions of each opener; this
-    /// function asks the cluster nothing about the inode. From now on the inode exists until the file is
-    /// dropped, even without a name. The file outlives the session.
+    /// function asks the cluster nothing about the inode. The inode is kept until the `File` is dropped, even
+    /// if it loses its last name. If the session ends, the `File` goes on in the next session.
     ///
     /// # Errors
     /// When no session can be opened.
@@ -205,8 +205,9 @@ impl File {
         self.0.inode
     }
 
-    /// True if this client may have reported the inode as not held before it opened this file. In that case
-    /// the inode, if it is an orphan, may be freed at any moment.
+    /// True if the open may have come too late to keep an orphan alive. The cluster may already have
+    /// concluded that this client does not hold the inode. If the inode is an orphan, it may then be freed at
+    /// any moment.
     #[must_use]
     pub fn is_late(&self) -> bool {
         self.0.late
@@ -255,9 +256,11 @@ impl File {
     }
 
     /// Returns the number of updates sent so far, the end of the last unpublished write, and the unpublished
-    /// writes within `from..to` (see [`State::layers`]). The caller then reads the published contents and
-    /// lays these writes over them. The combined bytes are right only if no update was sent meanwhile: after
-    /// a truncate or a later write, they could show contents that the file never had.
+    /// writes within `from..to` (see [`State::layers`]).
+    ///
+    /// The caller then reads the published contents and lays these writes over them. The result is right only
+    /// if the number of sent updates is still the same. If a truncate or a later write was sent meanwhile,
+    /// the result could show contents that the file never had.
     pub(super) async fn layers(&self, from: u64, to: u64) -> (u64, u64, Vec<Piece>) {
         let state = self.0.state.lock().await;
         let (end, pieces) = state.layers(from, to);
@@ -329,8 +332,10 @@ impl File {
     }
 
     /// Makes sure that the file has a live session. Fails if the last session ended while it held file locks
-    /// on this file; a caller that held one of these locks keeps getting the error. Call this right before
-    /// each change: a file lock may be lost while the caller flushes or waits for the mutex of the state.
+    /// on this file. A caller that held one of these locks gets the error on every later call too.
+    ///
+    /// Call this right before each change. An earlier check is not enough: a file lock may be lost while the
+    /// caller flushes or waits for the mutex of the state.
     async fn alive(&self, state: &mut State) -> Result<(), ClientError> {
         let session = self.session();
         if !session.is_gone() {
@@ -436,8 +441,8 @@ impl File {
 
     /// Like [`File::flush`], in the background: an error is only logged, and the next flush tries again.
     pub async fn flush_behind(&self) {
-        // All files share this record of failures: their flushes fail for the same reason, and each file is
-        // flushed again.
+        // `FAILURES` keeps repeated failures from flooding the log. All files share it, because their flushes
+        // fail for the same reason, and each file is flushed again and again.
         static FAILURES: Failures = Failures::new();
         if let Err(error) = self.flush().await
             && let Some(failures) = FAILURES.failed(&error)
@@ -536,8 +541,8 @@ impl File {
         attr_of(self.send(state, update, pending_count).await?)
     }
 
-    /// Sends an update that publishes nothing, in a live session. If the update finds that the session is
-    /// over and had no effect, it is sent again in the next session.
+    /// Makes sure that the session is live, then sends an update that publishes nothing. The session may
+    /// still turn out to be over. If the update had no effect, it is then sent again in the next session.
     async fn send_alive(&self, state: &mut State, update: Update) -> Result<UpdateReply, ClientError> {
         self.alive(state).await?;
         match self.send(state, update.clone(), 0).await {
@@ -571,7 +576,8 @@ impl File {
         self.0.sent_count.fetch_add(1, Ordering::Relaxed);
         let (inode, version) = (self.inode(), state.version);
         let task = {
-            // The task outlives this call, and perhaps the runtime of its caller.
+            // Spawn the task in the client's runtime: the task may outlive this call, and even the caller's
+            // runtime.
             let home = core.home.clone();
             let _home = home.enter();
             runtime::spawn("client-publish", async move {
@@ -596,7 +602,8 @@ impl File {
             Err(_) if pending_count > 0 => {
                 return Err(ClientError::Unsettled { after: began.elapsed() });
             }
-            // The caller stops waiting, so its append or truncate must not take effect after later updates.
+            // The deadline has passed for an update that publishes no pending writes, such as an append or a
+            // truncate. The caller gets an error, so the update must not take effect after later updates.
             // Cancelling the task drops the `Ticket` of the update, and the session settles that ticket
             // before it sends the next update.
             Err(_) => match outstanding.task.cancel().await {

@@ -54,8 +54,8 @@ impl Overlay {
         self.since.is_some_and(|since| since.elapsed() >= age)
     }
 
-    /// Records a truncate after which `len` unpublished bytes remain, the last of them before `end`. `end` is
-    /// 0 if none remain.
+    /// Records a truncate. `len` is the number of unpublished bytes that remain. `end` is the offset at which
+    /// they end, or 0 if none remain.
     pub(super) fn cut(&mut self, end: u64, len: u64) {
         if end == 0 {
             *self = Self::default();
@@ -72,9 +72,10 @@ impl Overlay {
     /// Applies the effects of the writes to attributes from the cluster.
     pub fn apply(&self, attr: &mut Attr) {
         let Some(at) = self.written_at else { return };
-        // Programs that copy sparse files treat a file without blocks as one hole, so written bytes count as
-        // used before they are published. Some of them may overwrite published bytes, which is unknown here.
-        // So the increase is limited to the holes of the file plus the part after its published end.
+        // Count unpublished bytes as used, because programs that copy sparse files treat a file without used
+        // bytes as one hole. A write over published bytes adds no used bytes, but the overlay cannot tell
+        // such writes from others. So `used` grows at most by the holes of the file plus the part after its
+        // published end.
         let holes = attr.size.saturating_sub(attr.used);
         let room = holes.saturating_add(self.end.saturating_sub(attr.size));
         attr.used = attr.used.saturating_add(self.len.min(room));
@@ -96,8 +97,7 @@ mod tests {
     use super::*;
     use crate::types::{FileKind, InodeId, Version};
 
-    /// The size and the used bytes that a file with these published values shows after the overlay is
-    /// applied.
+    /// Applies the overlay to a file with the published values `size` and `used`, and returns the new values.
     fn shown(overlay: Overlay, (size, used): (u64, u64)) -> (u64, u64) {
         let time = Timestamp::from_parts(1, 0);
         let mut attr = Attr {

@@ -3,8 +3,8 @@
 //! The cluster gives an inode a new [`Version`] with each change, one higher than the last. If a publish is
 //! answered with the version that follows the last known one, no other client has changed the file in
 //! between. The mount uses this to decide whether pages that the kernel keeps are still right.
-//! Holds: a change by another client is never mistaken for a write through this file. The opposite may
-//! happen.
+//! Holds: a change by another client is never mistaken for a write through this file. A write through this
+//! file may be mistaken for a change by another client.
 
 use crate::types::Version;
 
@@ -49,8 +49,8 @@ impl File {
     /// True if all changes from version `since` to version `now` are writes made through this file.
     #[must_use]
     pub fn has_changed_alone(&self, since: Version, now: Version) -> bool {
-        // After a loss of written-back changes, versions prove nothing: the cluster gives the version numbers
-        // of the lost changes to changes of other clients.
+        // If written-back changes were lost, versions prove nothing. The cluster never saw the lost changes,
+        // so it uses their version numbers again, possibly for changes of other clients.
         !self.core().has_lost_since(&self.0.opened_mark)
             && (since == now || self.0.own_changes.lock().is_some_and(|own| own.covers(since, now)))
     }

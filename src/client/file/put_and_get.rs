@@ -28,7 +28,7 @@ use super::super::names::by_path::Spot;
 use super::super::{Client, ClientError};
 use super::unpublished::PUBLISH_EXTENTS_MAX;
 
-/// Zeros with which `get` writes a hole to its target, this many at a time.
+/// `get` writes a hole to its target as zeros, in parts of this length.
 const ZEROS: &[u8] = &[0; 64 << 10];
 
 /// How [`Client::put`] makes the file.
@@ -257,8 +257,8 @@ impl Client {
         }
     }
 
-    /// Publishes the new contents over the old ones, then cuts off the rest of the old ones. An error comes
-    /// with the number of bytes that were published.
+    /// Publishes the new contents over the old contents, then truncates the file if it is longer than the new
+    /// contents. An error comes with the number of bytes that were published.
     async fn publish_contents(
         &self,
         old: &Attr,

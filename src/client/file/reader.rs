@@ -7,10 +7,10 @@
 //!
 //! ```text
 //!   read ──> plan (one query, reaching ahead for a sequential reader)
-//!              ├─ inline, holes             here
+//!              ├─ inline, holes             answer from the plan
 //!              ├─ read ahead already        wait for it, no copy
-//!              ├─ small                     whole sectors or pages, kept
-//!              └─ else                      from a data server
+//!              ├─ small                     fetch whole sectors or pages, and cache them
+//!              └─ else                      fetch from a data server
 //! ```
 //!
 //! Holds: the memory for read-ahead is bounded for all readers together; a random reader fetches only the
@@ -34,7 +34,8 @@ use super::super::blocks::extents::{Piece, Planned, Source};
 use super::super::{ClientError, File};
 use super::{LAYER_ROUNDS_MAX, SIZE_MAX};
 
-/// The first read-ahead window of a sequential reader. Each further plan makes it four times as long.
+/// The first read-ahead window of a sequential reader. Each further window is four times as long, up to
+/// [`WINDOW_MAX`].
 const WINDOW_MIN: u64 = 512 << 10;
 /// The longest read-ahead window: four blocks, so that several data servers send at the same time.
 const WINDOW_MAX: u64 = 16 << 20;
@@ -53,7 +54,7 @@ const IDLE_MIN: Duration = Duration::from_secs(5);
 
 /// A part of a block that is fetched ahead of the reader.
 struct Chunk {
-    /// The end of this part in the file.
+    /// The file offset at which this part ends.
     end: u64,
     block: BlockRef,
     from: u32,
@@ -131,7 +132,8 @@ impl Ahead {
     }
 }
 
-/// A guard for a read in progress. Dropping the guard ends the read, even if the caller has given it up.
+/// A guard that counts a read as in progress until the guard is dropped. So the count stays right even if the
+/// caller is dropped in the middle of the read.
 struct Reading<'a>(&'a Mutex<Ahead>);
 
 impl<'a> Reading<'a> {
@@ -163,7 +165,7 @@ impl std::fmt::Debug for Reader {
 }
 
 impl Reader {
-    /// A reader without a position yet.
+    /// Makes a reader that has read nothing yet.
     #[must_use]
     pub fn new(file: File) -> Self {
         Self { file, ahead: Mutex::default(), found: Mutex::default() }
@@ -228,8 +230,8 @@ impl Reader {
         Ok(vec![out.freeze()])
     }
 
-    /// The published bytes of `offset..end`, and the size of the file. The bytes that one page of the plan
-    /// covers all show the file at the same moment.
+    /// The published bytes of `offset..end`, and the size of the file. The read is planned in pages of
+    /// extents. Within one page, all bytes show the file at the same moment.
     async fn published(&self, offset: u64, end: u64) -> Result<(u64, Vec<Bytes>), ClientError> {
         let plan_to = self.ahead.lock().note(offset, end, self.file.block_len());
         let deadline = self.file.core().deadline();
@@ -258,7 +260,8 @@ impl Reader {
         if fits || len > BY_PAGES_MAX || self.ahead.lock().in_order > 0 { SECTOR_LEN } else { PAGE_LEN }
     }
 
-    /// The pieces of `offset..end`, and the size of the file. Starts to fetch what follows, up to `plan_to`.
+    /// Returns the size of the file and the pieces of `offset..end`. Also starts to read ahead, from `end` up
+    /// to `plan_to`.
     async fn planned(&self, offset: u64, end: u64, plan_to: u64) -> Result<(u64, Vec<Piece>), ClientError> {
         let core = self.file.core();
         let cred = Cred::root();
@@ -363,8 +366,8 @@ impl Reader {
 
     async fn read_planned(&self, piece: Piece) -> Result<Result<Vec<Bytes>, BlockId>, ClientError> {
         let core = self.file.core();
-        // Take a new deadline: over a slow link, an earlier attempt to read this piece (ahead, or through the
-        // cache) may have failed and used up the time of a whole call.
+        // Take a new deadline. The read-ahead or the cache may already have tried to fetch this piece and
+        // failed. Over a slow link, that attempt can use up the time of a whole call.
         let deadline = core.deadline();
         Ok(match Box::pin(core.read_planned(&Cred::root(), self.file.inode(), piece, deadline)).await? {
             Planned::Bytes(bytes) => Ok(vec![bytes]),

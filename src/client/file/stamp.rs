@@ -15,17 +15,18 @@ impl File {
     /// on behalf of root, because it does not check who owns the file.
     ///
     /// # Errors
-    /// Those of [`File::flush`]. The bytes are kept for the next flush; so is the time, unless more is
-    /// written first.
+    /// Those of [`File::flush`]. The bytes are kept for the next flush. That flush also sets `mtime`, unless
+    /// the file is written again before it.
     pub async fn flush_stamped(&self, mtime: Timestamp) -> Result<Option<Attr>, ClientError> {
         let mut state = self.0.state.lock().await;
-        // An update in flight cannot carry the new time, so wait for its answer first. It may have published
-        // everything.
+        // An update in flight cannot carry the new time, so wait for its answer first. That update may
+        // publish all remaining writes.
         self.settle_earlier(&mut state).await?;
         if state.is_published() {
             return Ok(None);
         }
-        // If the caller is dropped at an await, the time still applies to these bytes.
+        // Keep the time in the state: if the caller is dropped at an await, the next flush of these bytes
+        // still sets it.
         state.mtime = Some(mtime);
         let loss_count = self.loss_count();
         self.flush_locked(&mut state).await?;

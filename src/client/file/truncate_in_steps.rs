@@ -1,5 +1,5 @@
-//! Truncates files with very many extents in steps, for instance a log of millions of lines or a disk image
-//! that was written at random.
+//! Truncates a file in steps if it has very many extents. Examples are a log of millions of lines, and a disk
+//! image that was written at random offsets.
 //!
 //! One command that frees all extents would occupy every metadata server and block all other updates. The
 //! functions that truncate a file call this module first. Holds: a truncate that fails half way has removed
@@ -11,8 +11,8 @@ use crate::types::{InodeId, Query, QueryReply, SetAttr, SetAttrs, Update};
 
 use super::super::{Client, ClientError};
 
-/// If the extents of a file cover fewer bytes than this, there are too few extents to need steps, and no
-/// query is sent.
+/// If the extents of a file cover fewer bytes than this, the file has too few extents to need steps. A caller
+/// may then skip [`Client::shorten`] and save its query.
 pub const SHORTEN_MIN: u64 = 4 << 20;
 
 impl Client {
@@ -31,8 +31,8 @@ impl Client {
         Ok(())
     }
 
-    /// True if the file is longer than `size`. Each step checks this first: if another client has truncated
-    /// and rewritten the file meanwhile, the step could make the file longer.
+    /// True if the file is longer than `size`. Each step checks this before it sets the size. Another client
+    /// may have truncated and rewritten the file meanwhile; setting the size could then make the file longer.
     pub(super) async fn is_longer(&self, inode: InodeId, size: u64) -> Result<bool, ClientError> {
         Ok(self.getattr(inode).await?.size > size)
     }

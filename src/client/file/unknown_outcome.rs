@@ -1,4 +1,5 @@
-//! Finds out whether an update of a file took effect when its answer was lost with the session.
+//! A session may end before an update of a file is answered. This module finds out whether the update took
+//! effect.
 //!
 //! `file` sends its updates through this module. Holds: an update that is reported as not applied will not be
 //! applied later either, because its session is over.
@@ -35,7 +36,8 @@ impl Core {
     async fn version_of(&self, inode: InodeId) -> Option<Version> {
         match self.query(&Cred::root(), Query::GetAttr { inode }).await {
             Ok(QueryReply::Found(found)) => Some(found.attr.version),
-            // If the version cannot be read, the outcome stays unknown, as if the version had changed.
+            // The version cannot be read. The caller treats this like a changed version: the outcome of the
+            // update stays unknown.
             _ => None,
         }
     }
@@ -98,7 +100,8 @@ mod tests {
         assert_eq!(contents(&other).await, b"two");
     }
 
-    /// The writer was stopped for longer than its session lives, and the answer to its next update is lost.
+    /// The writer's process was suspended until its session expired, and the answer to its next update is
+    /// lost. The write may report success only if other clients can read its bytes.
     #[tokio::test]
     async fn a_coherent_write_that_is_lost_does_not_succeed() {
         let fake = Fake::start(1, 0).await;

@@ -17,7 +17,7 @@ use super::super::blocks::extents::{Piece, Source};
 use super::super::blocks::upload::BlockIds;
 use super::write_buffer::Dirty;
 
-/// Maximum number of extents in one publish: some tens of KiB in the log.
+/// Maximum number of extents in one publish. Such a publish takes some tens of KiB in the raft log.
 pub(super) const PUBLISH_EXTENTS_MAX: usize = 1000;
 /// Maximum number of inline bytes in one publish: half of the maximum length of a request.
 const PUBLISH_LEN_MAX: usize = 512 << 10;
@@ -69,12 +69,12 @@ pub(in crate::client) struct State {
     /// The claim on the file. While there is one, other clients make this client publish before they use the
     /// file.
     pub(super) claim: Option<super::super::claims::HeldClaim>,
-    /// How many more small writes are published at once, without a claim.
+    /// How many of the next small writes are each published immediately, without a claim.
     pub(super) unclaimed_writes: u32,
 }
 
 impl State {
-    /// Records with whose rights bytes were written.
+    /// Notes a write with the rights of `cred`. See [`State::writer`].
     pub(super) fn wrote_as(&mut self, cred: &Cred) {
         self.mtime = None;
         let unprivileged = self.writer.as_ref().is_some_and(|w| !w.is_root());
@@ -226,8 +226,8 @@ impl Pending {
         matches!(self.state, PendingState::Uploading(..) | PendingState::Failed(_))
     }
 
-    /// The length of the in-memory copy of a block whose upload has ended. No budget counts this copy any
-    /// more; it is needed only if the session ends before the block is published.
+    /// The length of the in-memory copy of a block whose upload has ended. The copy no longer counts against
+    /// a memory budget. It is kept only to upload the block again if the session ends before the publish.
     pub(super) fn stored_len(&self) -> usize {
         match &self.state {
             PendingState::Uploading(bytes, task) if task.is_finished() => bytes.len(),
@@ -259,7 +259,8 @@ impl Pending {
             PendingState::Inline(bytes) => {
                 Some(ExtentSource::Inline(bytes.slice(from as usize..(from + len) as usize)))
             }
-            // These bytes are not durable, so they cannot be published. A flush calls `finish_uploads` first.
+            // These bytes are not durable, so they cannot be published. A flush never gets here, because it
+            // calls `finish_uploads` first.
             PendingState::Uploading(..) | PendingState::Failed(_) => None,
         };
         let extent = |&(offset, from, len): &(u64, u32, u32)| {

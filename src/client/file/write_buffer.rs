@@ -98,8 +98,8 @@ impl Dirty {
         for (&first, run) in self.runs.range(..to).rev() {
             let last = first + run.len() as u64;
             if last <= from {
-                // This run ends before the wanted range begins. Runs do not overlap, so all earlier runs do
-                // too.
+                // This run ends before the wanted range begins. Runs do not overlap, so all earlier runs also
+                // end before the range.
                 break;
             }
             let index = |n: u64| usize::try_from(n - first).unwrap_or(usize::MAX);

@@ -26,7 +26,8 @@ const LATE: Duration = Duration::from_millis(300);
 /// `suspected` is called when a server is newly found to be silent.
 ///
 /// # Errors
-/// As `call`, and [`RpcError::TimedOut`], after which the call may have taken effect.
+/// Those of `call`; [`RpcError::TimedOut`] if the server is silent. The request may then still have taken
+/// effect.
 pub(in crate::client) async fn unless_silent<T>(
     servers: &MetaServers,
     asked: &Arc<MetaServer>,

@@ -1,9 +1,10 @@
-//! The locks of a session, by file and owner: held locks, unfinished requests, and the order in which an
-//! owner's requests run.
+//! The file locks of a session, by file and lock owner: held locks, unfinished requests, and the order in
+//! which an owner's requests run. "Owner" here means a [`LockOwner`], not the owner of a grant.
 //!
-//! `names/locks` notes here which locks it requests from the cluster, and the outcomes. If a signal ends the
-//! wait while no server answers, the cluster may grant a lock that no caller waits for. That lock is given
-//! back, except for bytes that its owner requests again or holds by another request.
+//! `names/locks` notes here which locks it requests from the cluster, and the outcomes. A signal may end a
+//! caller's wait while no server answers. The cluster may then still grant the lock, although nobody waits
+//! for it. The client gives that lock back, except for bytes that the owner requests again or holds by
+//! another request.
 //! Holds: an owner is known while it holds a lock or has a request that has not ended. A lock that was
 //! reported to its owner belongs to the owner until the owner gives it up.
 //! Not here: sending requests; which locks conflict (`namespace`).
@@ -50,7 +51,7 @@ impl Ranges {
 /// The locks and requests of one owner on one file.
 #[derive(Debug, Default)]
 struct Locker {
-    /// Locks that were reported to the owner.
+    /// Locks that the owner holds: they were granted, and the owner was told so.
     held: Ranges,
     /// The part of `held` that was reported to the owner since the mutex `turn` was last acquired.
     told_since: Ranges,
@@ -95,7 +96,7 @@ impl Lockers {
         Asked { lockers: self.clone(), whose, range, number, turn: locker.turn.clone() }
     }
 
-    /// Whether an owner holds a lock on a file, or may get one by a request that has not ended.
+    /// Whether the lock owner holds a lock on the file, or has an unfinished request that may give it one.
     pub(in crate::client) fn knows(&self, inode: InodeId, owner: LockOwner) -> bool {
         self.0.lock().contains_key(&(inode, owner))
     }
@@ -105,7 +106,7 @@ impl Lockers {
         self.0.lock().iter().any(|((locked, _), locker)| *locked == inode && !locker.held.0.is_empty())
     }
 
-    /// Whether all requests of an owner have ended.
+    /// Whether all requests of a lock owner for this file have ended.
     #[cfg(test)]
     pub(in crate::client) fn have_ended(&self, inode: InodeId, owner: LockOwner) -> bool {
         self.0.lock().get(&(inode, owner)).is_none_or(|locker| locker.requests.is_empty())
@@ -144,8 +145,8 @@ impl Asked {
         });
     }
 
-    /// Notes that the request waits in the cluster's queue. When it queues a request for a stronger `flock`,
-    /// the cluster releases the owner's weaker one.
+    /// Notes that the request waits in the cluster's queue. When the cluster queues a request for an
+    /// exclusive `flock`, it releases the owner's shared `flock`.
     pub(in crate::client) fn queued(&self) {
         if self.whose.1.kind == LockKind::Flock {
             self.given_up();
@@ -157,10 +158,10 @@ impl Asked {
         self.locker(|locker| locker.requests.insert(self.number, None));
     }
 
-    /// Returns the ranges to release when a lock was granted after its caller had left. Ranges that the owner
-    /// holds through another request are left out. Returns `None` while the owner requests some of these
-    /// bytes again, because the lock on them will belong to the new request. The caller must hold the
-    /// [`Asked::turn`].
+    /// For a lock that was granted after its caller had stopped waiting: returns the ranges to release.
+    /// Ranges that the owner holds through another request are left out. Returns `None` while a new request
+    /// of the owner overlaps this lock, because the lock on those bytes will belong to the new request. Call
+    /// this only while holding the guard from [`Asked::turn`].
     pub(in crate::client) fn stray(&self) -> Option<Vec<LockRange>> {
         self.locker(|locker| {
             let is_asked_for = locker.requests.values().flatten().any(|range| range.overlaps(self.range));
@@ -259,8 +260,9 @@ mod tests {
         assert!(!lockers.any_holds(INODE));
     }
 
-    /// Waiting for an exclusive `flock` releases the owner's shared one. If the caller gives up when the
-    /// exclusive lock is granted, all of that lock is given back.
+    /// An owner that waits for an exclusive `flock` loses its shared `flock`. Here the caller stops waiting,
+    /// but the exclusive lock is granted anyway. The whole lock is given back, because the owner holds
+    /// nothing else.
     #[tokio::test]
     async fn waiting_for_a_stronger_flock_gives_up_the_weaker_one() {
         let (lockers, owner) = (Lockers::default(), LockOwner { kind: LockKind::Flock, ..BOB });

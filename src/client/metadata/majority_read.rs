@@ -4,8 +4,9 @@
 //! `connection` first tries a majority read for every query; if that gives no answer, it asks one server for
 //! an exact answer (`retry`). In a majority read, the client does the work of `meta::quorum` itself. An
 //! update that was acknowledged before the query is in the log of at least one server of any majority. So the
-//! answer shows the update if no witness has a log that ends after the state from which the answer was read.
-//! The answering server checks that it and the witnesses form a majority of its voters. (Decision 0013.)
+//! answer shows that update if the answering server has applied the log at least as far as the log of each
+//! witness reaches. The answering server checks that it and the witnesses form a majority of its voters.
+//! (Decision 0013.)
 //!
 //! A query that follows an exact answer needs no witness: any state that reaches as far as the earlier answer
 //! is new enough ([`Question::since`], decision 0020).
@@ -61,7 +62,7 @@ pub(in crate::client) struct Answer {
     pub(in crate::client) epoch: Epoch,
     /// The answer shows every update up to this index. None if the server did not say.
     pub(in crate::client) as_of: Option<LogIndex>,
-    /// The claims on the files in the answer, and the grants that the query has met.
+    /// The claims on the files in the answer, and the grants on inodes that the query has read.
     pub(in crate::client) claims: Vec<Claim>,
 }
 
@@ -95,7 +96,7 @@ pub(in crate::client) struct Tried {
 /// Whether the next query should try a majority read.
 #[derive(Debug, Default)]
 pub(in crate::client) struct MajorityReads {
-    /// How many queries still skip the majority read.
+    /// How many of the next queries will skip the majority read.
     skipped: AtomicU32,
     /// The number to which the last failure set `skipped`; 0 after a success.
     pause: AtomicU32,
@@ -196,7 +197,8 @@ impl MajorityReads {
 /// The end of the log of `server`. None if the server is not `node`.
 async fn witness(node: NodeId, server: &Arc<MetaServer>) -> Result<Option<LogEnd>, (&MetaServer, RpcError)> {
     match server.accepted().await {
-        // If another node answers at this address now, the next query names that node.
+        // A different node may answer at this address now. Its answer does not count for this query; the next
+        // query names the new node as its witness.
         Ok(end) => Ok((end.node == node).then_some(end)),
         Err(error) => Err((server, error)),
     }

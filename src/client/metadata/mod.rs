@@ -1,5 +1,5 @@
-//! Requests to the metadata servers: which server is asked, when the next one is asked, and the session of
-//! updates.
+//! Requests to the metadata servers: which server is asked, when the next one is asked, and the session in
+//! which updates are sent.
 //!
 //! `connection` sends everything through here. Reading order: `servers`, `liveness`, `retry`,
 //! `majority_read`, `lockers`, `session`, `ticket`.

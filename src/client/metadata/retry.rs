@@ -39,7 +39,8 @@ const BACKOFF_MAX: Duration = Duration::from_millis(400);
 pub(in crate::client) enum Patience {
     /// Short attempts: if the server does not answer soon, the next server is asked.
     Short,
-    /// The whole time that is left, because the server computes for long (`check`).
+    /// An attempt may take all the time until the deadline. This is for requests on which the server computes
+    /// for long, such as `check`.
     Whole,
 }
 
@@ -107,8 +108,8 @@ fn attempt_timeout(attempt: u32, server_count: u32, patience: Patience, left: Du
     }
 }
 
-/// The request of an [`exchange`]. The exchange notifies it of each attempt, so that it is known whether the
-/// request may have taken effect, even if the call is dropped.
+/// The request of an [`exchange`]. The exchange tells this object about each attempt. So the object knows
+/// whether the request may have taken effect, even if the call is dropped.
 pub(in crate::client) trait Watch {
     /// The request, encoded for this attempt.
     ///
@@ -272,7 +273,7 @@ mod tests {
         assert!(matches!(next(&error, 9, 1, 3, 0), Step::Again(_)), "the others have no leader yet");
         assert_eq!(next(&error, 3, 3, 3, 0), Step::GiveUp);
         assert_eq!(next(&error, 1, 1, 1, 0), Step::GiveUp);
-        // A service of another kind at the only address ends the call at once, not at its deadline.
+        // If the only address leads to another kind of service, the call fails at once, not at its deadline.
         let error = RpcError::wrong_service(&Default::default(), "an HTTP server");
         assert_eq!(
             (next(&error, 1, 1, 1, 0), next(&error, 1, 1, 2, 0)),

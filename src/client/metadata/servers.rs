@@ -23,12 +23,12 @@ use super::super::tokens::Tokens;
 
 /// Maximum number of requests in flight that ask one server for the end of its log.
 const ACCEPTED_ROUNDS_MAX: usize = 2;
-/// Longest wait for the end of a log, which the server has in memory. A live server answers within this time
-/// even when it is busy. If the server is silent, a reader hardly notices the delay.
+/// Longest wait for a server to say where its log ends. The server answers from memory, so this time is
+/// enough even for a busy server. It is also so short that a silent server hardly delays a reader.
 const ACCEPTED_PATIENCE: Duration = Duration::from_millis(200);
 
-/// The connections to one server that all tasks of one runtime share. The thread that waits for an answer
-/// also reads the socket, so no other thread is woken.
+/// One runtime's connections to one server. All tasks of the runtime share them. The thread that waits for an
+/// answer also reads the socket, so no other thread is woken.
 struct Line {
     runtime: RuntimeId,
     channels: Vec<Channel>,
@@ -58,9 +58,9 @@ impl Line {
 /// What a server says about its own log.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LogEnd {
-    /// The server that says so.
+    /// The server that answered.
     pub(super) node: NodeId,
-    /// The last entry of its log.
+    /// The index of the last entry in the server's log.
     pub(super) index: LogIndex,
     /// The leader, as far as this server knows.
     pub(super) leader: Option<NodeId>,
@@ -176,7 +176,7 @@ impl MetaServer {
     /// shares a request that was sent before its own call began.
     ///
     /// # Errors
-    /// The exchange failed, or the server does not remember its log.
+    /// When the exchange fails, or when the server answers that it does not know where its log ends.
     pub(super) async fn accepted(self: &Arc<Self>) -> Result<LogEnd, RpcError> {
         let end = self.sign_of_life().await;
         if end.is_ok() {
@@ -354,9 +354,9 @@ impl MetaServers {
         at_leader.unwrap_or_else(|| self.next_turn())
     }
 
-    /// Asks a server for the current leader, if a call has needed the leader since the last check. Without
-    /// this check, the client would learn the leader only from majority reads, and a client with leased
-    /// records makes hardly any majority reads.
+    /// Asks a server who the leader is, but only if a call has needed the leader since the last check.
+    /// Majority reads also tell the client who leads. But that is not enough: a client that answers from
+    /// leased records makes hardly any majority reads.
     pub(in crate::client) async fn check_leader(&self) {
         if self.spread == Spread::Even || !self.needs_leader.load(Ordering::Relaxed) {
             return;
@@ -403,8 +403,9 @@ impl MetaServers {
         }
     }
 
-    /// The server for attempt `attempt` (from 0) of a call that began at list position `start`: the next in
-    /// order that is not suspect, or, when all are suspect, the next in order.
+    /// The server for attempt `attempt` (from 0) of a call that began at list position `start`. This is the
+    /// server at position `start + attempt`, or the next one that is not suspect. If all servers are suspect,
+    /// none is skipped.
     pub(in crate::client) fn pick(&self, start: usize, attempt: usize) -> Arc<MetaServer> {
         let list = self.list.read();
         let first = start.wrapping_add(attempt);
@@ -471,14 +472,16 @@ impl MetaServers {
         };
         let missing: Vec<_> = map.meta.values().filter(|meta| !new.iter().any(|s| known(s, meta))).collect();
         // A server at an address from the options may appear in the map under another address, and should not
-        // be listed twice. So for each such server whose node id is still unknown, skip one server of the
-        // map; `workers` calls this function again later.
+        // be listed twice. Only the node id shows whether the two are the same server. So for each such
+        // address whose node id is still unknown, leave out one server of the map for now. `workers` calls
+        // this function again later.
         let is_named = |s: &Arc<MetaServer>| map.has_meta_at(&s.address);
         let may_be = new.iter().filter(|s| s.node().is_none() && !s.is_suspect() && !is_named(s)).count();
         for meta in missing.into_iter().skip(may_be) {
             let kept = list.iter().find(|s| s.address == meta.address).cloned();
-            // If this node is silent at its other address, it may be dead. Then the new address starts as
-            // suspect, so that a probe tests it before any call does.
+            // The list may already have this node under another address. If the node is silent there, it may
+            // be dead. The new address then starts as suspect, so that a probe tests it before a call uses
+            // it.
             let is_silent = new.iter().any(|s| s.is_suspect() && s.node() == Some(meta.node));
             new.push(kept.unwrap_or_else(|| {
                 let server =
@@ -546,8 +549,8 @@ mod tests {
         assert_eq!(servers.list()[0].address().0, "a:1");
     }
 
-    /// A server that moved is reached at its address in the map; its old address from the options does not
-    /// stand for it any more.
+    /// After a server has moved, the client uses the server's new address from the map, although the options
+    /// still name the old address.
     #[tokio::test]
     async fn a_server_that_moved_is_asked_where_the_map_says() {
         let fake = Fake::start(1, 0).await;
@@ -575,8 +578,8 @@ mod tests {
         assert_eq!(learnt(), 1);
     }
 
-    /// The client assumes that addresses from the options are other names of servers in the map, until these
-    /// addresses fail to answer.
+    /// An address from the options may lead to a server that the map lists under another address. So the
+    /// client adds the map's addresses only after the addresses from the options have failed to answer.
     #[tokio::test]
     async fn silent_addresses_make_room_for_addresses_of_the_map() {
         let servers = MetaServers::new(&addresses(&["x:1", "y:1"]), &ClientOptions::default(), None);

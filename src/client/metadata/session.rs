@@ -69,9 +69,9 @@ impl Window {
     }
 }
 
-/// How many denied inodes ([`Denied`]) a session remembers; it keeps the latest ones, which take 1 MiB. That
-/// is enough, because an open follows its lookup within moments. By the time the session forgets a denied
-/// inode, that inode is either gone or is opened through an old descriptor (`O_PATH`).
+/// How many inodes [`Denied`] remembers. It keeps the latest ones, which take 1 MiB. That is enough, because
+/// an open follows its lookup within moments. An inode that was denied longer ago is either gone, or is
+/// opened without a lookup, through an old descriptor (`O_PATH`).
 const DENIED_MAX: usize = 1 << 15;
 
 /// Inodes for which the session has told the cluster "I do not hold it". That answer is final.
@@ -158,8 +158,9 @@ impl Session {
         *self.confirmed.lock() = Some(sent);
     }
 
-    /// True if the cluster cannot have ended the session yet. A quarter of the ttl is kept as a margin for
-    /// clock drift, and for a confirmation by a leader that was already replaced.
+    /// True if the cluster cannot have ended the session yet. The client counts on only three quarters of the
+    /// ttl. The rest is a margin: clocks drift, and the leader that confirmed the session may already have
+    /// been replaced.
     pub(in crate::client) fn surely_lives(&self) -> bool {
         self.surely_lives_until().is_some_and(|until| runtime::now() < until)
     }
@@ -228,12 +229,13 @@ impl Session {
         !self.handles.lock().held.is_empty() || self.older().any(|s| !s.handles.lock().held.is_empty())
     }
 
-    /// Answers the cluster's question whether this session holds an orphan. A "no" is final, and a create in
-    /// flight may have made this inode. So the answer stays "yes" until the end of all creates that began
-    /// before the first question.
+    /// Answers the cluster's question whether this session holds an orphan. A "no" is final. But a create in
+    /// flight may have made this very inode, and the session learns the inode's id only from the reply. So
+    /// the answer stays "yes" while a create is in flight that began before the cluster first asked.
     pub(in crate::client) fn may_hold(&self, inode: InodeId) -> bool {
-        // A file that is only read needs no live session, so its handle stays in the session that opened it.
-        // Any create in an older session counts as holding the inode; such creates end soon.
+        // Look at older sessions too: reading needs no live session, so the handle of a file that is only
+        // read stays in the session that opened it. If an older session has any create in flight, answer
+        // "yes"; such creates end soon.
         let held_before = |handles: &Handles| handles.held.contains_key(&inode) || !handles.making.is_empty();
         if self.older().any(|session| held_before(&session.handles.lock())) {
             return true;
@@ -264,7 +266,8 @@ impl Session {
         holds(self) || self.older().any(|session| holds(&session))
     }
 
-    /// The locks of this session: an owner that is not listed has nothing to release.
+    /// The file locks of this session, by file and lock owner. A lock owner without an entry has nothing to
+    /// release.
     pub(in crate::client) const fn lockers(&self) -> &Lockers {
         &self.lockers
     }
@@ -275,8 +278,8 @@ impl Session {
     }
 
     /// Waits until another request may be in flight, then returns the next request id and the lowest
-    /// unanswered id. With `in_order`, also waits until all given-up updates are settled. No given-up update
-    /// can take effect after that, even if a server has kept a copy.
+    /// unanswered id. With `in_order`, also waits until all given-up updates are settled. So no given-up
+    /// update can take effect after the new request, even if a server has kept a copy of the given-up update.
     pub(super) async fn take(&self, in_order: bool) -> (RequestId, RequestId) {
         let permit = self.slots.acquire().await;
         loop {
@@ -289,8 +292,8 @@ impl Session {
                 let may_begin = window.len() < WINDOW_MAX && (window.given_up == 0 || !in_order);
                 if may_begin || self.is_gone() {
                     let id = RequestId(window.take());
-                    // `finish` returns the permit. (The semaphore is never closed, so there always is a
-                    // permit.)
+                    // Keep the permit until `finish` adds it back to the semaphore. (`permit` is always `Ok`,
+                    // because the semaphore is never closed.)
                     if let Ok(permit) = permit {
                         permit.forget();
                     }
@@ -303,7 +306,7 @@ impl Session {
         }
     }
 
-    /// Number of requests from the lowest unanswered one on.
+    /// The length of the window: the lowest unanswered request and all later requests.
     #[cfg(test)]
     pub(in crate::client) fn unanswered(&self) -> u64 {
         self.window.lock().len()
@@ -345,8 +348,8 @@ impl Handle {
         self.inode
     }
 
-    /// True if the session may have told the cluster that it does not hold the inode: an orphan may then be
-    /// freed already.
+    /// True if the handle may have come too late to keep an orphan alive. The cluster may already have
+    /// concluded that this session does not hold the inode, and may have freed it.
     pub(in crate::client) const fn is_late(&self) -> bool {
         self.late
     }
@@ -454,7 +457,8 @@ mod tests {
             poll_once(Ticket::take(&session, &Cred::root(), Update::CloseSession, &settle)).is_some(),
             "the end of the session ends all updates"
         );
-        // The worker is cut off while it settles; the ticket returns to the queue.
+        // Imitate a settling worker that takes the ticket but is dropped before the answer comes. The ticket
+        // returns to the queue.
         drop(settling.try_recv().unwrap());
         assert!(ticket(&session, &settle).is_none());
         let mut settled = settling.try_recv().unwrap();
@@ -493,8 +497,9 @@ mod tests {
         assert!(!session.holds(InodeId(3)));
     }
 
-    /// A handle is late if the session has already told the cluster that it does not hold the inode. In a
-    /// renewed session, the first handle on any inode is late.
+    /// A late handle may fail to keep an orphan alive. A handle is late if the session has already told the
+    /// cluster "I do not hold this inode". If the client had an older session, the first handle on any inode
+    /// is late.
     #[test]
     fn an_open_is_late_after_the_session_has_denied_holding_the_inode() {
         let session = Arc::new(Session::new(SessionId(7), Duration::from_secs(15), None));
@@ -527,8 +532,8 @@ mod tests {
         assert!(!third.is_holding() && !third.may_hold(InodeId(3)));
     }
 
-    /// A new file that another client unlinks before the create is answered here must stay. But a session
-    /// that always has creates on their way must not keep every orphan.
+    /// Another client may unlink a new file before the reply to the create arrives here. The file must not be
+    /// freed then. But a session that always has some create in flight must not keep every orphan alive.
     #[test]
     fn an_inode_that_a_create_may_have_made_counts_as_held() {
         let session = Arc::new(Session::new(SessionId(7), Duration::from_secs(15), None));

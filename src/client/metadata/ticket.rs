@@ -2,8 +2,9 @@
 //!
 //! `connection` sends every update through a [`Ticket`].
 //! Holds: a call that is dropped while its outcome is unknown counts as unanswered until the settling worker
-//! has an answer for its request id. Under that id the worker sends an update without effect, because nobody
-//! waits for the original any more, and a caller that was told of a failure may have started over.
+//! has an answer for its request id. Under that id the worker sends an update that changes nothing. It does
+//! not resend the original: nobody waits for it any more, and a caller that got an error may have started
+//! over. Only updates that release locks are resent unchanged.
 
 use std::sync::Arc;
 
@@ -34,9 +35,11 @@ enum Outcome {
 /// the given-up update either took effect earlier or never will.
 fn instead_of(given_up: Update) -> Update {
     match given_up {
-        // These updates are sent unchanged, because a lock that is not released would block other owners.
+        // These updates release locks, so they are sent again unchanged. A lock that stayed would block other
+        // lock owners.
         Update::Unlock(_) | Update::CancelLock(_) | Update::CloseSession => given_up,
-        // The root always exists; an empty change leaves even its times alone, and every caller may make it.
+        // Any other update is replaced by an empty change of the root's attributes. The root always exists,
+        // every caller may send this change, and it leaves even the root's times alone.
         _ => Update::SetAttrs(SetAttrs { inode: ROOT_INODE, set: SetAttr::default(), by_handle: false }),
     }
 }
@@ -52,8 +55,8 @@ pub(in crate::client) struct Ticket {
     in_doubt: bool,
     /// The caller has left: only the settling worker and later updates wait for the answer.
     given_up: bool,
-    /// The error with which a server refused the update. Set only when an update without effect has taken its
-    /// place ([`Ticket::is_refused_in_doubt`]).
+    /// The error with which a server refused the update. Set only after [`Ticket::is_refused_in_doubt`] has
+    /// replaced the refused update by one that changes nothing.
     refusal: Option<FsError>,
     /// Marks the cached records that the update touches, while the update is in flight.
     updating: Option<Updating>,
@@ -113,9 +116,9 @@ impl Ticket {
     /// Translates the server's answer into the result for the caller of the update.
     pub(in crate::client) fn meaning(&self, result: UpdateResult) -> UpdateResult {
         match (result, self.refusal) {
-            // A reply with the attributes of the root belongs to the update without effect. It cannot belong
-            // to the original: no update that a server may refuse after accepting an earlier attempt has this
-            // reply. So the original update has not taken effect.
+            // The original update was refused, and replaced by an empty change of the root (`instead_of`). A
+            // reply with the root's attributes must answer that replacement: updates that can be refused in
+            // this way never get such a reply. So the original update has not taken effect.
             (Ok(UpdateReply::Attr(attr)), Some(why)) if attr.inode == ROOT_INODE => Err(why),
             (other, _) => other,
         }
@@ -133,7 +136,8 @@ impl Ticket {
     pub(in crate::client) fn learn(&mut self, result: &UpdateResult, then: Option<RecordsReply>) {
         match (self.updating.take(), result, then) {
             (Some(updating), Ok(_), Some(brought)) => updating.done(brought),
-            // If an earlier attempt is in doubt, that attempt may have taken effect.
+            // An error proves that nothing changed, unless an earlier attempt is in doubt and may have taken
+            // effect.
             (Some(updating), Err(_), _) if !self.in_doubt => updating.refused(),
             // Dropping `updating` forgets the touched records.
             _ => {}
@@ -150,7 +154,8 @@ impl Ticket {
         self.outcome = Outcome::Answered;
     }
 
-    /// Whether the update may have taken effect, given that its last attempt did not.
+    /// Whether an attempt before the latest one may have taken effect. If the latest attempt had no effect,
+    /// this is the answer for the whole update.
     pub(in crate::client) const fn applied(&self) -> Applied {
         if self.in_doubt { Applied::Maybe } else { Applied::No }
     }
@@ -170,7 +175,7 @@ impl Watch for Ticket {
                 codec::encode(&MetaRequest::Change(updating.request(request.clone())))
             }
             (Some(request), _) => codec::encode(request),
-            // Only `drop` takes the request, and nothing is sent after it.
+            // This never happens: only `drop` sets `request` to `None`, and a dropped ticket is not sent.
             (None, _) => Ok(Vec::new()),
         }
     }
@@ -216,7 +221,8 @@ impl Drop for Ticket {
             }
             match self.settle.send(again) {
                 Ok(()) => return,
-                // The worker has ended, and the session with it: no resend will follow.
+                // The settling worker has ended, and the session with it, so nobody will resend the update.
+                // Mark the ticket as answered, so that its own drop does not queue it again.
                 Err(mut unsent) => {
                     unsent.0.outcome = Outcome::Answered;
                     return;

@@ -24,9 +24,9 @@ use crate::wire::message::{MetaReply, MetaRequest};
 /// A page of the extents of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExtentPage {
-    /// The attributes of the file at the same moment.
+    /// The attributes of the file at the moment when the extents were read.
     pub attr: Attr,
-    /// The extents that touch the range, in order. They are not cut to it.
+    /// The extents that touch the range, in order. The first and the last extent may reach beyond the range.
     pub extents: Vec<Extent>,
     /// True if this is the last page of the range.
     pub end: bool,
@@ -180,8 +180,8 @@ impl Client {
         Ok(self.make(make).await?.0)
     }
 
-    /// Creates an empty regular file. If the file exists and `exclusive` is true, the call fails; if
-    /// `exclusive` is false, the call returns the existing file and false.
+    /// Creates an empty regular file. The returned flag is true if the file is new. If the file exists
+    /// already, the call returns that file, or fails if `exclusive` is true.
     ///
     /// # Errors
     /// Those of [`Client::make`].
@@ -448,9 +448,9 @@ impl Client {
         }
     }
 
-    /// The inode `start`, followed by the inodes of `names` as in [`Client::steps_at`]. A name that does not
-    /// exist is no error: the answer ends before that name. Also returns the log index up to which the answer
-    /// shows every update, if that index is known.
+    /// Returns the inode `start`, then the inodes along the path `names`, as [`Client::steps_at`] finds them.
+    /// A name that does not exist is no error: the answer ends before that name. Also returns the log index
+    /// up to which the answer shows every update, if that index is known.
     ///
     /// # Errors
     /// Those of [`Client::getattr`].
@@ -514,8 +514,8 @@ impl Client {
 
     /// Returns a page of a directory, and a flag that is true for the last page. Afterwards
     /// [`Client::shown_child_from_here`] has the attributes of most entries. If another client owns the
-    /// directory, the call recalls the directory. It recalls no entry, so the attributes in the page may lack
-    /// unpublished writes, and changes that owners have not sent yet.
+    /// directory, the call recalls the directory. The call does not recall the inodes of the entries. So
+    /// their attributes may lack unpublished writes, and changes that owners have not sent yet.
     ///
     /// # Errors
     /// Those of [`Client::readdir_page`].

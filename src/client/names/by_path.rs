@@ -1,9 +1,10 @@
 //! The namespace by path, for tools: resolves paths, and offers each call of `by_inode` for a path.
 //!
-//! Paths are bytes with `/` between names. They begin at the root, with or without a leading `/`. Holds:
-//! symlinks are followed as the kernel does: always within a path, at its end if the call says so, and at
-//! most [`SYMLINKS_MAX`] in one path; `..` leads to the parent of the directory that was reached, and does
-//! not simply cancel the name before it in the path. Errors name the path.
+//! Paths are bytes with `/` between names. They begin at the root, with or without a leading `/`.
+//! Holds: symlinks are followed as the kernel follows them. A symlink in the middle of a path is always
+//! followed; a symlink at the end only if the call says so. One path may pass at most [`SYMLINKS_MAX`]
+//! symlinks. `..` leads to the parent of the directory that was reached; it does not simply cancel the
+//! previous name. Errors name the path.
 
 use std::collections::VecDeque;
 use std::os::unix::ffi::OsStrExt;
@@ -28,16 +29,17 @@ const STEPS_MAX: usize = 64 << 10;
 pub struct Resolved {
     /// The inode at the end of the path.
     pub found: Found,
-    /// The directory that contains the last name. For the root, and after `..`, the directory itself.
+    /// The directory that contains the last name. If the path leads to the root or ends in `..`, this is the
+    /// inode in `found`.
     pub parent: InodeId,
 }
 
 /// The directory that holds (or will hold) the last name of a path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Spot {
-    /// The directory.
+    /// The directory that holds `name`, or will hold it.
     pub parent: InodeId,
-    /// The name in it.
+    /// The last name of the path.
     pub name: Name,
     /// The path ends in `/`, so it can only mean a directory.
     pub must_be_dir: bool,
@@ -49,7 +51,8 @@ enum Step {
     Up,
 }
 
-/// The steps of a path, and whether the path ends in `/`, `.` or `..` and so must lead to a directory.
+/// Splits a path into steps: names and `..`. The flag is true if the path must lead to a directory, because
+/// it ends in `/`, `.` or `..`.
 fn steps(path: &[u8]) -> Result<(Vec<Step>, bool), ClientError> {
     let mut steps = Vec::new();
     for part in path.split(|&b| b == b'/') {

@@ -16,11 +16,12 @@ use crate::types::{Attr, Cookie, DirEntry, FileKind, FsError, InodeId, Name, Unl
 use super::super::error::At;
 use super::super::{Client, ClientError};
 
-/// The number of entries in a page. With attributes, they take a few hundred KiB.
+/// The number of entries in a page. With the attributes of its entries, a page takes a few hundred KiB.
 const PAGE: u32 = 1024;
 /// Directories that [`Client::remove_tree`] empties at the same time.
 const DIRS_IN_FLIGHT: usize = 16;
-/// Steps in flight in each directory that is being emptied. A step removes many names in one update.
+/// A directory is emptied in steps, each of which removes many names in one update. This many steps are in
+/// flight for each directory.
 const STEPS_IN_FLIGHT: usize = 4;
 /// Unlinks in flight for one step. Names that the step's update did not remove get an unlink each.
 const REMOVALS_IN_FLIGHT: usize = 16;
@@ -101,7 +102,7 @@ struct Doomed {
     depth: usize,
 }
 
-/// The state that all steps of one tree's removal share.
+/// The shared state of one [`Client::remove_tree`].
 struct Removal<F> {
     on_removed: F,
     /// True if the cluster works below format level 3, so that each name needs an update of its own.
@@ -291,7 +292,8 @@ impl Client {
                 is_one_by_one.store(true, Ordering::Relaxed);
                 Ok(0)
             }
-            // The refusal may concern only one of the directories, so let the caller try each name by itself.
+            // The names may be in several directories, and the refusal may concern only one directory. So let
+            // the caller try each name by itself.
             Err(e) if e.fs().is_some() || e.is_about_key() => Ok(0),
             Err(e) => Err(e),
         }
