@@ -22,7 +22,7 @@ pub struct StateReader {
     state: State,
     /// The newest map that was decoded.
     map: RwLock<Arc<ClusterMap>>,
-    /// Set once it is known; it never changes.
+    /// The id of the cluster. It is set as soon as it is known, and never changes.
     cluster: OnceLock<ClusterId>,
 }
 
@@ -76,9 +76,9 @@ impl StateReader {
         self.read_at(|_, view, epoch| f(view, epoch))
     }
 
-    /// Runs `f` on the applied position, the state at that position, and the epoch of its map. Refuses while
-    /// a restore is in progress. This one check is enough to hide a partly restored state, because every
-    /// answer that anybody acts on is read here.
+    /// Calls `f` with the applied log index, the state at that index, and the epoch of the cluster map.
+    /// Refuses while a restore is in progress. This one check is enough to hide a partly restored state,
+    /// because every answer that anybody acts on is read through this function.
     pub(super) fn read_at<R>(
         &self,
         f: impl FnOnce(LogIndex, &dyn View, Epoch) -> Result<R, ViewError>,
@@ -97,8 +97,9 @@ impl StateReader {
         }
     }
 
-    /// Answers a query of a client that knows the map of `epoch`. `as_of` turns the applied position into the
-    /// index that the answer reports. If `with_claims` is true, the answer lists the claims on its files.
+    /// Answers a query. `epoch` is the epoch of the map that the client knows. `as_of` turns the applied log
+    /// index into the index that the answer reports. If `with_claims` is true, the answer also lists the
+    /// claims on the files that it mentions.
     pub(super) fn answer(
         &self,
         cred: &Cred,

@@ -142,9 +142,9 @@ impl Recalls {
         let began = runtime::now();
         let deadline = began + self.wait_max;
         if self.consensus.leads_until(began) {
-            // No other server leads, so this one has applied every acknowledged update. But a follower may
-            // apply an entry before this server does, and show it to another reader. So wait for every entry
-            // that was announced to followers as committed.
+            // No other server leads, so this server has applied every acknowledged update. But a follower may
+            // have applied a newer entry before this server, and shown the result to another reader. So wait
+            // until this server has applied every entry that it announced to followers as committed.
             self.consensus.wait_applied(self.consensus.announced(), deadline).await?;
         } else {
             self.linearizer.linearize(deadline).await?;
@@ -168,8 +168,8 @@ impl Recalls {
         for tries in 1..=READS_MAX {
             let inodes: BTreeSet<InodeId> = namespace::subjects(&records).collect();
             refused = self.table.lock().grant(holder.client, inodes.iter().copied(), runtime::now());
-            // Leases must be noted before the records are read. Noting them afterwards is equivalent if
-            // nothing was applied in between.
+            // The leases must be noted before the records are read, or an update could miss them. Here they
+            // were noted afterwards. That is just as safe if no log entry was applied in between.
             if self.reader.read_at(|now, _, _| Ok(now))? == at {
                 break;
             }
@@ -186,7 +186,7 @@ impl Recalls {
         Ok(RecordsReply { terms, records, refused, as_of: at, epoch: now })
     }
 
-    /// Answers once there is something to recall from the client, at the latest after `wait`.
+    /// Answers as soon as there is a recall for the client. If none comes, answers after `wait`.
     pub(super) async fn watch(
         &self,
         holder: Holder,
@@ -226,7 +226,8 @@ impl Recalls {
         if touched == Touched::default() {
             return Ok(None);
         }
-        // This server may have given leases before it was restarted.
+        // This server may have given leases before it was restarted. It no longer knows them, so wait until
+        // they have ended.
         self.consensus.old_promises_over().await;
         let mut turn = self.take_turn(&touched, own).await;
         if touched.targets {

@@ -48,7 +48,8 @@ impl MetaServer {
     /// says when the server is ready.
     ///
     /// # Errors
-    /// When the directory or the address cannot be used. The text says which of them, and what to do.
+    /// When the directory or the address cannot be used. The error message says which of them, and what to
+    /// do.
     pub async fn start(config: MetaConfig) -> Result<Self, StoreError> {
         Self::start_on(Arc::new(RealDisk), config).await
     }
@@ -159,13 +160,13 @@ impl MetaServer {
         Ok(Self { service, source, local, tasks: tasks.clone() })
     }
 
-    /// The address on which it listens.
+    /// The address on which this server listens.
     #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
         self.local
     }
 
-    /// The source of its status, and of the status of the cluster.
+    /// The source of this server's status and of the cluster's status.
     #[must_use]
     pub fn status_source(&self) -> Arc<dyn StatusSource> {
         self.source.clone()
@@ -177,7 +178,8 @@ impl MetaServer {
     pub fn with_history(self) -> Self {
         let (source, stop) = (self.source.clone(), self.tasks.stopping());
         self.tasks.spawn("history", async move {
-            // The history is in memory, and ends with the server anyway.
+            // It is safe to cancel `keep_history` at any point: the history is only in memory, and ends with
+            // the server anyway.
             tokio::select! {
                 () = source.keep_history() => {}
                 () = stop.stopped() => {}
@@ -262,7 +264,8 @@ fn limits(config: &MetaConfig, key: Option<Key>) -> Limits {
     }
 }
 
-/// `configured`: the metadata servers that the configuration names.
+/// The settings that this server uses when it leads. `configured` lists the metadata servers that the
+/// configuration names.
 fn leader_config(config: &MetaConfig, configured: Vec<MetaNode>, is_founding: bool) -> LeaderConfig {
     LeaderConfig {
         times: NodeTimes {
@@ -274,7 +277,8 @@ fn leader_config(config: &MetaConfig, configured: Vec<MetaNode>, is_founding: bo
         layout: config.layout(),
         founds: !config.join,
         is_founding,
-        // For a server that was added later, the configuration only says which servers to ask.
+        // A server that joins an existing cluster uses its configuration only to find servers to ask. So as a
+        // leader it takes no names or addresses from there.
         configured: if config.join { Vec::new() } else { configured },
     }
 }
@@ -294,8 +298,7 @@ fn room_to_start(disk: &dyn Disk, directory: &Path) -> Result<(), StoreError> {
     Err(StoreError { is_full: true, ..StoreError::new(format!("directory {}", directory.display()), reason) })
 }
 
-/// Refuses to start if this server does not fit the others, which is so in two cases. Servers that do not
-/// answer do not count.
+/// Asks the other metadata servers, and ignores those that do not answer. Refuses to start in two cases:
 ///
 /// - Most metadata servers say that they belong to another cluster. Then this directory is in the wrong
 ///   place, and its server could lead alone and serve another namespace. If only one other server says so, it

@@ -1,7 +1,8 @@
 //! Revokes keys and replaces the signing key through the log, and answers questions about both.
 //!
-//! Holds: the signing keys go only to a caller with a server's key, and to the user root on this machine. A
-//! clock decides only when the leader proposes a new signing key, never whether a token counts.
+//! Holds: the signing keys go only to a caller with a server's key, and to the user root on this machine. The
+//! clock is used only to decide when the leader proposes a new signing key. Whether a token is valid never
+//! depends on a clock.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,11 +21,12 @@ use crate::wire::rights::{RightsRequest, Trust};
 
 /// Time between two looks at the revoked keys and the signing key.
 const LOOK_PERIOD: Duration = Duration::from_millis(250);
-/// Time between two signing keys. A data server verifies a token after the block has arrived, so this must
-/// be longer than the slowest upload.
+/// How long a signing key is used before it is replaced. The tokens of a replaced key stay valid for one more
+/// period. That period must be longer than the slowest upload, because a data server verifies a token only
+/// after the block has arrived.
 const SIGNING_PERIOD: Duration = Duration::from_secs(3600);
 
-/// Reads and changes which keys and tokens count.
+/// Reads and changes the records that say which keys and tokens are valid.
 #[derive(Clone)]
 pub(super) struct Trustee {
     reader: Arc<StateReader>,
@@ -57,7 +59,8 @@ impl Trustee {
         deadline: Instant,
     ) -> Result<MetaReply, RpcError> {
         if matches!(request, RightsRequest::Tokens(_)) {
-            // The guard has already answered every caller that needs tokens, so this caller needs none.
+            // If a caller needs tokens, the guard answers this request itself. The request has come this far,
+            // so this caller needs no tokens.
             return Ok(MetaReply::Done);
         }
         self.linearizer.linearize(deadline).await?;
@@ -104,7 +107,7 @@ impl Trustee {
                     known = trust.revoked;
                     key.set_revoked(known.iter().copied().collect());
                 }
-                // During a restore the server answers nobody.
+                // `NotReady` is harmless here: it comes during a restore, when the server answers nobody.
                 Ok(_) | Err(RpcError::NotReady { .. }) => {}
                 Err(error) => {
                     if let Some(failures) = failures.failed(&error) {
@@ -119,9 +122,10 @@ impl Trustee {
         }
     }
 
-    /// Makes the first signing key and replaces it regularly, whenever `own` leads.
+    /// Makes the first signing key, and replaces the key regularly. Acts only while this server, `own`,
+    /// leads.
     pub(super) async fn keep_signing(self, consensus: Consensus, own: NodeId, stop: StopSignal) {
-        // The newest generation, and since when this server knows it.
+        // The generation of the newest signing key, and when this server first saw that key.
         let mut newest = (0, runtime::now());
         loop {
             let look = async {

@@ -23,14 +23,15 @@ use crate::runtime::{self, Failures, StopSignal, Tasks};
 use crate::types::{ClusterId, Layout, Level, MetaNode, NodeId, SessionId};
 use crate::wire::RpcError;
 
-/// Time between two ticks: a tenth of the shortest timeout that a tick checks, which is the default silence
-/// after which a data server is suspect.
+/// Time between two ticks. This is a tenth of the shortest timeout that a tick checks: the default time after
+/// which a silent data server becomes `Suspect`.
 const TICK: Duration = Duration::from_millis(150);
 /// If a tick is late by more than this, the process was suspended and has missed heartbeats and keep-alives.
 const STOOD_STILL: Duration = Duration::from_secs(2);
-/// Time between two looks at the format level, which rises about once in the life of a program.
+/// Time between two checks of the format level. The level rises rarely: about once in the life of a program.
 const LEVEL_LOOK: Duration = Duration::from_millis(500);
-/// Longest wait of a new leader for its own first entry to be applied; then it tries again.
+/// How long a new leader waits for its own first entry to be applied. If the wait times out, the leader tries
+/// again to take over.
 const TAKE_OVER: Duration = Duration::from_secs(5);
 
 /// The settings that a leader takes from the configuration.
@@ -46,8 +47,9 @@ pub struct LeaderConfig {
     pub layout: Layout,
     /// True if this server founds a cluster when there is none.
     pub founds: bool,
-    /// True if the directory had the file `founding` and was still at the first format level when this server
-    /// started (see `identity`).
+    /// True if this server, when it leads, raises a new cluster from the first format level without an
+    /// operator. The server decides this at its start: its directory must have the file `founding`, and must
+    /// still be at the first level (see `identity`).
     pub is_founding: bool,
     /// The metadata servers in the configuration. Their addresses there may be newer than those in the log.
     pub configured: Vec<MetaNode>,
@@ -83,8 +85,9 @@ async fn follow_members(service: Arc<Service>, stop: StopSignal) {
     let mut changes = service.consensus.watch_members();
     loop {
         let members = changes.borrow_and_update().clone();
-        // Before the first entry, only the configuration names the members. A server that was removed keeps
-        // its old channels.
+        // The membership does not list this server in two cases, and then the channels stay as they are.
+        // Before the first log entry, only the configuration names the members. And a server that was removed
+        // keeps its old channels.
         if members.addresses.contains_key(&service.node) {
             service.peers.follow(&members.addresses);
         }
@@ -96,9 +99,11 @@ async fn follow_members(service: Arc<Service>, stop: StopSignal) {
     }
 }
 
-/// Once the cluster id is known, passes it to the listener, the channels and the identity file. Afterwards
-/// keeps the format level in that file up to date. This is a task of its own, because on the founder the main
-/// task is busy leading from the first moment on, and servers of other clusters must be refused meanwhile.
+/// Waits until the cluster id is known, and passes the id to the listener, the channels and the identity
+/// file. Afterwards keeps the format level in that file up to date.
+///
+/// The main task cannot do this work: on the server that founds the cluster, that task is busy leading from
+/// the start. Meanwhile the listener already needs the id, to refuse servers of other clusters.
 async fn learn_cluster(
     service: Arc<Service>,
     server: Server,
@@ -132,8 +137,8 @@ async fn learn_cluster(
     }
 }
 
-/// Lets the raft log preallocate its files, once the level in the identity file keeps out programs that
-/// cannot read such files.
+/// Lets the raft log preallocate its files, if the format level in the identity file is high enough. Older
+/// programs cannot read preallocated files, and that level keeps such programs out of the directory.
 fn allow_preallocation(service: &Service, identity: &Identity) {
     if identity.level() >= Level::PACKED
         && let Err(error) = service.consensus.room_ahead()
@@ -142,8 +147,8 @@ fn allow_preallocation(service: &Service, identity: &Identity) {
     }
 }
 
-/// Writes the format level into the directory, so that a program that does not know the level changes nothing
-/// there.
+/// Keeps the format level up to date in the directory's identity file. A program that does not know this
+/// level then leaves the directory unchanged.
 async fn keep_level(service: &Service, mut identity: Identity, stop: &StopSignal) {
     allow_preallocation(service, &identity);
     let failures = Failures::new();
@@ -182,7 +187,7 @@ async fn run(service: Arc<Service>, config: LeaderConfig, stop: StopSignal) {
         if let Some(leads) = leads {
             lead(&service, &config, leads.term, &failures, &stop).await;
         }
-        // Nothing is lost when a branch is dropped: the state is looked at again.
+        // Cancelling `changed` loses no change: each round of the loop asks again who leads.
         tokio::select! {
             () = stop.stopped() => return,
             changed = changes.changed() => if changed.is_err() { return },
@@ -274,16 +279,17 @@ async fn tick_through(
             tracing::warn!(term, %error, failures, "a decision of the leader was not committed: taken again at the next tick");
         }
         let rests = runtime::now();
-        // Nothing is lost in a branch that is dropped. The loop also wakes up when the leader changes: if it
-        // slept past the end of its term, it would begin a new term late.
+        // It is safe to cancel any of these branches. The loop also wakes up when the leader changes.
+        // Otherwise this server could sleep past the end of its term, and would take over late if it is
+        // elected again.
         tokio::select! {
             () = stop.stopped() => {}
             _ = interval.tick() => {}
             _ = changes.changed() => {}
         }
-        // After a suspension, drop the leader's tables. If there are other voters, one of them leads by now.
-        // If this is the only voter, it goes on leading, but gives all sessions and data servers their full
-        // time again, as after a crash.
+        // If the process was suspended, drop the leader's tables. If there are other voters, one of them
+        // leads by now. If this server is the only voter, it goes on leading with new tables. The timeouts of
+        // all sessions and data servers then start afresh, as after a crash.
         if runtime::now().saturating_duration_since(rests) > STOOD_STILL {
             tracing::warn!(term, node = %service.node, "this server was suspended: it drops the tables of the leader");
             break;
@@ -300,7 +306,8 @@ async fn tick(service: &Arc<Service>, config: &LeaderConfig, leader: &Leader) ->
         tracing::info!(%cluster, "this server founds the cluster");
         let op = Op::Found { cluster, hash_seed: runtime::random_u64(), layout: config.layout };
         match service.proposer.submit(op).await? {
-            // The new cluster holds nothing yet that an older program would have to read.
+            // Raise the format level now: the new cluster holds nothing yet that an older program would have
+            // to read.
             Ok(_) => service.membership.begin_to_raise(),
             // Another leader has founded the cluster first.
             Err(refused) => tracing::debug!(%refused, "another leader has founded the cluster"),
@@ -335,15 +342,17 @@ async fn tick(service: &Arc<Service>, config: &LeaderConfig, leader: &Leader) ->
     Ok(())
 }
 
-/// True if the cluster was founded and no client has come yet: an older program would have nothing to read.
+/// True if the cluster was founded and no client has come yet. Then the format level may be raised, because
+/// the cluster holds nothing that an older program would have to read.
 fn is_unused(service: &Service) -> bool {
     let superblock = service.state.read(namespace::superblock);
     matches!(superblock, Ok(Some(s)) if s.next_session == SessionId(1) && s.restoring.is_none())
 }
 
-/// Names and addresses of the metadata servers. The configuration takes precedence. A server that is not in
-/// the configuration is described by its own introduction, with the address that the operator gave. The
-/// leader cannot ask itself, so its own entry comes from `own`.
+/// Names and addresses of the metadata servers. They come from `configured`, if the server is listed there.
+/// Otherwise they come from `introduced`, which holds what each server has said about itself; but the address
+/// that the operator gave replaces the address that the server said. The leader does not ask itself, so `own`
+/// stands in for its introduction.
 fn known(
     own: &MetaNode,
     configured: &[MetaNode],
@@ -409,7 +418,7 @@ mod tests {
         let (ops, nameless) = of_members(&map, &members, &known);
         assert_eq!(ops, [Op::RemoveMeta(NodeId(3)), Op::PutMeta(moved), Op::PutMeta(server(4, "d:1"))]);
         assert_eq!(nameless, [NodeId(5)]);
-        // The leader cannot ask itself for its name.
+        // If server 5 is the leader, it knows its own name without asking, so no voter is nameless.
         assert!(of_members(&map, &members, &known_to(5)).1.is_empty());
         let changing = Members { is_changing: true, ..members.clone() };
         assert_eq!(of_members(&map, &changing, &known), (Vec::new(), Vec::new()));

@@ -1,9 +1,9 @@
 //! The memory budget for blocks in flight. It is a semaphore that counts units of 4 KiB instead of bytes, so
 //! that a large budget stays within the semaphore's limit.
 //!
-//! Each upload and download holds a permit for the bytes of its block. Holds: no deadlock, because a permit
-//! is taken before the first byte of a block arrives, and no task waits for a permit while it holds a block
-//! that only this task can finish.
+//! Each upload and download holds a permit for the bytes of its block. Holds: there is no deadlock, for two
+//! reasons. A task takes its permit before the first byte of the block arrives. And a task never waits for a
+//! permit while it holds a block that no other task could finish.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

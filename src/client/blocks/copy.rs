@@ -12,7 +12,7 @@ use super::upload::BlockIds;
 use crate::namespace::rewrite::Rewrite;
 use crate::types::{BlockRef, ExtentSource};
 
-/// Ranges of a block with at most this many bytes between them are read by one request.
+/// Two ranges of a block are read in one request if the gap between them is at most this many bytes.
 const GAP_MAX: u32 = 32 << 10;
 /// The maximum number of simultaneous reads. Most reads are short.
 const READS_IN_FLIGHT: usize = 8;

@@ -111,7 +111,7 @@ impl DataServer {
             && let Some(channel) = self.short_reads.channel_for(request, &self.address)
         {
             let answer = Box::pin(channel.call(kind::DATA, meta.clone(), Bytes::new(), timeout)).await;
-            // If the server accepts no further connection, the main one still works.
+            // If the server did not accept this extra connection, go on below and use the main connection.
             if answer.is_ok() || channel.is_connected() {
                 return answer;
             }
@@ -208,9 +208,9 @@ impl Awaited {
         Self { server, len, due }
     }
 
-    /// True if the awaited bytes are late because the network is slow, and not because the server is. On a
-    /// slow link some reply is always arriving, and each reply queues after the earlier ones. But if replies
-    /// to later requests have overtaken the awaited reply, the server is the cause.
+    /// True if the awaited bytes are late because of a slow network, and not because of a slow server. On a
+    /// slow link, bytes arrive all the time, and the awaited reply only queues behind earlier replies. But if
+    /// replies to later requests have overtaken the awaited reply, the server is slow.
     pub(super) fn is_coming(&self) -> bool {
         let channel = &self.server.channel;
         channel.is_receiving(MOVING_GAP) && channel.received_len() < self.due
@@ -231,13 +231,12 @@ pub(super) struct Leaving {
     way: Way,
 }
 
-/// The progress of a block's upload when [`Leaving::is_coming`] was last called.
+/// How far the upload of a block had come at the last call of [`Leaving::is_coming`].
 #[derive(Debug, Default)]
 struct Way {
-    /// The total number of bytes that the socket must have taken before the block has left this machine. The
-    /// number covers all bytes that were queued at the first call of `is_coming`, and no later ones.
-    /// Otherwise repeated sends to a hanging server would make the earlier blocks look as if they were still
-    /// moving.
+    /// The block has left this machine once the socket has taken this many bytes in total. The number is
+    /// fixed at the first call of `is_coming`: it covers all bytes that were queued by then. If later bytes
+    /// counted too, each new send to a hanging server would make the earlier blocks seem to be still moving.
     due: Option<u64>,
     /// True if the block had not left this machine at the last call of `is_coming`.
     is_here: bool,
@@ -252,8 +251,8 @@ impl Leaving {
     /// True if the block is late because the network is slow, and not because the server is. Call this after
     /// each wait for the answer; `pause` is the length of that wait.
     pub(super) fn is_coming(&mut self, pause: Duration) -> bool {
-        // Ignore the first quarter of a pause after the send: even a server that hangs accepts the first
-        // bytes.
+        // Bytes that the socket took right after the send do not count, because even a server that hangs
+        // accepts the first bytes. So leave out the first `pause / 4` after the send.
         let moment = self.began.elapsed().saturating_sub(pause / 4).min(pause * 3 / 4);
         let channel = &self.server.channel;
         let (pushed, taken) = channel.sending_progress();
@@ -273,8 +272,9 @@ impl Way {
         let is_first = self.due.is_none();
         let is_here = taken < *self.due.get_or_insert(pushed);
         let was_here = std::mem::replace(&mut self.is_here, is_here);
-        // A block that has left since the last call must still arrive and be stored, so it gets one more
-        // pause. At the first call, it is unknown whether this block has left.
+        // A block that has left this machine since the last call still needs time to arrive and be stored. So
+        // it counts as on its way once more. The first call cannot know whether the block has left, so only
+        // `moves` decides then.
         if is_here || is_first { moves } else { was_here }
     }
 }

@@ -2,8 +2,9 @@
 //!
 //! `extents` calls [`Core::read_block`]. Holds: the result has exactly the requested length. The server has
 //! verified the bytes; a whole block is also compared with the checksum of its extent. A silent server delays
-//! the read by the hedge delay, a server on a bad link by little more. If the link is slow to all servers,
-//! the read takes as long as the link needs.
+//! the read only by the *hedge delay*, the wait before a second replica is asked too. A server on a bad link
+//! delays the read only a little more. If the link is slow to all servers, the read takes as long as the link
+//! needs.
 //! Not here: what to do when no replica can be read (`extents` checks whether the file has changed).
 
 use std::sync::Arc;
@@ -24,8 +25,9 @@ use super::data_servers::{Answer, Awaited, DataServer, MOVING_GAP, MOVING_MAX, W
 /// The hedge delay (the wait before a second replica is asked too) if the usual time of the first replica is
 /// unknown.
 const HEDGE_UNKNOWN: Duration = Duration::from_millis(500);
-/// Bounds of the hedge delay, which is four times the usual time if that is known. With a shorter delay,
-/// noise would double the load; with a longer one, readers would wait needlessly.
+/// Bounds of the hedge delay. Within these bounds, the delay is four times the first replica's usual time for
+/// a get. With a shorter delay, ordinary variation would cause second requests and double the load. With a
+/// longer delay, readers would wait needlessly.
 const HEDGE_MIN: Duration = Duration::from_millis(100);
 const HEDGE_MAX: Duration = Duration::from_secs(1);
 /// Longest wait for a server that sends nothing.
@@ -65,7 +67,7 @@ fn rank(state: NodeState, avoided: bool, usual: Option<Duration>, draw: u64) -> 
         NodeState::Down => 3,
         NodeState::Removed => 4,
     };
-    // A server of unknown speed counts as fast, so that each is tried once.
+    // A server of unknown speed counts as fast, so that the client tries every server once.
     let micros = u64::try_from(usual.unwrap_or(HEDGE_MIN / 100).as_micros()).unwrap_or(u64::MAX >> 12);
     (class, micros.saturating_mul(512 + draw) >> 9)
 }
@@ -133,8 +135,8 @@ impl Core {
         let parts = block.cut(offset, len).map(|(offset, len)| self.read_block(block, offset, len, deadline));
         let bytes = Bytes::from(futures::future::try_join_all(parts).await?.concat());
         if len == block.len && Checksum::of(&bytes) != block.checksum {
-            // Some piece is wrong. Ask one member after the other for the whole block, so that an error can
-            // name the faulty server.
+            // Some piece is wrong. Ask the members of the group, one after the other, for the whole block.
+            // Then an error can name the faulty server.
             return self.read_replica(block, offset, len, deadline).await;
         }
         Ok(bytes)
@@ -217,7 +219,7 @@ impl Core {
                 // An answer that has arrived counts, even if the time is over.
                 biased;
                 Some(done) = running.next() => done,
-                // No request is dropped here: those without an answer stay in `running`.
+                // When this timer fires, no request is cancelled: the unanswered requests stay in `running`.
                 () = runtime::sleep_until(look_at) => continue,
             };
             silent.retain(|awaited| awaited.server.node != server.node);
@@ -268,7 +270,7 @@ fn verify(block: &BlockRef, offset: u32, len: u32, answer: Answer) -> Result<Byt
         });
     }
     if offset == 0 && len == block.len {
-        // Computed while the bytes arrived, if known.
+        // Use the checksum that was computed while the bytes arrived, if there is one.
         let checksum = payload_crc.unwrap_or_else(|| Checksum::of(&bytes));
         if checksum != block.checksum {
             return Err(RpcError::BlockCorrupt { block: block.id });
@@ -289,7 +291,7 @@ mod tests {
         let fake = Fake::start(1, 3).await;
         let data = vec![7_u8; 60_000];
         fake.client().await.put(&data[..], "/f", PutOptions::default()).await.unwrap();
-        // The block takes three seconds, and the timeout of a call is two.
+        // Reading the block takes three seconds, but the timeout of a call is only two seconds.
         fake.slow_down(3, Duration::from_millis(50)).await;
         let client = fake.client_within(Duration::from_secs(2)).await;
         let mut read = Vec::new();

@@ -1,10 +1,12 @@
-//! Snapshots on their way to other servers. The next snapshot of this node waits for them.
+//! Tracks the snapshots that are being sent to other servers. This node builds no new snapshot until they
+//! have arrived.
 //!
-//! The log keeps only some entries from before the newest snapshot. If a new snapshot were built while an
-//! older one is being sent, the receiver would find the entries after the older one purged, and would need
-//! another snapshot. With a large state under full load, that would repeat for ever. `network` notes what is
-//! sent, and `machine` waits before it builds a snapshot.
-//! Holds: a snapshot is delayed by at most [`HELD_MAX`], and by less if `room` finds the log too long.
+//! The log keeps only a few entries from before the newest snapshot. Suppose that this node built a new
+//! snapshot while it was still sending an older one. The entries that the receiver needs next would then be
+//! purged, and the receiver would need another snapshot. With a large state under full load, that would
+//! repeat for ever. `network` notes what is sent, and `machine` waits before it builds a snapshot.
+//! Holds: a snapshot is delayed by at most [`HELD_MAX`]. The delay ends earlier if the module `room` finds
+//! the log too long.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,8 +26,8 @@ pub(super) struct Transfers(Arc<watch::Sender<Sent>>);
 struct Sent {
     /// Snapshots that are being sent now.
     count: usize,
-    /// Until this time, the next snapshot waits so that the receiver of the last one can fetch the entries
-    /// that follow it. The receiver gets as much time for that as the transfer took.
+    /// No new snapshot is built before this time. So the server that received the last snapshot can still
+    /// fetch the entries that follow it. For that, the receiver gets as much time as the transfer took.
     until: Option<Instant>,
     /// True if the log has grown so large that the next snapshot must not wait for transfers.
     is_hurried: bool,
@@ -38,7 +40,7 @@ impl Transfers {
         Transfer { transfers: self.clone(), began: runtime::now() }
     }
 
-    /// Says whether the log takes so much of the disk that the next snapshot cannot wait.
+    /// Call this with `true` while the log takes so much of the disk that the next snapshot cannot wait.
     pub(super) fn hurry(&self, is_hurried: bool) {
         self.0.send_if_modified(|sent| std::mem::replace(&mut sent.is_hurried, is_hurried) != is_hurried);
     }

@@ -1,4 +1,4 @@
-//! openraft's types as this crate fills them in, and the translation of log indexes and positions.
+//! The concrete types with which this crate uses openraft, and the translation of log indexes and positions.
 //!
 //! Holds: openraft counts entries from 0, everything outside this folder counts from 1 (0 means none). Only
 //! this file converts between the two counts.
@@ -161,7 +161,7 @@ pub(super) struct PositionWriter {
     last: Option<LogId>,
     membership: StoredMembership,
     removed: BTreeSet<u64>,
-    /// Told when the membership changes.
+    /// Each new membership is stored in this cell.
     members: MembersCell,
 }
 
@@ -246,7 +246,7 @@ mod tests {
     }
 
     /// Removed members stay known, so that their ids are refused. Otherwise a removed server could come back
-    /// under its id and vote by outdated promises.
+    /// under its old id, and its votes would rest on outdated promises.
     #[test]
     fn removed_members_stay_known() {
         let cell = MembersCell::default();

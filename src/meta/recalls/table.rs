@@ -26,7 +26,7 @@ const LEASES_MAX: usize = 1_000_000;
 /// leases have ended.
 const RECALLS_MAX: usize = 4096;
 /// For this long after a recall, no client gets a lease on the inode, except [`Table::name_changers`].
-/// Otherwise a writer would wait for its readers with every update.
+/// Otherwise readers would take new leases at once, and every update of a writer would wait for a recall.
 const COOLING: Duration = Duration::from_millis(250);
 /// A client that was silent for longer than this is forgotten.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
@@ -99,15 +99,16 @@ pub(super) struct Table {
     /// See [`COOLING`].
     cooling: HashMap<InodeId, Instant>,
     /// Clients that are exempt from [`COOLING`] for an inode, and until when. Such a client has recently
-    /// caused a recall of the inode by changing a name. A kernel asks for the directory several times before
-    /// each such change, so one recall costs less than answering these requests without a lease.
+    /// changed a name in a directory, and so caused a recall of that directory. Before each change of a name,
+    /// the client's kernel asks for the directory several times. Without a lease, each of these requests
+    /// would reach the server, which costs more than one recall.
     name_changers: HashMap<(InodeId, u64), Instant>,
 }
 
 impl Table {
     /// Notes the state that a client reports. Returns the [`Holder::life`] of the client's leases, and
-    /// whether the client has confirmed a recall. A client that was not known in this `term` gets `fresh` as
-    /// its life.
+    /// whether the client has confirmed a recall. At the client's first report in this `term`, `life` is set
+    /// to the random number `fresh`.
     pub(super) fn heard(
         &mut self,
         told: &message::Holder,
@@ -156,7 +157,8 @@ impl Table {
             let is_cooling = self.is_cooling(inode, client, now);
             let is_changing = self.marked.get(&inode).is_some_and(|marked| marked.by != Some(client));
             match self.holders.get_mut(&client) {
-                // The client keeps the lease that it has: an update by another client would have recalled it.
+                // The client already has this lease, and keeps it. If another client had updated the inode,
+                // the lease would have been recalled.
                 Some(holder) if holder.inodes.contains(&inode) => {}
                 Some(holder) if !is_cooling && !is_changing && self.lease_count < LEASES_MAX => {
                     holder.inodes.insert(inode);
@@ -195,8 +197,8 @@ impl Table {
         self.hasher.hash_one(name)
     }
 
-    /// Marks what an update touches, so that no other client gets a lease on it. `None` while another update
-    /// changes one of the same names.
+    /// Marks the inodes and names that an update touches, so that no other client gets a lease on them.
+    /// Returns `None`, and marks nothing, while another update is changing one of these names.
     pub(super) fn mark(&mut self, touched: &Touched, own: Own<'_>) -> Option<Marks> {
         let mut names: Vec<u64> = touched.names.iter().map(|name| self.hash(name)).collect();
         names.sort_unstable();

@@ -14,7 +14,7 @@ use crate::types::InodeId;
 const CHANGED_MAX: usize = 200_000;
 /// A file that keeps changing is due anyway once `delay` times this factor has passed since its first change.
 const RESTLESS: u32 = 10;
-/// The pause after a crawl is this many times as long as the crawl spent reading the state.
+/// The pause after a crawl is the time that the crawl spent reading the state, multiplied by this factor.
 const CRAWL_REST: u32 = 100;
 
 pub(super) struct Agenda {
@@ -52,8 +52,8 @@ impl Agenda {
         due.take(limit).map(|(file, _)| file).collect()
     }
 
-    /// Asks for a crawl one `delay` after `at`, the time of the event that calls for it. Events within one
-    /// `delay` share a crawl.
+    /// Schedules a crawl because of an event that happened at `at`. The crawl is due `delay` after the event.
+    /// If an earlier crawl is already scheduled, the event shares that crawl.
     pub(super) fn want_crawl(&mut self, at: Instant) {
         let at = at + self.delay;
         self.crawl_at = Some(self.crawl_at.map_or(at, |known| known.min(at)));

@@ -50,7 +50,7 @@ pub(super) enum Outcome {
     Done,
     /// The files, a policy or the operator's orders have changed since the rewrite was planned.
     Outdated,
-    /// It cannot be done now; the text says what it waits for.
+    /// The rewrite cannot be done now; the text says what it waits for.
     Waits(String),
     Failed(String),
 }
@@ -139,8 +139,8 @@ impl Copier<'_> {
         let mut attempts = 1;
         loop {
             match Box::pin(self.client.copy_block(rewrite)).await {
-                // Try again, because a server may only have been busy. But give up if the map has changed: a
-                // server may be away.
+                // Try again, because a server may only have been busy. But give up if the map has changed
+                // meanwhile: the change may mean that a server has gone away.
                 Err(ClientError::NotDurable { .. })
                     if attempts < ATTEMPTS_MAX && self.client.map().epoch <= self.map.epoch =>
                 {

@@ -16,7 +16,8 @@ use crate::runtime;
 use crate::types::{BlockId, Cookie, InodeId, RewriteStep};
 use crate::wire::RpcError;
 
-/// After reading for this long, the finder pauses [`PAUSE_FACTOR`] times as long.
+/// After reading for this long, the finder pauses. The pause is [`PAUSE_FACTOR`] times as long as the
+/// reading.
 const SLICE: Duration = Duration::from_millis(2);
 const PAUSE_FACTOR: u32 = 4;
 /// Maximum length of each of the two queues of work: the queue of files, and the queue of ranges in blocks
@@ -26,9 +27,10 @@ const QUEUED_MAX: usize = 100_000;
 const SHARED_MAX: usize = 250_000;
 /// Maximum number of blocks of a batch, so that a large file does not hold up the others.
 const BATCH_BLOCKS: usize = 256;
-/// Maximum number of ranges of a batch: they may hold 64 MiB of inline bytes.
+/// Maximum number of file ranges in one batch of rewrites. If all these ranges are inline, they hold up to 64
+/// MiB.
 const BATCH_PARTS: usize = 16_384;
-/// Pages of a crawl between two batches.
+/// The number of pages that a crawl reads between two batches of rewrites.
 const CRAWL_PAGES: usize = 64;
 
 /// An amount of work.
@@ -47,8 +49,8 @@ impl Amount {
 
 /// A pass over all files.
 struct Crawl {
-    /// The crawl's position among the dentries. If files may need a directory to adopt them, the crawl first
-    /// reads all dentries.
+    /// How far the crawl has read the dentries. A crawl reads dentries only if some files may need a
+    /// directory to adopt them. It then reads all dentries before it scans files.
     after_dentry: Option<(InodeId, Cookie)>,
     after_inode: InodeId,
     shared: SharedBlocks,
@@ -64,7 +66,8 @@ pub(super) struct Finder {
     crawl: Option<Crawl>,
     /// Crawls that have begun.
     pub(super) crawl_count: u64,
-    /// The first shared block that the next crawl gathers.
+    /// If the last crawl had no room for all blocks that several files share, the next crawl goes on at this
+    /// block.
     shared_from: Option<BlockId>,
     /// Some file waits for a directory to adopt it.
     has_unadopted: bool,
@@ -200,7 +203,8 @@ impl Finder {
         Ok(())
     }
 
-    /// Commits a step without recalling leases. So the step must change no record that clients answer from.
+    /// Commits a step without recalling leases. So the step must not change any record that a client may use
+    /// to answer queries.
     pub(super) async fn commit(&self, step: Option<RewriteStep>) -> Result<(), RpcError> {
         let Some(step) = step else { return Ok(()) };
         let refused =
@@ -243,8 +247,9 @@ impl Finder {
                 }
                 return Ok(Some(scan));
             }
-            // A directory must adopt this file first, which happens in a crawl. Ask for a crawl, unless one
-            // is adopting files now: that crawl scans this file afterwards.
+            // Before this file can be scanned, a directory must adopt it, and only a crawl does that. So ask
+            // for a crawl. That is not needed if a crawl is adopting files now, because that crawl scans this
+            // file afterwards.
             Looked::File(_) | Looked::Unadopted if !is_adopting => {
                 self.has_unadopted = true;
                 self.agenda.want_crawl(runtime::now());

@@ -1,9 +1,9 @@
 //! The rewriter: the leader's job that moves ranges of files into new blocks, to compact the files and to
 //! carry out their policies (decision 0032).
 //!
-//! `worker` runs it while this server leads. `agenda` says when files are scanned, `finder` scans them,
-//! `copier` writes and swaps. Holds: the job may be dropped at any moment; blocks that it has not swapped in
-//! are reclaimed after its session ends.
+//! `worker` runs the rewriter while this server leads. `agenda` says when files are scanned, `finder` scans
+//! them, and `copier` writes the new blocks and swaps them in. Holds: the rewriter may be dropped at any
+//! moment; blocks that it has not swapped in are reclaimed after its session ends.
 
 mod agenda;
 mod copier;
@@ -32,7 +32,7 @@ use crate::wire::status::WorkStatus;
 const TICK: Duration = Duration::from_millis(250);
 /// Blocks that are copied at a time: reading, writing and swapping overlap.
 const IN_FLIGHT: usize = 4;
-/// Longest time of a transfer that makes no progress.
+/// A transfer is given up if it makes no progress for this long.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The rewriter during one term of a leader.
@@ -82,7 +82,7 @@ impl Progress {
 }
 
 impl Rewriter {
-    /// `delay`: how long a file must be unchanged before it is rewritten.
+    /// Makes a rewriter. `delay` is how long a file must be unchanged before it is rewritten.
     pub(super) fn new(tools: Tools, own: MetaNode, upkeep: Arc<Upkeep>, delay: Duration) -> Self {
         let line = WorkStatus { name: Job::Rewrite.name().into(), ..WorkStatus::default() };
         Self {

@@ -59,7 +59,8 @@ use crate::wire::status::{StatusSource, report_reply};
 use crate::wire::upkeep::{Order, Ordered};
 use crate::wire::{Applied, Program, Role, RpcError};
 
-/// Longest time that a request waits for this server to take over after its election.
+/// A newly elected server needs a moment to take over the leader's duties. A request waits at most this long
+/// for that.
 const TAKE_OVER_MAX: Duration = Duration::from_millis(200);
 
 /// The parts of a metadata server. Each part owns its state; the service hands each request to the parts
@@ -91,7 +92,7 @@ pub struct Service {
     pub(super) pulses: Arc<Pulses>,
     /// Tables of the leader, while this server leads and has applied everything of earlier terms.
     pub(super) leader: watch::Sender<Option<Arc<Leader>>>,
-    /// The upkeep, while `leader` is set.
+    /// The leader's upkeep. It is `Some` while the field `leader` is `Some`.
     pub(super) upkeep: Arc<RwLock<Option<Arc<Upkeep>>>>,
     counts: Arc<Counts>,
     status: RwLock<Option<Arc<dyn StatusSource>>>,
@@ -245,7 +246,8 @@ impl Service {
             Admitted::Confined(pass) => (encode(&request)?.into(), Some(pass)),
             Admitted::Answered(reply, tokens) => return Ok((*reply, tokens)),
         };
-        // Check the level before forwarding too: a leader with an older program would not know the command.
+        // Check the format level here, even if the request will be forwarded: the leader may run an older
+        // program that does not know the command.
         self.membership.allow(level_of(&request), deadline).await?;
         let reply = self.answer(caller, request, bytes, deadline).await?;
         match pass {
@@ -372,8 +374,9 @@ impl Service {
         request: MetaRequest,
         deadline: Instant,
     ) -> Result<MetaReply, RpcError> {
-        // A change of the members takes several commits, and is not begun again while it is in progress.
-        // A step of a restore may have to wait until there is room for its part of the dump.
+        // Two kinds of request may take long. A change of the members takes several commits, and is not begun
+        // again while it is in progress. A step of a restore may have to wait until there is room for its
+        // part of the dump.
         let is_long = matches!(request, MetaRequest::Members(_) | MetaRequest::Restore(_));
         let patience = if is_long { Duration::MAX } else { LEADER_PATIENCE };
         let deadline =
@@ -384,9 +387,9 @@ impl Service {
             let failed = match self.consensus.leader() {
                 Some(leader) if leader.node == self.node => {
                     let asked = pin!(self.lead(request.clone()));
-                    // Abandon an update when the leader changes, because it may be sent again at once. Do not
-                    // abandon other requests: a change of the members may itself be the reason why another
-                    // server leads.
+                    // When the leader changes, stop waiting for an update: it is safe to send the update to
+                    // the new leader at once. Keep waiting for other requests, because a request that changes
+                    // the members may itself have caused the change of leader.
                     let answer = match request {
                         MetaRequest::Update(_) | MetaRequest::Change(_) | MetaRequest::Claims(_) => {
                             while_leading(&self.consensus, leader, asked).await
@@ -418,8 +421,8 @@ impl Service {
                 applied = Applied::Maybe;
             }
             if !worth_waiting(&failed) || runtime::now() + LEADER_POLL >= deadline {
-                // An earlier leader may have applied the request, even if the last error says that it was not
-                // applied.
+                // The last error may say "not applied" although an earlier attempt, at another leader, may
+                // have taken effect. In that case, report that the outcome is unknown.
                 let is_open = applied == Applied::Maybe && failed.applied() == Applied::No;
                 return Err(if is_open { RpcError::LeaderLost } else { failed });
             }
@@ -428,9 +431,10 @@ impl Service {
         }
     }
 
-    /// Turns an error of the supposed leader into an error for the caller. If a server of another cluster or
-    /// service answers at the leader's address, the caller is not at fault, and waits for the next leader. If
-    /// the caller itself belongs to another cluster, the error is passed on unchanged.
+    /// Turns an error from the leader's address into an error for the caller. A server of another cluster or
+    /// service may have answered at that address. That is not the caller's fault, so the error becomes
+    /// `NoLeader`, and the request waits for the next leader. But if the caller itself belongs to another
+    /// cluster, the error is passed on unchanged.
     fn of_leader(&self, error: RpcError) -> RpcError {
         match error {
             RpcError::WrongCluster { caller, .. } if self.cluster() != Some(caller) => error,
@@ -537,8 +541,8 @@ impl Service {
             PeerRequest::Forward(request) => {
                 let request: MetaRequest =
                     codec::decode(&request).map_err(|e| RpcError::Refused { reason: e.to_string() })?;
-                // Never forward a request a second time: the server that the caller asked looks for the
-                // leader.
+                // Never forward a request a second time. Finding the leader is the job of the server that the
+                // client asked first.
                 match self.consensus.leader() {
                     Some(leader) if leader.node == self.node => encode(&self.lead(request).await?),
                     _ => Err(RpcError::NoLeader),
@@ -582,8 +586,8 @@ const FORGETFUL: &str = "it came with an empty disk and does not remember yet wh
 
 /// True for errors after which another leader, or this one a moment later, may succeed.
 fn worth_waiting(error: &RpcError) -> bool {
-    // Do not wait for a restore: it takes longer than callers wait, and each refused update adds an entry to
-    // the log.
+    // Do not retry during a restore. The restore takes longer than callers wait, and each retry of an update
+    // would add an entry to the log, only to be refused.
     if matches!(error, RpcError::NotReady { reason } if reason == RESTORING) {
         return false;
     }
@@ -605,7 +609,7 @@ fn json<T: serde::Serialize>(value: &T) -> Result<String, RpcError> {
     serde_json::to_string(value).map_err(|e| RpcError::Internal { reason: e.to_string() })
 }
 
-/// The service as `net` calls it.
+/// The wrapper through which `net` hands requests to the service.
 #[derive(Clone)]
 pub struct Entrance(pub Arc<Service>);
 

@@ -65,8 +65,8 @@ impl Service {
         Ok(reply)
     }
 
-    /// Answers a query for a client that does not recall grants itself. Recalls each grant that the query
-    /// meets, and calls `answer` again.
+    /// Answers a query for a client that does not recall grants itself. If the query touches inodes that have
+    /// an owner, recalls the grants on them, and calls `answer` again.
     async fn answer_past_owners(
         self: &Arc<Self>,
         answer: impl Fn() -> Result<MetaReply, RpcError>,
@@ -84,7 +84,8 @@ impl Service {
         }
     }
 
-    /// Recalls the grants that the query meets, and then answers the query with a lease.
+    /// Answers a query with a lease. If the query touches inodes that have an owner, recalls the grants on
+    /// them first.
     pub(super) async fn lease_past_owners(&self, request: LeaseRequest) -> Result<MetaReply, RpcError> {
         let until = runtime::now() + ClaimsRequest::WAIT_MAX;
         loop {

@@ -77,7 +77,7 @@ impl Service {
         if is_owner {
             self.claims.look_again();
         } else if result == Err(FsError::TooManyInFlight) {
-            // The update may have met a grant that began under another leader.
+            // The update may have been refused because of a grant that an earlier leader gave.
             self.owners.expect_grants();
         }
         if result == Err(FsError::Restoring) {
@@ -105,12 +105,14 @@ impl Service {
         if let Update::Accessed(reads) = &update.update {
             then = reads.iter().map(|read| Query::Here { start: read.inode, names: Vec::new() }).collect();
         }
-        // Without leases, this client is treated like one that keeps no records.
+        // If this client may not have leases, treat it like a client that keeps no records.
         let has_leases = self.allow_records(&holder).is_ok();
         let own = has_leases.then_some((holder.client, own.as_slice()));
         let (result, epoch) = self.update(leader, update, own).await?;
-        // The update is done, whether or not the new records can be read now. The update changes no groups of
-        // data servers, so the reply leaves the groups out: the client has them, or asks when it needs them.
+        // The update is done, so a failure to read the new records is not an error.
+        //
+        // Passing the current `epoch` makes `lend` leave the groups of data servers out of the reply. The
+        // update has changed no group, and the client either has the groups or asks when it needs them.
         let then = match result {
             Ok(_) if has_leases => self.recalls.lend(&holder, &Cred::root(), &then, epoch).await.ok(),
             _ => None,
@@ -118,8 +120,8 @@ impl Service {
         Ok(MetaReply::Changed { result, epoch, then })
     }
 
-    /// Fails unless clients may cache records. Every server that may become leader must know how to recall
-    /// records, and the client must be able to read them.
+    /// Checks that this client may cache records. That needs two things: every server that may become leader
+    /// knows how to recall records, and the client can read their format.
     pub(super) fn allow_records(&self, holder: &Holder) -> Result<(), RpcError> {
         self.allowed(Level::CALLERS)?;
         let level = self.level()?;
@@ -130,8 +132,8 @@ impl Service {
         Ok(())
     }
 
-    /// The file for which an update must queue: the update claims that file, or another session has claimed
-    /// it.
+    /// The file for which this update must wait its turn, if any. An update must wait if it claims the file,
+    /// or if another session has claimed the file.
     fn contested_file(&self, request: &UpdateRequest) -> Result<Option<InodeId>, RpcError> {
         let Some(inode) = request.update.subject() else { return Ok(None) };
         let is_contested = matches!(request.update, Update::Claim { .. })
@@ -139,8 +141,8 @@ impl Service {
         Ok((is_contested && self.is_new(request)?).then_some(inode))
     }
 
-    /// True if the update has no remembered reply, and its session lives. Otherwise `apply` answers it
-    /// without running it.
+    /// True if the update would really run: it has no remembered reply, and its session is alive. In the
+    /// other cases, `apply` answers the update without running it.
     fn is_new(&self, request: &UpdateRequest) -> Result<bool, RpcError> {
         self.read(|view, _| {
             let is_answered = namespace::remembered(view, request.session, request.request)?.is_some();

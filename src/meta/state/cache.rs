@@ -1,9 +1,10 @@
 //! The cache of records in front of sled: the value of a key, or that the key has none.
 //!
 //! `engine` looks into this cache before it reads sled. A record of the usual size lies in the hash table
-//! itself. So a hit in a cache of gigabytes costs two memory accesses that miss the processor's cache: the
-//! record's control byte, and the record. A design with an index, a list and separate values cost five, and a
-//! lookup among ten million inodes took twice as long (decision 0005).
+//! itself. So even in a cache of gigabytes, finding a record needs only two slow accesses to main memory: one
+//! for the record's control byte in the table, and one for the record. A design with an index, a list and
+//! separate values needed five such accesses, and a lookup among ten million inodes took twice as long
+//! (decision 0005).
 //!
 //! Holds: tables and long values together keep within the limit; records that were read since the last sweep
 //! stay when others are dropped. Not here: when a record may be cached (`engine`).
@@ -19,13 +20,14 @@ use crate::namespace::Key;
 
 /// Bytes of one slot in a table: a record and its control byte.
 const PLACE: u64 = size_of::<Record>() as u64 + 1;
-/// Bytes that a piece of heap takes besides its content: counters, and what the allocator rounds up.
+/// Bytes that a heap allocation takes besides its content: counters, and the padding that the allocator adds.
 const HEAP_OVERHEAD: u64 = 32;
 /// Longest value that is stored in the table itself: enough for an inode, or a dentry with a name of
 /// about forty bytes.
 const SHORT_LEN_MAX: usize = 62;
-/// Bytes of one part of the cache, or a little more: room for a table of 2^14 slots, and some long values. A
-/// part is so small that callers do not notice when its table is rebuilt.
+/// The intended size of one part of the cache, in bytes; a part may get a little more. That is room for a
+/// table of 2^14 slots and for some long values. Parts are kept this small so that callers do not notice when
+/// the table of a part is rebuilt.
 const PART_BYTES: u64 = 7 << 18;
 /// The minimum number of parts of a cache.
 const PARTS: u64 = 8;
@@ -52,7 +54,7 @@ impl Known {
                 bytes[..value.len()].copy_from_slice(value);
                 Self::Short { len, bytes }
             }
-            // A copy, so that it does not keep a larger buffer in memory.
+            // Copy the value, so that the cache does not keep a larger buffer alive.
             _ => Self::Long(Bytes::copy_from_slice(value)),
         }
     }
@@ -97,9 +99,9 @@ struct Part {
     table: HashTable<Record>,
     /// How many records the table was made for.
     table_len: usize,
-    /// Bytes of its records on the heap.
+    /// Bytes that the records of this part take on the heap.
     heap: u64,
-    /// How often the part was swept.
+    /// How many times the part was swept.
     sweeps: u64,
 }
 
@@ -137,17 +139,17 @@ impl Part {
         Ok(())
     }
 
-    /// Makes room for one more record that takes `heap` bytes on the heap, within the limit, and in a new
-    /// table if need be. False if other records must be dropped first.
+    /// Makes room for one more record, which takes `heap` bytes on the heap. Rebuilds the table if needed,
+    /// but stays within `bytes_max`. Returns false if other records must be dropped first.
     fn try_reserve(&mut self, heap: u64, bytes_max: u64) -> bool {
         let (len, heap) = (self.table.len(), self.heap + heap);
         if len < self.table.capacity() {
             return self.table.allocation_size() as u64 + heap <= bytes_max;
         }
-        // The table is full, of records or of the tombstones that removed records leave. Left to itself, it
-        // would grow in both cases. So rebuild it here, with a size that depends only on the number of
-        // records. If that size exceeds the limit, rebuild the table at its present size, provided that
-        // dropping the tombstones frees enough slots.
+        // The table has no free slot: records fill it, or the tombstones that removed records leave. The hash
+        // table would grow by itself even if only tombstones are the cause. So rebuild it here, with a size
+        // that depends only on the number of records. If that size exceeds the limit, rebuild the table at
+        // its present size. That helps only if dropping the tombstones frees enough slots.
         let larger = len + len / 2 + 1;
         if table_bytes(larger) + heap <= bytes_max {
             self.rebuild(larger);
@@ -175,8 +177,9 @@ impl Part {
         self.table = table;
     }
 
-    /// Drops an eighth of all records. They are chosen at random from those that were not read since the last
-    /// sweep, or from all if every one was read. A table that is less than half full afterwards gets smaller.
+    /// Drops about an eighth of all records. They are chosen at random among the records that were not read
+    /// since the last sweep. If every record was read, any record may be chosen. If the table is then less
+    /// than half full, it is made smaller.
     fn sweep(&mut self) {
         self.sweeps += 1;
         let sweeps = self.sweeps;
@@ -184,8 +187,8 @@ impl Part {
         let unused = self.table.iter().filter(|record| !record.used.load(Ordering::Relaxed)).count() as u64;
         let all = unused == 0;
         let of = if all { self.table.len() as u64 } else { unused };
-        // If only a few records were not read, all of those are dropped, and the others keep their `used`
-        // flag.
+        // A sweep normally clears all `used` flags. But if there are too few unread records to fill the
+        // quota, all unread records are dropped, and the other records keep their flag.
         let forget = all || unused >= quota;
         let heap = &mut self.heap;
         self.table.retain(|record| {
@@ -266,7 +269,8 @@ impl ReadCache {
         part.add(hash, record);
     }
 
-    /// Caches the value of `key`, if nothing is known of the key and no other record must be dropped for it.
+    /// Caches the value of `key` in free space. Does nothing if the key is already cached, or if another
+    /// record would have to be dropped.
     pub(super) fn fill(&self, key: Key, value: &[u8]) {
         let hash = xxh3_64(&key);
         let record = Record { key, known: Known::of(Some(value)), used: AtomicBool::new(false) };
@@ -289,8 +293,8 @@ impl ReadCache {
     }
 
     /// The part for this hash. The hash is spread evenly over the 64-bit numbers, and is scaled to the number
-    /// of parts. The table within a part uses the low and the highest bits of the same hash. So the bits are
-    /// mixed first; otherwise all keys of one part would have similar highest bits.
+    /// of parts. Scaling alone would give all keys of one part similar highest bits. But the table within a
+    /// part needs those bits too, along with the low bits. So the hash is mixed before it is scaled.
     #[expect(clippy::cast_possible_truncation, reason = "below the number of parts")]
     fn part(&self, hash: u64) -> &RwLock<Part> {
         let mixed = hash.rotate_left(32).wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -335,8 +339,8 @@ mod tests {
         assert!(size_of::<Known>() == 64);
     }
 
-    /// Whatever is cached in whatever order, tables and heap keep within the limit, and the count of heap
-    /// bytes stays right.
+    /// For any records in any order, tables and heap stay within the limit, and the count of heap bytes stays
+    /// right.
     #[test]
     fn a_cache_keeps_within_its_limit() {
         for bound in [64 << 10, 1 << 20, BOUND] {
@@ -365,7 +369,8 @@ mod tests {
         }
     }
 
-    /// Tombstones do not fill a table: it holds as many records as a table without them.
+    /// A removed record can leave a tombstone in the hash table. Such tombstones must not reduce the number
+    /// of records that the table holds.
     #[test]
     fn a_cache_that_turns_over_all_the_time_stays_nearly_full() {
         let cache = ReadCache::new(BOUND);

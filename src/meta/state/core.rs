@@ -6,10 +6,11 @@
 //! ```text
 //! snapshot_work   one build, install or close at a time
 //! applier         one run of entries, or the swap to an installed snapshot, at a time;
-//!                 it also guards the `Memo`, in which a run leaves what it has learnt for the next
+//!                 this lock also guards the `Memo`, which passes what one run has learnt to the next run
 //! disk            one batch of the writer or one chunk of a cut at a time; sled does not change meanwhile
-//! memory          overlay, stamp, engine; locked for writing only during a merge, a retire or a swap
-//! queue, locks, manifest, failure   leaves: no other lock is taken under them
+//! memory          overlay, stamp, engine; locked for writing only to add changes to the overlay, to drop
+//!                 written changes from it, or to swap the engine
+//! queue, locks, manifest, failure   no other lock is taken while one of these is held
 //! ```
 
 use std::path::{Path, PathBuf};
@@ -42,7 +43,8 @@ pub(super) struct Core {
     pub snapshot_work: Mutex<()>,
     pub applier: Mutex<Memo>,
     pub disk: Mutex<Disk>,
-    /// Signalled, with the `disk` lock held, when the cut has moved on or ended.
+    /// Signalled when the cut (see `cut`) has moved on or ended. The thread that signals holds the `disk`
+    /// lock.
     pub cut_progress: Condvar,
     pub memory: RwLock<Memory>,
     /// The requests of clients that wait for locks on files.
@@ -53,7 +55,7 @@ pub(super) struct Core {
     pub manifest: Mutex<Manifest>,
     /// Why nothing more can be applied.
     pub failure: Mutex<Option<String>>,
-    /// How often apply had to wait for the writer.
+    /// How many times apply had to wait for the writer.
     pub waits: AtomicU64,
     /// Why the view was rebuilt when it was opened.
     pub rebuilt: Option<String>,
@@ -155,7 +157,8 @@ impl Core {
             return Err(StoreError::new("applying to the state", reason));
         }
         let (result, changes, learnt) = decide(&ApplyView { core: self, engine }, std::mem::take(&mut memo))?;
-        // If a read within `decide` failed, discard its result, even if `decide` overlooked the failure.
+        // If a read within `decide` failed, discard the result of `decide`, which may have overlooked the
+        // failure.
         self.usable()?;
         for change in &changes {
             if change.key.is_empty()
@@ -181,7 +184,8 @@ impl Core {
         Ok(result)
     }
 
-    /// Builds a snapshot of the applied state. It may include entries applied during this call.
+    /// Builds a snapshot of the applied state. The snapshot may include entries that are applied during this
+    /// call.
     pub(super) fn build_snapshot(&self, packing: Packing) -> Result<SnapshotFile, StoreError> {
         let _work = self.snapshot_work.lock();
         self.copy(
@@ -194,9 +198,9 @@ impl Core {
         )
     }
 
-    /// Makes a copy of the applied state, to be read while the state changes. It may include entries
-    /// applied during this call. Snapshots can be built and installed while the copy is read, but not
-    /// while it is made.
+    /// Makes a copy of the applied state, to be read while the state changes. The copy may include entries
+    /// that are applied during this call. Building or installing a snapshot must wait while the copy is made,
+    /// but not while it is read.
     pub(super) fn freeze(&self) -> Result<Frozen, StoreError> {
         let _work = self.snapshot_work.lock();
         let room = self.room()?;
@@ -211,7 +215,7 @@ impl Core {
                 reason,
             ));
         }
-        // The copy is packed at every format level, because no other program reads it.
+        // Always pack the copy, whatever the format level is: no older program will ever read this file.
         self.copy(
             Packing::Lz4,
             |_| self.snapshots.frozen_path(),
@@ -222,8 +226,8 @@ impl Core {
         )
     }
 
-    /// Writes a cut of the state to the file that `place` names; `end` turns the file into the result. The
-    /// caller holds `snapshot_work`.
+    /// Writes a cut of the state to a file. The closure `place` chooses the path. The closure `end` finishes
+    /// the file and makes the return value. The caller holds `snapshot_work`.
     fn copy<R>(
         &self,
         packing: Packing,

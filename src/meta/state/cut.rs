@@ -2,9 +2,9 @@
 //! write.
 //!
 //! `core` reads the cut, and `writer` keeps it consistent.
-//! Holds: all chunks together are the records of one stamp. Before the writer changes a record that the cut
-//! has not reached, it saves the value as of the cut (its *pre-image*), and a later chunk uses that value.
-//! Reader and writer hold the disk lock for one chunk or one batch at a time.
+//! Holds: all chunks together are the records of one stamp. The writer may want to change a record that the
+//! cut has not read yet. Then the writer first saves the old value, the record's *pre-image*, and a later
+//! chunk uses that value. Reader and writer hold the disk lock for one chunk or one batch at a time.
 //!
 //! Memory: one pre-image for each record that changed before the cut read it, up to a limit. Above the limit,
 //! the writer waits until the cut has moved on. Meanwhile applied changes collect in the overlay; when the
@@ -19,7 +19,7 @@ use super::engines::Engine;
 use super::record::{Merged, Stamp};
 use crate::namespace::{Key, ViewError};
 
-/// Records in one chunk: sled is locked for about a millisecond.
+/// Maximum number of records in one chunk. Reading that many locks sled for about a millisecond.
 const CHUNK_RECORDS: usize = 1024;
 /// Bytes in one chunk.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -29,7 +29,7 @@ const PRE_IMAGE_OVERHEAD: u64 = 128;
 /// What sled holds. Protected by the disk lock.
 #[derive(Default)]
 pub(super) struct Disk {
-    /// The state in sled.
+    /// The stamp of the state in sled.
     pub stamp: Stamp,
     /// The cut that is being read, if any.
     pub cut: Option<Cut>,
@@ -40,8 +40,8 @@ pub(super) struct Disk {
 pub(super) struct Cut {
     /// The last key that the cut has read. A fresh cut starts at the empty key, which no record has.
     done: Key,
-    /// Values, as of the cut, of records after `done` that have changed since. None: the record did
-    /// not exist then.
+    /// The old values of records that the cut has not read yet, and that have changed since the cut began.
+    /// `None` means that the record did not exist when the cut began.
     pre_images: BTreeMap<Key, Option<Bytes>>,
     bytes: u64,
 }
@@ -51,8 +51,8 @@ fn size(key: &[u8], value: Option<&Bytes>) -> u64 {
 }
 
 impl Disk {
-    /// Saves the pre-images of the records that `batch` changes and that the cut has not read yet. Returns
-    /// false if there is no room for these pre-images now.
+    /// Saves the old values (pre-images) of the records that `batch` changes, unless the cut has already read
+    /// these records. Returns false if there is no room for more pre-images now.
     pub(super) fn keep_pre_images(&mut self, batch: &BTreeMap<Key, Merged>, bytes_max: u64) -> bool {
         let Some(cut) = &mut self.cut else { return true };
         if cut.bytes >= bytes_max {
@@ -69,7 +69,7 @@ impl Disk {
 }
 
 impl Cut {
-    /// The next records of the cut, in key order. A chunk may have no records; None is the end.
+    /// The next chunk of records of the cut, in key order. A chunk may be empty; only `None` marks the end.
     pub(super) fn chunk(&mut self, engine: &Engine) -> Result<Option<Vec<(Key, Bytes)>>, ViewError> {
         let mut present = Vec::new();
         let mut bytes = 0;

@@ -35,15 +35,16 @@ use crate::types::codec;
 const STAMP_KEY: &[u8] = b"";
 /// The file with sled's segments, by the name that sled gives it.
 const FILE: &str = "db";
-/// Bytes reserved after the end of that file: four segments, which is about what the largest batch takes.
+/// Bytes reserved after the end of [`FILE`]: four of sled's segments, which is about what the largest batch
+/// takes.
 const AHEAD: u64 = 2 << 20;
 /// The interval at which sled writes its buffers by itself. A killed process loses at most the changes of one
 /// interval, and the log still has them.
 const SLED_WRITE_EVERY_MS: u64 = 200;
-/// The maximum number of attempts to open the database while sled's own lock is held. If this process has
-/// just closed the database, a background thread releases the lock a little later.
+/// The maximum number of attempts to open a database that sled still has locked. If this process has just
+/// closed the database, a background thread of sled releases the lock only a little later.
 const OPEN_TRIES: u32 = 50;
-/// Pause between these attempts.
+/// Pause between two attempts to open the database.
 const OPEN_RETRY: std::time::Duration = std::time::Duration::from_millis(100);
 
 /// What is wrong with an entry.
@@ -138,7 +139,7 @@ impl SledEngine {
         Ok(value)
     }
 
-    /// Reads the entry of sled under `key`, if there is one, with `read`.
+    /// Looks `key` up in sled. If there is an entry, passes its value to `read` and returns the result.
     fn stored<T>(
         &self,
         key: &[u8],
@@ -194,7 +195,8 @@ impl SledEngine {
                     pages.entry(page).or_default().push((number, value.map(AsRef::as_ref)));
                 }
                 (None, value) => {
-                    // Load the entry from disk now, because sled answers no reads while it applies a batch.
+                    // Make sled load the entry from disk now. Otherwise sled would load it while applying the
+                    // batch, and sled answers no reads during that time.
                     guarded(|| self.tree.get(key)).map_err(failed)?;
                     match value {
                         Some(value) => batch.insert(key, seal(key, value)),
@@ -226,10 +228,11 @@ impl SledEngine {
         guarded(|| self.tree.apply_batch(batch)).map_err(failed)
     }
 
-    /// Reserves room on the disk for the next batch; false if there is none. sled writes whenever it likes,
-    /// and one failed write ends the database.
+    /// Reserves room on the disk for the next batch. Returns false if the disk is full. The room must be
+    /// reserved in advance, because sled writes at times of its own choosing, and a single failed write makes
+    /// the database unusable.
     pub(super) fn has_room(&self) -> bool {
-        // Any other problem of the file is reported by the next write.
+        // Only a full disk matters here. The next write reports any other problem of the file.
         let Ok(about) = self.file.metadata() else { return true };
         match rustix::fs::fallocate(&self.file, FallocateFlags::KEEP_SIZE, about.len(), AHEAD) {
             Err(Errno::NOSPC | Errno::DQUOT) => false,
@@ -265,8 +268,8 @@ impl SledEngine {
                 codec::decode::<Stamp>(bytes).map_err(|e| failed(e.to_string()))?
             }
         };
-        // Limit the count by the size of the files. A larger count is damage, which the comparison below
-        // finds anyway.
+        // There cannot be more records than bytes in the files, so cap the stamp's count at that number. If
+        // the stamp claims more, the view is damaged, and the comparison below finds that.
         self.expect(stamp.tally.records.min(self.disk_bytes()));
         let parts = parts(&self.tree, STAMP_KEY, stamp.tally.records).map_err(|e| failed(e.to_string()))?;
         let (next, readers) = (AtomicUsize::new(0), processor_count().min(parts.len()));
@@ -377,7 +380,7 @@ impl SledRecords<'_> {
         }
         let value = unseal(&key, &stored).ok_or_else(|| self.engine.unreadable(&key, WRONG_CHECKSUM))?;
         match page::place(&key) {
-            // The reading began at the key of a page, which may lie before the bounds.
+            // Check the bounds: the scan began at the key of a page, and that key may lie before them.
             None if self.bounds.contains(&key) => {
                 self.page.push_back((key.clone(), Bytes::copy_from_slice(value)));
             }
@@ -415,7 +418,8 @@ impl Iterator for SledRecords<'_> {
     }
 }
 
-/// Runs a call of sled. Its error or its panic becomes a text. If sled panics, its guards release its locks.
+/// Runs a call into sled, and turns an error or a panic into an error text. A panic leaves nothing locked,
+/// because sled's lock guards are dropped.
 fn guarded<T>(call: impl FnOnce() -> sled::Result<T>) -> Result<T, String> {
     match catch_unwind(AssertUnwindSafe(call)) {
         Ok(Ok(value)) => Ok(value),
@@ -431,8 +435,8 @@ fn guarded<T>(call: impl FnOnce() -> sled::Result<T>) -> Result<T, String> {
     }
 }
 
-/// Removes the half-made page tables that a crash leaves while sled opens. The next open would take such a
-/// table for corruption.
+/// If the process crashes while sled opens, sled may leave half-made page tables. This function removes them,
+/// because the next open would mistake them for corruption.
 fn remove_half_made_tables(dir: &Path) -> std::io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;

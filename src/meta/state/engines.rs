@@ -1,4 +1,5 @@
-//! The database behind the view: sled, or a journal if the disk is not the system's.
+//! The database behind the view: sled on the operating system's disk, and a journal on any other disk, such
+//! as a simulated one.
 //!
 //! Everything in `state` except `engine` and `journal` uses only this module. Holds: both databases give the
 //! guarantees that `engine` states; only the kind of disk decides which database a view uses.
@@ -51,7 +52,7 @@ impl Engine {
         }
     }
 
-    /// Bytes of its files.
+    /// Bytes of the database's files.
     pub(super) fn disk_bytes(&self) -> u64 {
         match self {
             Self::Sled(engine) => engine.disk_bytes(),
@@ -104,8 +105,8 @@ impl Engine {
         }
     }
 
-    /// Checks that all records agree with the stamp, and returns it. Must be called once, before
-    /// the first read.
+    /// Checks that all records agree with the stamp, and returns the stamp. Must be called once, before the
+    /// first read.
     pub(super) fn verify(&self) -> Result<Stamp, StoreError> {
         match self {
             Self::Sled(engine) => engine.verify(),

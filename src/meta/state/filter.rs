@@ -19,7 +19,7 @@ const FIRST_KEYS: u64 = 1 << 20;
 /// Maximum number of layers. Each layer after the first at least doubles the capacity of the filter, so the
 /// last is made for more keys than there can be.
 const LAYERS_MAX: usize = 24;
-/// Words of a block, which is one line of the processor's cache.
+/// The number of 64-bit words in a block. A block fills one line of the processor's cache.
 const BLOCK_WORDS: usize = 8;
 /// Bits of a block.
 const BLOCK_BITS: u64 = 64 * BLOCK_WORDS as u64;
@@ -58,7 +58,7 @@ impl Hashed {
         Self { block: hash as u64, bits: (hash >> 64) as u64 }
     }
 
-    /// The word and the bit of each probe.
+    /// The bits that stand for this key in its block. Each is given as the index of a word and a mask.
     fn probes(&self) -> impl Iterator<Item = (usize, u64)> {
         let bits = self.bits;
         (0..PROBES).map(move |i| {
@@ -86,9 +86,9 @@ impl Layer {
         let block = self.block(hashed);
         let mut new = false;
         for (word, bit) in hashed.probes() {
-            // Release: a thread that finds this bit also sees everything written before the bit was set. A
-            // reader that comes too early for the bit loses nothing: the record stays in the overlay until
-            // sled has it, and readers look into the overlay first.
+            // With `Ordering::Release`, a thread that finds this bit also sees everything that was written
+            // before the bit was set. A reader that looks before the bit is set still finds the record:
+            // readers look into the overlay first, and the record stays there until sled has it.
             new |= block[word].fetch_or(bit, Ordering::Release) & bit == 0;
         }
         if new {
@@ -106,9 +106,9 @@ impl Layer {
     }
 }
 
-/// The filter. Adding a key and asking for one take no lock.
+/// The filter. No lock is needed to add a key or to look one up.
 pub(super) struct KeyFilter {
-    /// Made one after the other. New keys go to the newest.
+    /// The layers are created one after the other. New keys go into the newest layer.
     layers: [OnceLock<Layer>; LAYERS_MAX],
 }
 
@@ -118,9 +118,9 @@ impl KeyFilter {
         Self { layers: Default::default() }
     }
 
-    /// Makes room for `records` keys. The first layer is made for 1.5 times that number. Later, when the
-    /// newest layer is full, a new layer is made for twice that number, unless the existing layers together
-    /// already have that capacity.
+    /// Makes room for `records` keys. The first layer is made for 1.5 times `records`. Later, when the newest
+    /// layer is full, a new layer is made for twice `records`. No layer is added if the existing layers
+    /// together are already made for twice `records`.
     pub(super) fn grow_for(&self, records: u64) {
         let (mut made, mut keys_max, mut full) = (0, 0_u64, true);
         for layer in self.made() {
@@ -168,7 +168,7 @@ mod tests {
         i.to_be_bytes()
     }
 
-    /// How many of `of` absent keys pass the filter.
+    /// Looks up absent keys, and returns how many of them pass the filter. `of` is the number of lookups.
     fn passed(filter: &KeyFilter, of: u64) -> usize {
         (1 << 40..(1 << 40) + of).filter(|i| filter.may_hold(&key(*i))).count()
     }

@@ -1,10 +1,11 @@
-//! A copy of the whole state at one moment, in a file, to be read for as long as it takes while the
-//! state changes.
+//! A copy of the whole state at one moment, in a file. A reader may take as long as it needs, while the state
+//! goes on changing.
 //!
-//! [`super::State::frozen`] makes one for `check`, [`super::State::freeze`] for a dump. Holds: the records
-//! are those of one stamp, and their count and hash were verified; nothing is locked while they are read. The
-//! file has the format of a snapshot. It is unlinked once it is open, so nothing is left of it however its
-//! reader ends. If a crash leaves the file behind, the next open removes it.
+//! [`super::State::frozen`] makes a copy for `check`, and [`super::State::freeze`] makes one for a dump.
+//! Holds: the records are those of one stamp, and their count and hash were verified; nothing is locked while
+//! they are read. The file has the format of a snapshot. It is unlinked as soon as it is open, so it
+//! disappears with its reader, even if the reader fails. If a crash leaves the file behind, the next open
+//! removes it.
 //!
 //! Memory: the first key of each block of the file (256 KiB each), and the last few blocks read.
 
@@ -24,8 +25,9 @@ use crate::namespace::{View, ViewError};
 use crate::runtime::disk::{Disk, DiskFile};
 use crate::types::{LogIndex, Tally};
 
-/// The number of decoded blocks that are cached. With this many, a reader that scans one table and looks into
-/// two others in the same order reads each block once.
+/// The number of decoded blocks that are cached. A reader may scan one table and look up records in two other
+/// tables, all in the same key order. This number is large enough that such a reader loads each block only
+/// once.
 const KEPT: usize = 8;
 
 type Records = Arc<Vec<(Bytes, Bytes)>>;
@@ -51,7 +53,8 @@ impl Frozen {
         loop {
             let at = reader.at();
             let Some(records) = reader.block()? else { break };
-            // A copy, because the key is a part of its block and would keep the whole block in memory.
+            // Copy the key: the original shares the buffer of its block, and would keep the whole block in
+            // memory.
             index.extend(records.first().map(|(key, _)| (Bytes::copy_from_slice(key), at)));
         }
         Ok(Self { packing: reader.packing(), stamp: reader.stamp, file, index, kept: Mutex::default() })

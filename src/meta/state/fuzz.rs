@@ -12,7 +12,7 @@ use crate::types::codec;
 /// Path of the snapshot, on a disk of its own.
 const SNAPSHOT: &str = "/snapshot";
 
-/// Verifies the input as a snapshot file: as it is, and with right checksums.
+/// Verifies the input as a snapshot file, twice: once unchanged, and once with its checksums corrected.
 pub(crate) fn snapshot(input: &[u8]) {
     for bytes in [input.to_vec(), reseal(input)] {
         let (disk, path) = (MemoryDisk::new(), Path::new(SNAPSHOT));

@@ -1,10 +1,10 @@
 //! The view on a disk that sled cannot use: all records in memory, and a journal of the batches
 //! that led to them.
 //!
-//! Simulations run on it. Holds: after a crash of the process, the view is the state at some log index, as of
-//! the last whole batch in the file. As with sled, nothing is synced before [`JournalEngine::close`], so
-//! after a reboot the view is rebuilt. Not here: making the file shorter. When a snapshot replaces a view,
-//! the new view begins a new journal.
+//! Simulations use this view. Holds: after a crash of the process, the view is the state after the last whole
+//! batch in the file. As with sled, nothing is synced before [`JournalEngine::close`], so after a reboot the
+//! view is rebuilt. Not here: making the file shorter. When a snapshot replaces a view, the new view begins a
+//! new journal.
 //!
 //! ```text
 //! batch*   len u32 | crc32c(len, payload) u32 | payload
@@ -33,7 +33,7 @@ const FILE: &str = "journal";
 const HEAD_LEN: usize = 8;
 /// Stands in place of the length of a value if the key is deleted.
 const DELETED: u32 = u32::MAX;
-/// Records that a range copies at a time.
+/// How many records the iterator over a range copies at a time.
 const CHUNK: usize = 64;
 
 type Changes = Vec<(Key, Option<Bytes>)>;
@@ -173,7 +173,8 @@ fn encode(changes: &Changes, stamp: Option<&Stamp>) -> Result<Vec<u8>, Box<dyn s
     Ok(out)
 }
 
-/// A batch of two changes that leads to `stamp`, for the test that its bytes stay the same.
+/// An encoded batch with two changes and `stamp`. A test uses this batch to check that the format stays the
+/// same.
 #[cfg(test)]
 pub(super) fn golden_batch(stamp: &Stamp) -> Vec<u8> {
     let changes = vec![(Key::from("a"), Some(Bytes::from_static(b"one"))), (Key::from("b"), None)];

@@ -14,8 +14,8 @@ use tokio::sync::watch;
 use crate::namespace::{Change, lock_place};
 use crate::types::{InodeId, RequestId, SessionId};
 
-/// Entries without a waiting caller are dropped only when the table holds at least this many places or
-/// requests.
+/// The table is tidied only when it holds at least this many places or requests. Tidying drops the entries
+/// that no caller waits for.
 const KEPT_MIN: usize = 1024;
 
 /// A file, and a place among its locks.
@@ -35,7 +35,7 @@ struct Watched {
     /// The place of each request among the locks of its file, so that a caller that asks again needs no
     /// search.
     found: HashMap<LockRequest, u64>,
-    /// How many places or requests remained when those without a waiting caller were last dropped.
+    /// The result of `len` right after `tidy` last dropped the entries that no caller waits for.
     kept: usize,
 }
 
@@ -61,7 +61,8 @@ impl LockWatch {
         self.state.lock().found.get(&request).copied()
     }
 
-    /// Signals every change at `place` from now on. Remembers the place as that of `request`.
+    /// Returns a receiver that is signalled at every later change of `place`. Also remembers that `request`
+    /// waits at this place.
     pub fn watch(&self, request: LockRequest, place: u64) -> watch::Receiver<()> {
         let mut state = self.state.lock();
         state.tidy();
@@ -146,7 +147,7 @@ mod tests {
         // Many requests come and go. What is remembered of them does not grow without limit.
         for number in 0..5 * KEPT_MIN as u64 {
             drop(locks.watch(request(7, number), number));
-            // Every second place also changes after its caller has gone.
+            // For every other request, the place also changes after the caller has gone.
             if number % 2 == 0 {
                 locks.changed(&[change(0x10, 7, number)]);
             }

@@ -1,9 +1,10 @@
-//! Small files next to the view: the manifest, which says which view is current and whether it may be
-//! trusted, and the lock of the directory.
+//! Two small files next to the view: the manifest and the lock of the directory. The manifest says which view
+//! is current, and whether that view may be trusted.
 //!
-//! `recover` reads the manifest at open. It is replaced when a snapshot is installed, when the state shuts
-//! down, and when damage is found. Holds: it is always replaced as a whole (temporary file, fsync, rename,
-//! fsync of the directory), and one that does not verify counts as missing.
+//! `recover` reads the manifest when the state is opened. The manifest is replaced when a snapshot is
+//! installed, when the state shuts down, and when damage is found.
+//! Holds: the manifest is always replaced as a whole (temporary file, fsync, rename, fsync of the directory);
+//! a manifest that does not verify counts as missing.
 
 use std::path::Path;
 

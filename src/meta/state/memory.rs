@@ -30,7 +30,7 @@ pub(super) struct Memory {
     pub engine: Option<Arc<Engine>>,
     /// For each key, the newest value, if sled does not have that value yet.
     pub overlay: BTreeMap<Key, Slot>,
-    /// The state that readers see.
+    /// The stamp of the state that readers see.
     pub stamp: Stamp,
 }
 
@@ -65,12 +65,12 @@ impl Memory {
     }
 }
 
-/// The state as a reader sees it, under the read lock: at one position, whatever the applier and
-/// the writer do.
+/// The state as a reader sees it while holding the read lock. The reader sees one fixed log position,
+/// whatever the applier and the writer do meanwhile.
 pub(super) struct ReadView<'a> {
     /// Locked by the caller.
     pub memory: &'a Memory,
-    /// The view reports damage to the core.
+    /// If a read finds damage, it reports the damage to this core.
     pub core: &'a Core,
 }
 
@@ -96,9 +96,9 @@ impl View for ReadView<'_> {
     }
 }
 
-/// The state as the applier sees it. It takes the lock only for single lookups in the overlay. The state
-/// stays the same between these lookups, because only the applier changes records; the writer only moves
-/// them.
+/// The state as the applier sees it. This view takes the `memory` lock only for single lookups in the
+/// overlay. The state stays the same between these lookups, because only the applier changes records. The
+/// writer only moves records from the overlay into sled.
 pub(super) struct ApplyView<'a> {
     /// The caller holds the `applier` lock of this core.
     pub core: &'a Core,
@@ -147,12 +147,13 @@ impl View for ApplyView<'_> {
 
 type Bounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
 
-/// Bounds in the form that the overlay compares.
+/// Converts bounds to the key type of the overlay.
 fn held((from, to): Bounds<'_>) -> (Bound<Key>, Bound<Key>) {
     (from.map(Key::from), to.map(Key::from))
 }
 
-/// `from <= key < to` without the empty key, which is not a record. None if no key can be in that range.
+/// The bounds for the range `from <= key < to`. They exclude the empty key, because that key does not belong
+/// to a record. `None` if `from` is not below `to`.
 fn bounds<'a>(from: &'a [u8], to: &'a [u8]) -> Option<Bounds<'a>> {
     let start = if from.is_empty() { Bound::Excluded(from) } else { Bound::Included(from) };
     (from < to).then_some((start, Bound::Excluded(to)))

@@ -63,17 +63,17 @@ pub struct StateConfig {
     /// Limit of the read cache, in bytes with overhead.
     pub cache_bytes: u64,
     /// Limit of the changes that are applied but not yet in sled, in bytes with overhead. Above the limit,
-    /// apply waits; one run of entries may exceed it. While a snapshot is written, the old values that are
-    /// saved for the snapshot (see `cut`) take at most half of this limit in addition.
+    /// apply waits, but a single run of entries may overshoot the limit. While a snapshot is written, old
+    /// values are saved for it (see `cut`). These values take extra memory: at most half of this limit.
     pub overlay_bytes_max: u64,
     /// Limit of sled's own page cache, in bytes. sled's real use of memory exceeds this limit
     /// (benches/view.rs).
     pub sled_cache_bytes: u64,
-    /// Format levels that this program knows. It neither opens nor receives a state of another level, and
-    /// applies no command of a later one.
+    /// Format levels that this program knows. The program refuses to open or receive a state of any other
+    /// level, and refuses to apply a command of a later level.
     pub levels: LevelRange,
-    /// Identity of this boot of the machine; None: ask the disk. A view that was opened in another boot and
-    /// never closed is rebuilt.
+    /// The id of the machine's current boot. If `None`, the id is taken from `disk`. A view that was opened
+    /// during another boot and never closed is rebuilt.
     pub boot_id: Option<String>,
 }
 
@@ -110,7 +110,7 @@ pub struct StateStatus {
     pub overlay_bytes_max: u64,
     /// Changes applied but not yet in sled.
     pub overlay_records: u64,
-    /// How often apply waited for room in the overlay.
+    /// How many times apply has waited for room in the overlay.
     pub overlay_waits: u64,
     /// Bytes in the read cache, with overhead.
     pub cache_bytes: u64,
@@ -225,9 +225,9 @@ impl State {
         f(memory.stamp.position.index, &ReadView { memory: &memory, core: self.core() })
     }
 
-    /// Runs `f` on a copy of the applied state, for as long as `f` takes: meanwhile entries are applied and
-    /// snapshots are built. The copy may include entries applied during this call. It takes disk space like a
-    /// snapshot until `f` returns. Waits for a snapshot that is being built.
+    /// Runs `f` on a copy of the applied state. `f` may take long: entries can be applied and snapshots built
+    /// meanwhile. The copy may include entries that are applied during this call. The copy takes disk space
+    /// like a snapshot until `f` returns. If a snapshot is being built, the call first waits for it.
     ///
     /// # Errors
     /// The copy cannot be written, or the state is damaged.
@@ -304,8 +304,8 @@ impl State {
         }
     }
 
-    /// Writes everything in memory to sled, makes it durable, and closes it, so that not even a reboot needs
-    /// a rebuild. Later calls get errors. May take seconds.
+    /// Writes all changes from memory to sled, then fsyncs and closes sled. The view then needs no rebuild,
+    /// even after a reboot. Later calls get errors. May take seconds.
     pub fn shutdown(&self) {
         self.owner.end_writer(true);
         if let Err(e) = self.core().close() {
@@ -316,7 +316,7 @@ impl State {
 
 /// Decodes the commands of an entry. A command that a program with `levels` cannot apply is an error.
 fn commands(bytes: &[u8], levels: LevelRange) -> Result<Vec<Command>, String> {
-    // A command that cannot be decoded most likely comes from a later program too.
+    // If a command cannot be decoded, the most likely cause is that a newer program wrote it.
     let commands: Vec<Command> = codec::decode(bytes)
         .map_err(|e| format!("{e}: if a later program wrote it, start that one again on this server"))?;
     match commands.iter().map(|command| command.op.level()).find(|level| *level > levels.last) {

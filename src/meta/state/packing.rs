@@ -1,7 +1,7 @@
 //! How the records in a block of a snapshot are packed.
 //!
-//! `snapshot` frames the packed records. Holds: packed records come back as they were, or are an error; no
-//! length is used before it is checked against a limit. Not here: checksums.
+//! `snapshot` writes the packed records into the file. Holds: unpacking returns either the original records
+//! or an error; no length is used before it is checked against a limit. Not here: checksums.
 
 use bytes::Bytes;
 
@@ -47,7 +47,7 @@ impl Packing {
         }
     }
 
-    /// Packs `records`, and leaves it empty.
+    /// Returns the packed form of the buffer `records`, and empties that buffer.
     pub(super) fn pack(self, records: &mut Vec<u8>) -> Vec<u8> {
         match self {
             Self::Plain => std::mem::take(records),

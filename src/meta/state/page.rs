@@ -43,7 +43,8 @@ impl PageKey {
     }
 }
 
-/// Splits the first `len` bytes of a key into the key of its page, and its number in that page.
+/// Takes the first `len` bytes of `key` as the key of a record. Returns the key of that record's page, and
+/// the record's number within the page.
 fn split(key: &[u8], len: usize) -> Option<(PageKey, u8)> {
     let mut page = PageKey { bytes: [0; KEY_LEN_MAX], len: u8::try_from(len).ok()? };
     page.bytes.get_mut(..len)?.copy_from_slice(key.get(..len)?);
@@ -53,7 +54,8 @@ fn split(key: &[u8], len: usize) -> Option<(PageKey, u8)> {
     Some((page, number))
 }
 
-/// The page of a record, and its number there. None if the record has an entry of its own.
+/// The key of the page that holds the record `key`, and the record's number within that page. `None` if the
+/// record is not stored in a page, but has its own entry in sled.
 pub(super) fn place(key: &[u8]) -> Option<(PageKey, u8)> {
     let len = namespace::counting_key_len(*key.first()?)?;
     if key.len() == len { split(key, len) } else { None }

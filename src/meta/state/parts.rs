@@ -17,7 +17,8 @@ const PARTS_FROM: u64 = 50_000;
 /// A range of keys.
 pub(super) type Part = (Bound<IVec>, Bound<IVec>);
 
-/// Cuts `tree` into parts, from the first key after `after` on. The tree holds about `records` records.
+/// Cuts the keys of `tree` that are greater than `after` into parts. `records` is the approximate number of
+/// records in the tree.
 pub(super) fn parts(tree: &Tree, after: &[u8], records: u64) -> sled::Result<Vec<Part>> {
     let cuts = if records < PARTS_FROM { Vec::new() } else { cuts(tree, after)? };
     let begins =
@@ -52,7 +53,8 @@ fn number(key: &[u8]) -> u64 {
     u64::from_be_bytes(bytes)
 }
 
-/// Keys of `kind` whose numbers lie at equal distances, above `first` and at most `last`.
+/// The keys of `kind` that cut the range of numbers from `first` to `last` into [`PARTS`] equal parts.
+/// Returns no keys if the range is too short for that.
 fn between(kind: u8, first: u64, last: u64) -> impl Iterator<Item = IVec> {
     let step = last.saturating_sub(first) / PARTS;
     let cuts = if step == 0 { 1..1 } else { 1..PARTS };

@@ -1,7 +1,7 @@
 //! The form of a stored record, and how the state hash follows changes.
 //!
-//! `engine` and `snapshot` use it. Holds: the hash and the checksum cover key and value, so a value that
-//! turns up under another key is noticed.
+//! `engine` and `snapshot` use this module. Holds: the hash and the checksum cover key and value, so a value
+//! that turns up under another key is noticed.
 //!
 //! ```text
 //! value in sled:  value bytes | crc32c(key, value) u32 le   (of a page: its bytes, under its key)
@@ -15,8 +15,8 @@ use super::super::Position;
 use crate::namespace::Change;
 pub(super) use crate::types::Tally;
 
-/// Longest key. Names have at most 255 bytes, so this leaves room, and still limits what a damaged
-/// length can claim.
+/// Longest key. Real keys are much shorter, because names have at most 255 bytes. The limit guards against a
+/// damaged length field that claims a huge key.
 pub(super) const KEY_LEN_MAX: usize = 4 << 10;
 /// Longest value: as much as the codec can encode.
 pub(super) const VALUE_LEN_MAX: usize = 16 << 20;
@@ -45,7 +45,8 @@ pub(super) struct Merged {
 }
 
 impl Merged {
-    /// False if the key came and went within the batch, so that sled never had it.
+    /// True if the change must be written. False if the batch both made and deleted the key, so that sled
+    /// never had it.
     pub(super) fn counts(&self) -> bool {
         self.old.is_some() || self.new.is_some()
     }
@@ -73,7 +74,8 @@ pub(super) fn seal(key: &[u8], value: &[u8]) -> Vec<u8> {
     out
 }
 
-/// The value in what sled returned for `key`. None if the checksum is wrong.
+/// Checks the bytes that sled returned for `key`, and returns the value without its checksum. `None` if the
+/// checksum is wrong.
 pub(super) fn unseal<'a>(key: &[u8], stored: &'a [u8]) -> Option<&'a [u8]> {
     let (value, crc) = stored.split_last_chunk::<CRC_LEN>()?;
     (checksum(key, value) == u32::from_le_bytes(*crc)).then_some(value)

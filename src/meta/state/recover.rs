@@ -10,10 +10,10 @@
 //! otherwise: remove it, load the newest snapshot that verifies ──> or an older one ──> or start empty
 //! ```
 //!
-//! A view may be older than the newest snapshot for two reasons. Either a crash came between receiving a
-//! snapshot and loading it. Or sled lost the end of its log: it mistakes a damaged stretch for the end, and
-//! then holds a consistent but older state. The raft log may begin where the newest snapshot ends, so an
-//! older view is useless.
+//! A view can be older than the newest snapshot in two cases. First, a crash came between receiving a
+//! snapshot and loading it. Second, sled mistook a damaged part of its own log for the end of that log, and
+//! so holds a consistent but older state. Such a view is useless, because the raft log may lack the entries
+//! between the view and the newest snapshot.
 
 use std::path::{Path, PathBuf};
 
@@ -29,14 +29,14 @@ use crate::types::LogIndex;
 
 /// The maximum number of attempts to remove a view.
 const REMOVE_TRIES: u32 = 10;
-/// Pause between these attempts.
+/// Pause between two attempts to remove a view.
 const REMOVE_RETRY: std::time::Duration = std::time::Duration::from_millis(50);
 
 /// A usable engine, and how it was made.
 pub(super) struct Opened {
     /// The engine.
     pub engine: Engine,
-    /// Its state.
+    /// The stamp of the state in that engine.
     pub stamp: Stamp,
     /// The manifest now on disk.
     pub manifest: Manifest,
@@ -81,7 +81,7 @@ pub(super) fn open(config: &StateConfig, boot: &str, snapshots: &Snapshots) -> R
     Ok(Opened { engine, stamp, manifest, rebuilt: Some(reason) })
 }
 
-/// Why the view on disk must not even be opened, if so.
+/// Returns a reason if the view on disk cannot be trusted, and so must not even be opened.
 fn distrust(disk: &dyn Disk, dir: &Path, manifest: Option<&Manifest>, boot: &str) -> Option<String> {
     let Some(manifest) = manifest else {
         return Some("its manifest is missing, damaged or of another version".into());
@@ -179,7 +179,7 @@ fn views(disk: &dyn Disk, dir: &Path) -> Result<Vec<(u64, PathBuf)>, StoreError>
     Ok(views)
 }
 
-/// Removes all view directories except number `but`.
+/// Removes all view directories. If `but` is given, the view with that number is kept.
 pub(super) fn remove_views(disk: &dyn Disk, dir: &Path, but: Option<u64>) -> Result<(), StoreError> {
     for (number, path) in views(disk, dir)? {
         if Some(number) != but {

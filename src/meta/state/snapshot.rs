@@ -1,9 +1,9 @@
 //! The format of a snapshot file, and how one is read and written.
 //!
 //! `snapshots` decides where the files are, and which are kept. Holds: a reader returns records only from
-//! blocks with the right checksum, in strictly ascending order. It says "complete" only if count and state
-//! hash are those in the header. So a flipped, missing, repeated or added byte is always an error, and never
-//! another state.
+//! blocks with the right checksum, in strictly ascending order. The reader reports the file as complete only
+//! if the count and the state hash of the records match the header. So a flipped, missing, repeated or added
+//! byte always gives an error, and never a wrong state.
 //!
 //! ```text
 //! header   "PHMLSNAP" | version u32 | len u32 | Stamp (bincode) | crc32c of all before
@@ -27,21 +27,22 @@ use crate::runtime::disk::{Disk, DiskFile, FileStream};
 use crate::types::{Level, codec, unpack_records};
 
 const MAGIC: &[u8; 8] = b"PHMLSNAP";
-/// A block is written when it has this many bytes: enough that its 12 bytes of frame do not matter, and few
-/// enough to hold in memory.
+/// A block of the snapshot is written once it has this many bytes. At this size, the 12 bytes of the block's
+/// head do not matter, and the block is still small enough to hold in memory.
 const BLOCK_LEN: usize = 256 << 10;
-/// Longest block before it is packed: one full of records, and one more record of the greatest length.
+/// The greatest length of an unpacked block. A block that is almost [`BLOCK_LEN`] long may still get one
+/// record of the greatest length.
 pub(super) const BLOCK_LEN_MAX: usize = BLOCK_LEN + KEY_LEN_MAX + VALUE_LEN_MAX + 8;
-/// Longest header: a position is at most 64 KiB.
+/// Longest header. The header contains a log position, which takes at most 64 KiB.
 const HEADER_LEN_MAX: usize = 128 << 10;
 /// Buffer of reads and writes.
 const BUFFER_LEN: usize = 1 << 20;
 
 /// Why a file cannot be used.
 pub(super) enum Fault {
-    /// It could not be read or written; another try may succeed.
+    /// The file could not be read or written; another try may succeed.
     Io(std::io::Error),
-    /// Its bytes are not those that were written.
+    /// The bytes of the file differ from those that were written.
     Damaged(String),
 }
 
@@ -145,7 +146,7 @@ impl SnapshotWriter {
         Ok(())
     }
 
-    /// True if the records so far are those of the stamp.
+    /// True if the records added so far have the count and the state hash that the stamp names.
     pub(super) fn complete(&self) -> bool {
         self.tally == self.stamp.tally
     }
@@ -224,7 +225,7 @@ impl SnapshotReader {
         self.stamp.tally.records.min(self.len)
     }
 
-    /// How its blocks are packed.
+    /// How the blocks of this snapshot are packed.
     pub(super) fn packing(&self) -> Packing {
         self.packing
     }
@@ -234,7 +235,8 @@ impl SnapshotReader {
         self.at
     }
 
-    /// The records of the next block. None if the file is complete and adds up.
+    /// The records of the next block. Returns `None` at the end of the file, after checking that the count
+    /// and the state hash of all records are right.
     pub(super) fn block(&mut self) -> Result<Option<Vec<(Bytes, Bytes)>>, Fault> {
         let head = read(&mut self.file, 8)?;
         let Some(payload) = payload(&mut self.file, &head, self.blocks, self.packing)? else {

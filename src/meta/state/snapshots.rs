@@ -1,8 +1,8 @@
 //! The directory of snapshot files: their names and order, which are kept, and what is removed.
 //!
-//! Holds: a file called `<index>-<hash>.snap` was complete and durable when it got that name. Temporary
-//! files are left over from a crash, and are removed at open. Two snapshots are kept, so that damage to the
-//! newest does no harm; a nearly full disk keeps only the newest.
+//! Holds: a file called `<index>-<hash>.snap` was complete and durable when it got that name. Temporary files
+//! that a crash has left are removed when the directory is opened. Two snapshots are kept, so that damage to
+//! the newest does no harm; on a nearly full disk only the newest is kept.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -18,11 +18,11 @@ use crate::runtime::disk::Disk;
 
 /// How many snapshots are kept.
 const KEPT: usize = 2;
-/// Bytes kept free for the log while a copy of the state is written. The length of the copy is added to this
-/// number, because the log grows for longer while a larger copy is written.
+/// The log grows while a copy of the state is written. For that growth, the server keeps this many bytes
+/// free, plus the length of the copy: a larger copy takes longer to write, so the log grows more.
 const LOG_ROOM: u64 = 16 << 20;
-/// Bytes kept free because the view grows at first when users remove all files of the filesystem. An eighth
-/// of the view's length is added to this number.
+/// When users remove all files of the filesystem, the view grows at first. For that growth, the server keeps
+/// this many bytes free, plus an eighth of the view's length.
 const VIEW_ROOM: u64 = 32 << 20;
 const SUFFIX: &str = ".snap";
 /// A damaged snapshot is renamed with this suffix instead of deleted, so that people can look for the cause.
@@ -58,12 +58,13 @@ impl Snapshots {
         format!("{:020}-{}", stamp.position.index.0, stamp.tally.hash)
     }
 
-    /// The free space, the space that the next snapshot needs, and the space that removing all files needs.
-    /// The next snapshot is assumed to be about as long as the newest. `view_len`: bytes of the view.
+    /// Returns three amounts of disk space: what is free, what the next snapshot needs, and what the server
+    /// needs so that users can remove all their files. The next snapshot is assumed to be about as long as
+    /// the newest. `view_len` is the size of the view in bytes.
     ///
-    /// When users remove files, the disk gets fuller at first: the log grows, and the view rewrites what
-    /// changes. Space is freed only when a snapshot without those files lets the log be cut. sled's own files
-    /// do not shrink; sled reuses the space in them.
+    /// When users remove files, the disk gets fuller at first: the log grows, and the view writes the changed
+    /// records anew. Space is freed only after the next snapshot, which lacks those files and allows the log
+    /// to be cut. sled's own files do not shrink; sled reuses the space in them.
     pub(super) fn room(&self, view_len: u64) -> Result<Room, StoreError> {
         let failed =
             |e: std::io::Error| StoreError::new(format!("looking for room in {}", self.dir.display()), e);
@@ -87,13 +88,13 @@ impl Snapshots {
         self.dir.join(format!("building-{id}{TEMPORARY}"))
     }
 
-    /// Path of a copy of the state that is read at once and not kept.
+    /// Path of a temporary copy of the state. The copy is read right after it is written, and is not kept.
     pub(super) fn frozen_path(&self) -> PathBuf {
         self.dir.join(format!("frozen{TEMPORARY}"))
     }
 
-    /// Path of a snapshot that is arriving. Its id comes from another node, and must not lead to
-    /// another directory.
+    /// Path of a snapshot that is arriving. `id` becomes part of the file name and comes from another node.
+    /// So it is checked: the path must not lead into another directory.
     pub(super) fn incoming_path(&self, id: &str) -> Result<PathBuf, StoreError> {
         if id.is_empty() || id.len() > 64 || !id.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-') {
             return Err(StoreError::new(
@@ -105,7 +106,8 @@ impl Snapshots {
         Ok(self.dir.join(format!("incoming-{number}-{id}{TEMPORARY}")))
     }
 
-    /// Gives a complete and durable file its name, and removes snapshots that are too old.
+    /// Renames the complete and durable file `from` to its final name as a snapshot. Removes snapshots that
+    /// are too old.
     pub(super) fn adopt(&self, from: &Path, stamp: &Stamp) -> Result<SnapshotFile, StoreError> {
         let path = self.dir.join(Self::id(stamp) + SUFFIX);
         let failed = |e: std::io::Error| StoreError::of_disk(format!("naming {}", path.display()), &e);

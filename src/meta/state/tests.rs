@@ -1,6 +1,6 @@
 //! Tests of the state against a `BTreeMap` and the list of all changes applied to it.
 //!
-//! The list plays the raft log: after a crash, it is replayed from the position that came back.
+//! The list stands in for the raft log: after a crash, it is replayed from the recovered position.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -23,7 +23,7 @@ use super::snapshots::Snapshots;
 use super::*;
 use crate::namespace::{Change, Key};
 
-/// SplitMix64: tests name their seed and repeat exactly.
+/// A random generator (SplitMix64). Each test gives a fixed seed, so every run is the same.
 struct Rng(u64);
 
 impl Rng {
@@ -63,7 +63,7 @@ impl Model {
         let mut new = BTreeMap::new();
         for _ in 0..count {
             let n = rng.below(space);
-            // Names of any length, and two tables whose records share entries of sled.
+            // Half of the keys are text of varying length. The rest belong to two tables stored in pages.
             let key = match n % 4 {
                 0 | 1 => Bytes::from(format!("{:x<width$}{n}", n % 7, width = n % 5 + 1)),
                 2 => [&[2][..], &(n as u64 / 4).to_be_bytes()].concat().into(),
@@ -94,7 +94,7 @@ impl Model {
         self.log.len() as u64
     }
 
-    /// Checks that `state` is exactly what the model was at its position, then applies what it lacks.
+    /// Checks that `state` equals the model as of the same log index. Then applies the later entries to it.
     fn replay(&self, state: &State) {
         let (index, hash) = state.hash();
         assert_eq!(
@@ -173,7 +173,7 @@ fn copy_dir(from: &Path, to: &Path) {
     }
 }
 
-/// Makes a state in `dir`, and a model of its `steps` sets. Everything is in sled, which was closed in order.
+/// Makes a state in `dir` from `steps` change sets, and closes it cleanly. Returns the model of that state.
 fn closed_state(dir: &Path, seed: u64, steps: u64) -> Model {
     let (mut model, mut rng) = (Model::new(), Rng(seed));
     let state = open(dir);
@@ -264,7 +264,7 @@ fn a_scan_joins_memory_and_disk_for_readers_and_for_the_applier() {
                     .map(|r| model.records.range(r).map(|(k, v)| (k.clone(), v.clone())).collect())
                     .unwrap_or_default();
                 assert!(collect(view, &from, &to).unwrap() == expected, "{from:?} to {to:?}");
-                // A page: the first few records, then no more calls.
+                // A scan that is told to stop after three records must not call the closure again.
                 let mut page = Vec::new();
                 view.scan(&from, &to, &mut |key, _| {
                     page.push(Bytes::copy_from_slice(key));
@@ -326,8 +326,8 @@ fn a_snapshot_taken_while_changes_go_on_is_the_state_at_its_position() {
     });
 }
 
-/// A copy of the state can be read for long without stopping the server. `check` reads the whole namespace:
-/// under the read lock, every apply, and so every query, would wait until it is done.
+/// Reading a frozen copy does not stop the server. `check` needs this, because it reads the whole namespace.
+/// If `check` held the read lock instead, every apply, and so every query, would have to wait for it.
 #[test]
 fn a_frozen_copy_stays_as_it_is_while_the_state_changes() {
     on_both(|new_place| {
@@ -342,7 +342,7 @@ fn a_frozen_copy_stays_as_it_is_while_the_state_changes() {
         state
             .frozen(|index, view| {
                 assert_eq!(index, LogIndex(at));
-                // If the copy held a lock, these would wait for ever.
+                // If the copy held a lock, the writes below would wait for ever.
                 (0..10).for_each(|_| model.grow(&mut rng, 100, 20_000));
                 model.replay(&state);
                 state.build_snapshot().unwrap();
@@ -614,8 +614,8 @@ fn a_crash_at_any_step_of_an_install_leaves_the_old_or_the_new_state() {
     old.assert_equals(&state);
     assert!(!dir.path().join("snapshots/incoming-x.tmp").exists());
 
-    // After the rename, the new state comes back. It also comes back if a half-made view lies next to the
-    // snapshot, even if the manifest already names that view.
+    // After a crash that follows the rename, the new state comes back. A half-made view next to the snapshot
+    // does not change that, even if the manifest already names the half-made view.
     let new = |(dir, state): (TempDir, State)| {
         model.assert_equals(&state);
         let views = fs::read_dir(dir.path()).unwrap();

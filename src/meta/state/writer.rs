@@ -6,9 +6,9 @@
 //! Holds: one sled batch is a run of whole sets with the stamp of the last one, so sled never holds half a
 //! set; sets reach sled in the order in which they were applied.
 //!
-//! Batches stay small: sled answers no reads while it applies one (its lock is for the whole process), and a
-//! cold read must not wait longer than a few milliseconds. docs/decisions/0005-view.md explains why large
-//! batches with an intent record were rejected.
+//! Batches stay small, because sled answers no reads while it applies a batch (its lock is for the whole
+//! process). A read that misses the cache must not wait longer than a few milliseconds.
+//! docs/decisions/0005-view.md explains why one change set is never split over several batches.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
@@ -24,10 +24,12 @@ use super::record::{Merged, Stamp};
 use crate::namespace::{ChangeSet, Key};
 use crate::runtime::{self, Instant};
 
-/// Maximum number of records in one batch, unless a single set has more. Such a batch takes sled's lock, and
-/// a processor, for about 5 ms. Smaller batches write more in total: many records, such as remembered
-/// replies, come and go within a few thousand creates, so batches of a few hundred records write twice as
-/// much as batches of a thousand.
+/// Maximum number of records in one batch, unless a single set has more. Such a batch occupies sled's lock
+/// and one processor for about 5 ms.
+///
+/// Smaller batches would write more in total. Many records, such as remembered replies, are deleted again
+/// within a few thousand creates, and a record that is made and deleted within one batch is never written.
+/// Batches of a few hundred records write twice as much as batches of a thousand.
 const BATCH_RECORDS: usize = 1024;
 /// Maximum number of records in one batch when the writer must hurry, because throughput then matters more
 /// than latency.
@@ -38,19 +40,20 @@ const BATCH_KEYS: usize = 8192;
 /// Maximum number of change sets merged into one batch. Limits the time of merging when all of them change
 /// the same records.
 const BATCH_SETS: usize = 1024;
-/// A set waits this long before it goes to sled. Records that change again meanwhile (attributes of a busy
-/// directory, counters) reach sled once. Records that come and go (remembered replies) never reach it. Of the
-/// five records that a create changes, only two need a write.
+/// A set waits this long before it goes to sled. A record that changes again meanwhile (attributes of a busy
+/// directory, counters) is written only once. A record that is made and deleted meanwhile (a remembered
+/// reply) is never written. So of the five records that a create changes, only two need a write.
 const HOLD: Duration = Duration::from_millis(2000);
-/// After a batch, the writer rests this many times as long as the batch took. Once the queue is more than
-/// half full, this pause shrinks, down to zero for a full queue. So under a steady load, callers and writer
-/// settle at a rate that both can keep, and the writer does not occupy a whole processor.
+/// After a batch, the writer pauses for the duration of that batch multiplied by this factor. Once the queue
+/// is more than half full, the pause shrinks, down to zero for a full queue. So under a steady load, callers
+/// and writer settle at a rate that both can keep, and the writer does not occupy a whole processor.
 ///
 /// sled needs about 10 µs for a record. Without the pause, three servers on a small machine spend half of its
 /// processor time on a view that no caller waits for. With the pause, a burst of half a million records costs
 /// its callers a thirtieth of a core, and reaches sled in the following minutes.
 const REST: f64 = 29.0;
-/// The longest pause after a batch, so that a batch delayed by a slow disk does not stop the writer for long.
+/// The longest pause after a batch. The pause grows with the time that the batch took (see [`REST`]). Without
+/// this limit, one batch on a slow disk would stop the writer for a long time.
 const REST_MAX: Duration = Duration::from_millis(200);
 /// When the writer wakes, it takes all sets that are at least this old. So it wakes once a second, and
 /// not for each set.
@@ -77,7 +80,7 @@ struct Waiting {
     bytes: u64,
     /// Number of the newest set pushed.
     pushed: u64,
-    /// Sets up to this number are in sled.
+    /// All change sets up to this number have been written to sled.
     written: u64,
     /// Number of the newest set that a caller waits for. Sets up to this number are not held back.
     wanted: u64,
@@ -117,7 +120,7 @@ enum Due {
 struct Taken {
     /// Number of the last set.
     number: u64,
-    /// The state after that set.
+    /// The stamp of the state after the last set.
     stamp: Stamp,
     /// Bytes that the sets took in the queue.
     bytes: u64,
@@ -179,7 +182,7 @@ impl Queue {
         }
     }
 
-    /// Waits until there is room for more. True if it had to wait.
+    /// Waits until the queue has room for more sets. Returns true if the queue was full.
     fn wait_for_room(&self) -> Result<bool, Ended> {
         let mut waiting = self.waiting.lock();
         let mut waited = false;
@@ -235,7 +238,8 @@ impl Queue {
         (waiting.bytes, waiting.records as u64)
     }
 
-    /// Sets are due when they are old enough, or at once if a caller waits for them or many bytes are queued.
+    /// What the writer must do next. Change sets are written once they are old enough. They are written at
+    /// once if a caller waits for them, or if many bytes are queued.
     fn due(&self, waiting: &Waiting) -> Due {
         if waiting.stop {
             return if waiting.drain && !waiting.sets.is_empty() { Due::Now } else { Due::End };
@@ -257,15 +261,15 @@ impl Queue {
                 Due::End => return false,
                 Due::Nothing => self.work.wait(&mut waiting),
                 Due::At(ripe) => {
-                    // Woken early or not, the loop checks again.
+                    // Whether or not the wait timed out, the loop checks again.
                     let _timed_out = self.work.wait_for(&mut waiting, ripe - runtime::now());
                 }
             }
         }
     }
 
-    /// Leaves the processor to others after a batch that began at `began` and is now done, unless
-    /// a caller waits.
+    /// Pauses after a batch, to leave the processor to other threads. `began` is when that batch began. The
+    /// pause ends early if a caller waits for the writer.
     fn rest(&self, began: Instant) {
         let mut waiting = self.waiting.lock();
         let room = self.bytes_max.saturating_sub(waiting.bytes);
@@ -273,7 +277,7 @@ impl Queue {
         let now = runtime::now();
         let end = now + (now - began).mul_f64(REST * part).min(REST_MAX);
         while !self.hurries(&waiting) && runtime::now() < end {
-            // Woken early or not, the loop checks again.
+            // Whether or not the wait timed out, the loop checks again.
             let _timed_out = self.work.wait_for(&mut waiting, end - runtime::now());
         }
     }
@@ -346,7 +350,7 @@ impl Queue {
     fn pause(&self) -> bool {
         let mut waiting = self.waiting.lock();
         if !waiting.stop {
-            // Woken early or not, the caller checks again.
+            // It does not matter whether the wait timed out: the caller checks for room again in any case.
             let _timed_out = self.work.wait_for(&mut waiting, FULL_PAUSE);
         }
         !waiting.stop
@@ -358,8 +362,8 @@ impl Queue {
     }
 }
 
-/// The writer as a thread: runs until it is stopped, or until sled fails, which stops the node at
-/// its next apply.
+/// The writer as a thread: runs until it is stopped, or until sled fails. After a failure of sled, the node
+/// stops at its next apply.
 pub(super) fn run(core: &Arc<Core>) {
     /// Releases the waiting callers, even if the writer panics.
     struct End<'a>(&'a Core);
@@ -381,8 +385,8 @@ pub(super) fn run(core: &Arc<Core>) {
     }
 }
 
-/// Waits until the disk has room for a batch. False if the writer must end: then the log keeps what
-/// is not written.
+/// Waits until the disk has room for a batch. Returns false if the writer must end first. The unwritten
+/// changes are then still in the log.
 fn wait_for_disk(core: &Core) -> bool {
     let has_room = || {
         // Release the `memory` lock before asking the disk for room.
@@ -418,7 +422,7 @@ pub(super) async fn run_as_task(core: Weak<Core>, woken: Arc<Notify>) {
             Due::End => return,
             Due::Nothing => woken.notified().await,
             Due::At(ripe) => {
-                // Woken or timed out, the loop checks again.
+                // Whether or not the wait timed out, the loop checks again.
                 let _over = runtime::timeout_at(ripe, woken.notified()).await;
             }
         }
@@ -449,8 +453,8 @@ pub(super) fn wait_for_room(core: &Core) -> Result<bool, Ended> {
     Ok(waited)
 }
 
-/// Waits until all sets pushed before the call are in sled. If the writer is a task, writes them instead of
-/// waiting.
+/// Waits until sled has all change sets that were pushed before this call. If the writer is a task, this
+/// function does not wait, but writes the sets itself.
 pub(super) fn wait_until_written(core: &Core) -> Result<(), Ended> {
     if core.queue.woken.is_none() {
         return core.queue.wait_until_written();
@@ -466,7 +470,8 @@ pub(super) fn wait_until_written(core: &Core) -> Result<(), Ended> {
     Ok(())
 }
 
-/// Writes the sets that a stopped writer task has left in the queue, if the stop asked for a drain.
+/// After the writer task has stopped, writes the sets that are still in the queue, but only if the queue's
+/// `drain` flag is set.
 pub(super) fn finish(core: &Core) {
     loop {
         let due = core.queue.due(&core.queue.waiting.lock());
@@ -499,8 +504,8 @@ fn write_batch(core: &Core) -> Result<(), super::super::StoreError> {
     disk.stamp = stamp;
     engine.remember(&merged);
     core.memory.write().retire(number, touched.iter());
-    // Still under the disk lock, so that an install, which clears the queue, comes before or
-    // after all of this.
+    // Keep the disk lock for this call too. Installing a snapshot clears the queue under that lock, and must
+    // not happen between the write above and this call.
     core.queue.written(number, bytes);
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! The figures of data servers in the status: the newest ones that the leader has heard.
 //!
-//! `status` calls it. Holds: a silent server is shown without load, whatever it reported last.
+//! `status` calls this module. Holds: a silent server is shown without load, whatever it reported last.
 
 use std::collections::BTreeMap;
 

@@ -77,7 +77,8 @@ fn of_metadata_server(server: &MetaNodeStatus) -> Vec<HealthReason> {
     reasons
 }
 
-/// Names servers that run at another address than the cluster has for them, each with both addresses.
+/// Names each server whose real address differs from the address that the cluster has for it. The text gives
+/// both addresses.
 pub(super) fn of_copies(
     map: &ClusterMap,
     meta: &[MetaNodeStatus],
@@ -117,7 +118,8 @@ pub(super) fn of_copies(
     new.filter_map(reason).collect()
 }
 
-/// Names clocks that are off. `odd` has the nanoseconds by which each is ahead.
+/// Names the servers whose clocks are wrong. `odd` lists these servers, each with the nanoseconds by which
+/// its clock is ahead.
 pub(super) fn of_clocks(meta: &[MetaNodeStatus], odd: &[(NodeId, i64)]) -> Vec<HealthReason> {
     let reason = |(node, ahead): &(NodeId, i64)| {
         let name = &meta.iter().find(|m| m.node == *node)?.name;
@@ -250,8 +252,8 @@ fn of_space(map: &ClusterMap) -> Option<HealthReason> {
         _ if full.is_empty() => None,
         Some(choice) if choice.whole => reason(Health::Ok, format!("{who}: new blocks go to others")),
         Some(_) => reason(Health::Degraded, format!("{who}: new blocks get fewer replicas")),
-        // No group could be chosen even for an empty block, so lack of room is not the cause. `reasons`
-        // reports the real one.
+        // Even an empty block would get no group, so lack of room is not the cause. The function `reasons`
+        // reports the real cause.
         None if placement::choose(map, 0, 0, &[]).is_none() => None,
         None => reason(Health::Down, format!("{who}: writing fails (ENOSPC)")),
     }
@@ -268,7 +270,8 @@ mod tests {
         reasons.into_iter().map(|r| r.what).collect()
     }
 
-    /// A voter that cannot vote yet is named: if the next server were stopped, there would be no majority.
+    /// The health report names a voter that cannot vote yet. If an operator stopped another server now, there
+    /// would be no majority.
     #[test]
     fn the_health_names_a_voter_that_cannot_vote_yet() {
         let server = |role: &str, state: &str| MetaNodeStatus {

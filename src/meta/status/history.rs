@@ -23,8 +23,8 @@ pub(super) struct Recorder {
     history: History,
     /// The counters of the servers that answered the last time.
     before: BTreeMap<NodeId, Tallies>,
-    /// The last step of the day's series while that step is unfinished: its requests, and its length so far.
-    /// Each sample replaces the point of that step until the step is over.
+    /// The requests and the length so far of the newest step in the day's series; `None` if that step is
+    /// complete. Until the step is complete, each sample replaces its point in the series.
     open: Option<(Tallies, Duration)>,
 }
 
@@ -34,7 +34,7 @@ impl Recorder {
         (self.history, self.open) = (history, None);
     }
 
-    /// The requests that `servers` have counted since the last call, which was a `span` ago.
+    /// The requests that `servers` have counted since the last call. `span` is the time since that call.
     pub(super) fn requests<'a>(
         &mut self,
         servers: impl Iterator<Item = &'a ServerStatus>,
@@ -48,8 +48,8 @@ impl Recorder {
                 Some(before) if uptime >= span => requests.add(&traffic.total.since(before)),
                 // The server has restarted, or was still starting at the last call. All its requests count.
                 _ if uptime < 2 * span => requests.add(&traffic.total),
-                // The server was silent at the last call. Its requests may be from any step, so they are left
-                // out.
+                // The server was silent at the last call. So it is unknown when its requests happened, and
+                // they are left out.
                 _ => {}
             }
             self.before.insert(server.node, traffic.total.clone());
@@ -83,7 +83,8 @@ impl Recorder {
 }
 
 fn push(series: &mut Vec<HistoryPoint>, point: HistoryPoint) {
-    // The clock may have been set back.
+    // If the clock was set back, drop the points that now lie in the future, so that the series stays in
+    // order.
     series.retain(|earlier| earlier.at < point.at);
     series.push(point);
     series.drain(..series.len().saturating_sub(POINTS_MAX));

@@ -94,8 +94,8 @@ impl MetaStatusSource {
         self.listener.get_or_init(|| listener);
     }
 
-    /// Fills in the last known HTTP address of silent members, because their pages may still be open in a
-    /// browser.
+    /// For each member that does not answer, fills in its last known HTTP address. The page of that member
+    /// may still be open in a browser.
     fn remember_pages(&self, meta: &mut [MetaNodeStatus]) {
         let mut pages = self.pages.lock();
         for line in meta.iter_mut().filter(|line| !line.reachable && line.http.is_empty()) {
@@ -216,7 +216,7 @@ impl MetaStatusSource {
         }
     }
 
-    /// Why the cluster does not reach this server, although it is a member; none if it does.
+    /// If this server is a member but the other servers do not reach it, returns the reason.
     fn unreached(&self) -> Option<String> {
         let consensus = &self.parts.consensus;
         if self.parts.pulses.is_double() {
@@ -240,7 +240,8 @@ impl MetaStatusSource {
         }))
         .await;
         let map = parts.state.read(namespace::map).unwrap_or_default();
-        // Only the leader hears of data servers, and another server may lead.
+        // Only the leader has the newest figures of the data servers. The leader may be another server, so
+        // search all answers, and take the figures of the newest term.
         let answers = others.iter().filter_map(|(_, status)| status.as_ref().ok()).chain([&own]);
         let led = answers.filter_map(|status| status.meta.as_ref().map(|meta| (meta.term, &meta.heard)));
         let heard = led.filter(|(_, heard)| !heard.is_empty()).max_by_key(|(term, _)| *term);
@@ -340,7 +341,8 @@ impl MetaStatusSource {
         }
     }
 
-    /// The grace after a restore, while it lasts, and what the servers in `data` keep for it.
+    /// The status of the grace after a restore: when it ends, and how much the servers in `data` keep because
+    /// of it. `None` if there is no grace now.
     fn grace(&self, data: &[DataNodeStatus]) -> Option<GraceStatus> {
         let told = self.parts.state.read(|view| {
             let newest = namespace::lineage(view)?.pop();
@@ -378,9 +380,10 @@ impl StatusSource for MetaStatusSource {
     }
 }
 
-/// A server is ready if it knows a leader, has applied what it knows to be committed, and, if it is a voter,
-/// may vote. Operators who restart or wipe servers one by one go on to the next server when this one is
-/// ready. If this one counted as ready before it could vote, stopping the next would lose the majority.
+/// A server is ready if it knows a leader and has applied the entries that it knows to be committed. A voter
+/// must also be able to vote. The reason: an operator who restarts or wipes servers one by one stops the next
+/// server as soon as this server is ready. If this server could not vote yet, the cluster would then lose its
+/// majority.
 fn readiness(raft: &super::raft::RaftStatus, superblock: Option<&SuperblockInfo>) -> (bool, String) {
     let lag = raft.committed.0.saturating_sub(raft.applied.0);
     let restoring = superblock.and_then(|s| s.restoring);
@@ -416,7 +419,7 @@ fn readiness(raft: &super::raft::RaftStatus, superblock: Option<&SuperblockInfo>
     }
 }
 
-/// Why a server is not ready if no leader speaks to it.
+/// The reason for "not ready" that a server gives when it hears from no leader.
 fn unheard(called: &Called, own: &str) -> String {
     if called.is_double {
         return DOUBLE.into();
@@ -434,7 +437,7 @@ fn unheard(called: &Called, own: &str) -> String {
     )
 }
 
-/// How far a restore has come, for people.
+/// A sentence for people that says how far a restore has come.
 fn come_so_far(restoring: &RestoringInfo) -> String {
     format!(
         "the cluster is being restored from a dump: {} of {} records have come",
@@ -486,7 +489,8 @@ fn meta_line(map: &ClusterMap, node: NodeId, status: Result<ServerStatus, RpcErr
             if known.is_none() {
                 (line.name, line.address) = (status.name, status.address);
             }
-            // `peers` in the configuration need not have the HTTP address.
+            // The HTTP address is optional in `peers` of the configuration. If it is missing, take the
+            // address from the server's own status.
             if line.http.is_empty() {
                 line.http = status.http;
             }
@@ -584,8 +588,8 @@ mod tests {
     use super::*;
     use crate::types::{ClusterId, Epoch, InodeId, LogIndex, MetaNode, NodeAddress, SessionId, Timestamp};
 
-    /// A voter that cannot vote yet is not ready. Otherwise an operator would stop the next server, and there
-    /// would be no majority.
+    /// A server is not ready while it cannot vote, even if the membership lists it as a voter. Otherwise an
+    /// operator would go on to stop the next server, and the cluster would lose its majority.
     #[test]
     fn a_server_without_its_vote_is_not_ready() {
         let status = |state| RaftStatus {
@@ -622,8 +626,8 @@ mod tests {
         }
     }
 
-    /// A server at an address that the others do not know gets no log. It is not ready, and its status names
-    /// the address at which the others call it.
+    /// A server gets no log entries if the other servers do not know its address. Such a server is not ready,
+    /// and its status names the address that the others use for it.
     #[test]
     fn a_server_that_gets_no_calls_names_the_address_that_the_others_use() {
         let called = |at: &[&str]| {
@@ -638,8 +642,8 @@ mod tests {
         assert!(called(&["new:1"]).contains("reach it at new:1"));
     }
 
-    /// A server that answers is shown with its HTTP address, even if `peers` in the configuration does not
-    /// have it.
+    /// The status shows the HTTP address of a server that answers, even if `peers` in the configuration lacks
+    /// that address.
     #[test]
     fn a_server_that_answers_says_where_its_page_is() {
         let node = NodeId(1);

@@ -1,4 +1,5 @@
-//! Follows a path from the root through symlinks, within one state. For status pages.
+//! Follows a path from the root, through symlinks, for the status pages. The whole walk sees the state at one
+//! log index.
 //!
 //! Not here: how clients follow paths (`client/names/by_path`). They send many names in each request, with
 //! the caller's rights, and the state may change between two requests.

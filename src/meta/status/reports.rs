@@ -39,8 +39,8 @@ pub(super) struct Reports {
 }
 
 impl Reports {
-    /// The name of each server, with its notes on keys. Covers the metadata servers in `meta`, and the data
-    /// servers that answered the last survey for the history.
+    /// The name of each server, with its notes on keys. The list has the metadata servers in `meta`, and the
+    /// data servers that answered when the history was last sampled.
     pub(super) fn key_notes(&self, meta: &[&ServerStatus]) -> Vec<(String, Vec<String>)> {
         let sampled = self.sampled.lock();
         let data =
@@ -63,8 +63,9 @@ impl MetaStatusSource {
         }
     }
 
-    /// Adds a point to the history at every step; never returns. It begins with the longest history that
-    /// another metadata server has, so that no history is lost when the servers are restarted one by one.
+    /// Adds a point to the history at every step; never returns. At the start, this server takes over the
+    /// longest history that another metadata server has. So no history is lost when the servers are restarted
+    /// one by one.
     pub async fn keep_history(&self) {
         let peers = &self.parts.peers;
         let asked = peers.ids().into_iter().map(|node| peers.report(node, Topic::History, INHERIT_PATIENCE));
@@ -81,7 +82,8 @@ impl MetaStatusSource {
         }
     }
 
-    /// `span`: the time since the last sample; none for the first, which only notes the counters.
+    /// Surveys the servers and adds the result to the history. `span` is the time since the last sample. It
+    /// is `None` for the first sample, which only notes the counters.
     async fn sample(&self, span: Option<Duration>) {
         let answers = self.survey().await;
         *self.reports.sampled.lock() = answers.clone();

@@ -1,7 +1,7 @@
 //! Asks every server of the cluster what it does, and adds up the answers.
 //!
-//! Holds: a silent server delays a survey by a bounded time, and adds no figures; however many people look,
-//! the servers are asked at most twice a second.
+//! Holds: a silent server delays a survey by a bounded time, and adds no figures. The servers are asked at
+//! most twice a second, no matter how many people are watching.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -140,8 +140,8 @@ fn merge(sum: &mut ClientStatus, other: &ClientStatus) {
     sum.connection_count = sum.connection_count.saturating_add(other.connection_count);
     sum.rates.add(other.rates);
     sum.total.add(other.total);
-    // Prefer another server's view of the address: a server on the client's own machine sees only a loopback
-    // address.
+    // A server on the client's own machine sees only a loopback address for the client. In that case, take
+    // the address that another server sees.
     if sum.address.parse::<IpAddr>().is_ok_and(|address| address.is_loopback()) {
         sum.address.clone_from(&other.address);
     }

@@ -1,4 +1,4 @@
-//! Walks a tree to find out which users take its space, and which of its files lack replicas.
+//! Walks a directory tree to find out how much space each user takes in it, and which files lack replicas.
 //!
 //! Holds: the state is locked for one page at a time, so updates go on, and the figures are not those of one
 //! moment; time and memory of a walk are bounded, and a walk that ends early says so.
@@ -14,14 +14,15 @@ use crate::wire::status::{LackingFile, Share, Usage, percent_encode};
 
 /// Entries or extents that are read under one lock.
 const PAGE_LEN: u32 = 128;
-/// Approximate maximum number of bytes that a walk keeps of paths, names and ids.
+/// Approximate limit of the memory, in bytes, that a walk uses for paths, names and ids.
 const MEMORY_MAX: usize = 64 << 20;
 /// Bytes that one item in a table takes, without its text.
 const ITEM_LEN: usize = 96;
 /// Lines of each list in the answer.
 const LISTED_MAX: usize = 10;
 
-/// Answers a query with the rights of root; none when the time of the walk is over.
+/// A function that answers a query with the rights of root. It returns `None` once the walk has used up its
+/// time.
 pub(super) type Ask<'a> = &'a mut dyn FnMut(&Query) -> Option<Result<FsResult<QueryReply>, ViewError>>;
 
 /// The unread part of a directory.
@@ -29,14 +30,15 @@ struct Pending {
     inode: InodeId,
     after: Cookie,
     path: String,
-    /// Which entry of the top directory this directory is, or is below, as an index. `None` for the top
-    /// directory itself.
+    /// The index of the entry of the top directory through which the walk reached this directory. `None` for
+    /// the top directory itself.
     entry: Option<usize>,
 }
 
 struct Walk<'a> {
     ask: Ask<'a>,
-    /// The groups with silent members, each with the number of replicas that its blocks still have at least.
+    /// Maps each group with silent members to a lower bound: every block of the group still has at least this
+    /// many replicas.
     short_groups: BTreeMap<GroupId, u64>,
     /// Directories take turns page by page, so that a walk that ends early has seen a part of each.
     pending: VecDeque<Pending>,
@@ -84,8 +86,9 @@ fn share(name: String) -> Share {
 fn short_groups(map: &ClusterMap) -> BTreeMap<GroupId, u64> {
     let short = map.groups.values().filter_map(|group| {
         let silent = group.members.len() - map.members(group.group).filter(|s| s.state.answers()).count();
-        // Count from the stayers: during a move a group has more members than replicas, and the new members
-        // may have no block yet. For a coded group, the shards that a read needs count as one replica.
+        // Subtract the silent members from the number of stayers, not of members: during a move a group has
+        // more members than replicas, and the new members may have no block yet. For a coded group, the K
+        // shards that a read needs count as one replica, and each further shard as one more.
         let replica_count =
             (map.stayers(group).len() + 1).saturating_sub(silent + group.group.class().needed());
         (silent > 0).then_some((group.group, replica_count as u64))
@@ -147,8 +150,8 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// The number of remaining replicas of the file's worst block. Only blocks in groups with silent members
-    /// count; none if the file has no such block.
+    /// The lowest number of replicas that any block of the file has left. Only blocks whose group has a
+    /// silent member are considered. Returns `None` if the file has no such block.
     fn fewest_replicas(&mut self, attr: &Attr) -> Result<Option<u64>, ViewError> {
         let may_lack = attr.kind == FileKind::File && attr.used > 0 && !self.short_groups.is_empty();
         let (mut next, mut fewest) = (may_lack.then_some(0), None);

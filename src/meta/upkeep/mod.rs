@@ -32,15 +32,15 @@ use crate::wire::upkeep::{Duties, Order, Ordered, Report};
 
 /// Pause between two rounds: about as long as between two reports of a server.
 const ROUND_PAUSE: Duration = Duration::from_millis(300);
-/// A round is followed by an extra pause this many times as long as the round took. That matters in large
-/// clusters.
+/// After each round comes an extra pause: the duration of the round, multiplied by this factor. The pause
+/// matters in large clusters, where a round takes long.
 const ROUND_REST: u32 = 10;
 /// Blocks that are counted in one read of the state.
 const PAGE: usize = 1024;
-/// A census stays valid for this multiple of the time that it took, and at least for [`CENSUS_TTL_MIN`].
+/// A census stays valid for its own duration multiplied by this factor, but at least for [`CENSUS_TTL_MIN`].
 const CENSUS_REST: u32 = 50;
 const CENSUS_TTL_MIN: Duration = Duration::from_secs(1);
-/// Maximum number of groups in one command: some ten KiB.
+/// Maximum number of groups in one command. Such a command takes a few tens of KiB.
 const GROUPS_MAX: usize = 1024;
 
 /// A census: the result of counting the sizes of all groups.
@@ -140,7 +140,7 @@ impl Upkeep {
         *self.rewrite.lock() = Some(line);
     }
 
-    /// The policy, and all background work; none while the state cannot be read.
+    /// The status of the cluster's policy and of all background work. `None` while the state cannot be read.
     pub(super) fn status(&self) -> Option<UpkeepStatus> {
         let (map, orders) = self.state().ok()?;
         let mut work = self.moves.lock().clone();
@@ -164,8 +164,8 @@ impl Upkeep {
             return Ok(Duration::ZERO);
         }
         let (map, facts) = self.facts()?;
-        // A group with too few running members is a problem only if it has blocks, so such a group calls for
-        // a census.
+        // A group with too few running members is a problem only if it has blocks. A census is needed to find
+        // out whether it has any.
         let is_short = |group: &GroupId| {
             group
                 .class()
@@ -206,7 +206,7 @@ impl Upkeep {
             }
             return Ok(took);
         }
-        // Count again before shrinking: only empty groups may shrink, and the census may be minutes old.
+        // Only an empty group may lose members. The last count of blocks may be minutes old, so count again.
         let shrinks = |new: &Group| new.members.len() < map.members(new.group).count();
         if plan.moves.iter().any(shrinks) {
             let sizes = self.count().await?;
@@ -226,7 +226,7 @@ impl Upkeep {
         self.reader.read(|view, epoch| Ok((self.reader.map_of(view, epoch)?, namespace::orders(view)?)))
     }
 
-    /// The map, and the facts without the sizes of groups.
+    /// The cluster map, and the [`Facts`] for planning. The sizes of the groups are not filled in.
     fn facts(&self) -> Result<(Arc<ClusterMap>, Facts), RpcError> {
         let (map, orders) = self.state()?;
         let facts = self.table.lock().observe(&map, orders, runtime::now(), runtime::wall_clock());

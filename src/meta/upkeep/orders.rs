@@ -63,8 +63,8 @@ pub(super) fn judge(order: Order, map: &ClusterMap, mut facts: Facts) -> Verdict
     Ok((orders != facts.orders).then_some((groups, UpkeepStep::Order(orders))))
 }
 
-/// The groups that `class` lacks. Only servers that send reports may join them, because older programs do not
-/// know classes.
+/// The groups that `class` lacks. Only servers that send reports may join these groups. A server that sends
+/// no reports runs an older program, which does not know storage classes.
 pub(super) fn new_groups(map: &ClusterMap, facts: &Facts, class: StorageClass) -> Vec<Group> {
     placement::form_groups_in(map, class, |node| facts.takers.contains_key(&node))
 }
@@ -82,7 +82,8 @@ fn server(map: &ClusterMap, node: NodeId) -> Result<&DataNode, String> {
         .ok_or_else(|| format!("node {node} is not a data server: see `pohmelfs cluster members`"))
 }
 
-/// An error if the other servers cannot take the blocks of `node`. `facts.takers` must not include `node`.
+/// Returns an error if the other servers cannot take the blocks of `node`. The caller must leave `node` out
+/// of `facts.takers`.
 fn may_drain(map: &ClusterMap, facts: &Facts, node: NodeId, drain: Drain) -> Result<(), String> {
     if let Some(successor) = drain.successor.filter(|successor| !facts.takers.contains_key(successor)) {
         let name = &server(map, successor)?.name;

@@ -24,7 +24,7 @@ const WALK_MAX: Duration = Duration::from_millis(500);
 const PAGE: u32 = 128;
 
 impl Upkeep {
-    /// Commits an order about files or about groups, or says why not.
+    /// Commits an operator's order about files or about groups, or returns the reason for refusing it.
     pub(in crate::meta) async fn take_order(&self, order: Order) -> Result<Ordered, RpcError> {
         let Order::Files(order) = order else { return self.order(order).await };
         if let FilesOrder::Policy { dir, new, .. } = order
@@ -99,7 +99,8 @@ impl Upkeep {
         Ok(None)
     }
 
-    /// Bytes of the files that get their number of replicas from `top`, as far as a short walk finds them.
+    /// Adds up the bytes of the files that inherit their number of replicas from the directory `top`. The
+    /// walk through the tree stops after [`WALK_MAX`], so the sum may be too low.
     async fn used_below(&self, top: InodeId) -> Result<u64, RpcError> {
         let (began, mut used, mut pending) = (runtime::now(), 0_u64, vec![(top, Cookie(0))]);
         while let Some((inode, after)) = pending.pop().filter(|_| began.elapsed() < WALK_MAX) {

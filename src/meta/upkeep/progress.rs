@@ -17,7 +17,7 @@ fn line(name: &str, state: &str) -> WorkStatus {
     WorkStatus { name: name.into(), state: state.into(), ..WorkStatus::default() }
 }
 
-/// The lines of the moves while the format level does not allow them.
+/// The status lines of the jobs that move groups, for a cluster whose format level is too low for moves.
 pub(super) fn before_upgrade() -> Vec<WorkStatus> {
     let waits_for = "a newer format level: see `pohmelfs cluster upgrade`";
     MOVING.map(|job| WorkStatus { waits_for: waits_for.into(), ..line(job.name(), "waiting") }).into()
@@ -78,7 +78,8 @@ pub(super) fn of_workers(map: &ClusterMap, table: &Table) -> [WorkStatus; 5] {
     WORKERS.map(Job::name).map(|name| {
         let all = map.data.values().filter_map(|server| Some((server, worker(table, server.node, name)?)));
         let busy = all.clone().map(|(_, progress)| progress).filter(|progress| progress.left_count > 0);
-        // Assumes that the blocks that are left are as large, and as slow, as those that are done.
+        // Estimates the bytes or the time that remain. Assumes that a remaining block has the same size, and
+        // takes the same time, as the average finished block.
         let scaled = |progress: &Progress, of_done: u64| {
             of_done.saturating_mul(progress.left_count).checked_div(progress.done_count)
         };
@@ -100,7 +101,8 @@ pub(super) fn of_workers(map: &ClusterMap, table: &Table) -> [WorkStatus; 5] {
     })
 }
 
-/// Marks the lines of the `paused` jobs, and of the running moves that cannot end without such a job.
+/// Sets the status line of each job in `paused` to "paused". If a running move cannot end without a paused
+/// job, sets the line of that move to "waiting".
 pub(super) fn mark_paused(work: &mut [WorkStatus], paused: &BTreeSet<Job>) {
     for line in work {
         let Some(job) = Job::ALL.into_iter().find(|job| job.name() == line.name) else { continue };

@@ -1,8 +1,9 @@
 //! What data servers have reported to this leader, and the reports that it waits for.
 //!
-//! Holds: a move ends only when each stayer is up and has compared all its blocks with the metadata, under a
-//! map that had the present members. A new leader knows no earlier maps, so it asks for new comparisons.
-//! Not here: timers; every method takes the time.
+//! Holds: a move ends only when each stayer is up and has compared all its blocks with the metadata. The
+//! comparison must be made under a map in which the group already had its present members. A new leader knows
+//! no earlier maps, so it asks for new comparisons.
+//! Not here: timers; every method gets the time as an argument.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,17 +15,17 @@ use crate::wire::upkeep::{Comparison, Report};
 
 /// How long decisions wait for the first report of a server that is up. Older programs never send one.
 const FIRST_REPORT: Duration = Duration::from_secs(3);
-/// Repairs wait this many times as long if the data servers that do not answer are several, and more than a
-/// third of all. Then the network has most likely failed, and the copies would fill the remaining servers for
-/// nothing.
+/// The wait before a repair is multiplied by this factor during an outage. An outage means that more than a
+/// third of the data servers, and at least two, do not answer. Then the network has most likely failed, and
+/// new copies would fill the remaining servers for nothing.
 const OUTAGE_FACTOR: u32 = 6;
 
 /// How long a data server may be silent.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::meta) struct Patience {
-    /// After this it is down.
+    /// After a silence of this length, the server counts as down.
     pub down_after: Duration,
-    /// After this it is lost: other servers take its place.
+    /// After a silence of this length, the server counts as lost: other servers take its place.
     pub repair_after: Duration,
 }
 
@@ -41,7 +42,8 @@ pub(super) enum Wait {
     Lacks(NodeId),
 }
 
-/// The members and the number of stayers of a moving group, and the first map in which this leader saw them.
+/// A moving group: its members and its number of stayers. `since` is the epoch of the first map in which this
+/// leader saw these values.
 #[derive(Default)]
 struct Move {
     members: Vec<NodeId>,
@@ -55,10 +57,11 @@ pub(super) struct Table {
     reports: BTreeMap<NodeId, Report>,
     /// The state of each server, and when this leader first saw the server in that state.
     states: BTreeMap<NodeId, (NodeState, Instant)>,
-    /// Since when each server has lacked blocks and had no room.
+    /// The servers that lack blocks and have no room for them, each with the time when this began.
     cramped: BTreeMap<NodeId, Instant>,
     moves: BTreeMap<GroupId, Move>,
-    /// Servers to be drained that are in no group, and the first map in which this leader saw that.
+    /// Servers that are being drained and are no longer in any group. Each has the epoch of the first map in
+    /// which this leader saw the server without a group.
     groupless: BTreeMap<NodeId, Epoch>,
     compare_at: BTreeMap<NodeId, Epoch>,
 }
@@ -91,8 +94,8 @@ impl Table {
         &self.reports
     }
 
-    /// The epoch from which on a comparison by `node` (of its blocks with the namespace) counts. The moves
-    /// and drains that wait for `node` ignore a comparison that was made under an older map.
+    /// The lowest epoch under which `node` must compare its blocks with the namespace. The moves and drains
+    /// that wait for `node` ignore a comparison that was made under an older map.
     pub(super) fn compare_at(&self, node: NodeId) -> Epoch {
         self.compare_at.get(&node).copied().unwrap_or_default()
     }
@@ -115,15 +118,16 @@ impl Table {
         self.moves.contains_key(&group)
     }
 
-    /// Notes that these groups are about to get a stayer. The table must be told, because the map shows a
-    /// move only if a member leaves.
+    /// Notes that these groups are about to get a new member. The table cannot always learn this from the
+    /// map, because the map shows a move only if some member leaves.
     pub(super) fn expect(&mut self, groups: &[Group]) {
         for group in groups {
             self.moves.entry(group.group).or_default();
         }
     }
 
-    /// Takes in the map, and returns the facts for a plan, without the sizes of groups.
+    /// Updates the table from `map`, and returns the [`Facts`] for planning. The sizes of the groups are not
+    /// filled in.
     pub(super) fn observe(
         &mut self,
         map: &ClusterMap,
@@ -197,8 +201,8 @@ impl Table {
         }
     }
 
-    /// The data servers that have been down for so long that others take their places. The wait is
-    /// [`OUTAGE_FACTOR`] times as long while several `members`, and more than a third of them, are away.
+    /// The data servers that have been down for so long that others take their places. The wait is multiplied
+    /// by [`OUTAGE_FACTOR`] while more than a third of the `members`, and at least two, do not answer.
     fn lost(
         &self,
         map: &ClusterMap,
@@ -226,8 +230,9 @@ impl Table {
         self.reports.get(&node)?.compared.as_ref().filter(|compared| compared.epoch >= since)
     }
 
-    /// None if `server` has reported a comparison that it began under epoch `since` or later, and `is_good`
-    /// accepts that comparison; otherwise the reason to wait.
+    /// The reason to wait for `server`, if there is one. The wait is over when the server answers and has
+    /// reported a comparison of its blocks with the namespace. The comparison must have begun under epoch
+    /// `since` or later, and `is_good` must accept it.
     fn wait_for(
         &self,
         server: &DataNode,
@@ -259,7 +264,7 @@ impl Table {
         ended.map(|group| Group { group: group.group, members: map.stayers(group).to_vec() }).collect()
     }
 
-    /// What the removal of a server with a drain order waits for; none if it may be removed.
+    /// Why the server `node`, which is being drained, cannot be removed yet. `None` if it may be removed.
     pub(super) fn wait_of_drain(&self, map: &ClusterMap, facts: &Facts, node: NodeId) -> Option<Wait> {
         let (Some(&since), Some(server)) = (self.groupless.get(&node), map.data.get(&node)) else {
             return Some(Wait::Working);

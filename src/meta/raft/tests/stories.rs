@@ -88,7 +88,8 @@ async fn a_cluster_that_is_killed_as_a_whole_comes_back_with_everything() {
     }
 }
 
-/// Three founders that ask each other at the same moment make one cluster. Each is told twice to bootstrap.
+/// Three founders that start at the same moment make only one cluster, even if each of them is told a second
+/// time to bootstrap.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn founders_that_race_make_one_cluster() {
     let cluster = Cluster::new(plain);
@@ -111,7 +112,7 @@ async fn two_of_three_do_not_make_a_cluster() {
     let cluster = Cluster::new(plain);
     cluster.start(1).await;
     cluster.start(2).await;
-    // Long enough for the two to have asked each other several times.
+    // Wait until the two servers have had time to ask each other several times whether a cluster exists.
     runtime::sleep(Duration::from_secs(1)).await;
     for status in cluster.statuses() {
         assert_eq!((status.state, status.last_log), (RaftState::Blank, LogIndex(0)));
@@ -149,9 +150,9 @@ async fn a_wiped_server_gives_no_vote_before_it_has_caught_up_by_snapshot() {
     cluster.kill(other);
     std::fs::remove_dir_all(cluster.dir(wiped)).unwrap();
     cluster.start(wiped).await;
-    // The leader alone is no majority. If the wiped node counted, the two could commit without `other`, which
-    // may be the only one that remembers the promises of the wiped node. One second is long enough for that
-    // node to have asked the leader several times.
+    // The leader alone is no majority, and the wiped node must not complete one. Otherwise these two could
+    // commit without `other`, which may be the only node that remembers the promises of the wiped node.
+    // Within one second, the wiped node has asked the leader several times.
     runtime::sleep(Duration::from_secs(1)).await;
     let refused = asks_for_vote(&cluster, wiped).await;
     assert!(matches!(refused, Err(RpcError::NotReady { .. })), "{refused:?}");
@@ -175,7 +176,7 @@ fn patient(config: &mut RaftConfig) {
     config.timers.election_max = Duration::from_secs(601);
 }
 
-/// A wiped server that knows its cluster, but has not caught up, does not vote. A restart does
+/// A wiped server does not vote until it has caught up, even if it already knows its cluster. A restart does
 /// not change that.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_that_joins_gives_no_vote() {
@@ -185,7 +186,7 @@ async fn a_server_that_joins_gives_no_vote() {
         cluster.kill(id);
     }
     std::fs::remove_dir_all(cluster.dir(1)).unwrap();
-    // No node leads, so there is no leader to catch up with.
+    // With these long election timeouts, no node becomes leader. So the wiped node cannot catch up.
     cluster.configure = patient;
     for id in 1..=3 {
         cluster.start(id).await;
@@ -202,7 +203,8 @@ async fn a_server_that_joins_gives_no_vote() {
     assert!(asks_for_vote(&cluster, 2).await.is_ok(), "the others vote");
 }
 
-/// If the leader is wiped, the others elect without it, and it follows.
+/// If the leader's disk is wiped, the other servers elect a new leader, and the wiped server follows that
+/// leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wiped_leader_comes_back_as_a_follower() {
     let cluster = Cluster::running(plain).await;
@@ -227,7 +229,7 @@ async fn a_wiped_leader_comes_back_as_a_follower() {
 enum Ask {
     /// The leader.
     Leader,
-    /// This server and another one: the larger of their last indexes.
+    /// The read asks this server and one other server for the last index of their logs, and takes the larger.
     Majority,
 }
 
@@ -332,8 +334,9 @@ fn unhurried(config: &mut RaftConfig) {
     config.timers.election_max = Duration::from_secs(2);
 }
 
-/// A leader stays although the disks of its followers take eight seconds to sync, longer than lease and
-/// election timeout together. The leader is alive and reachable, and proves that it leads without any disk.
+/// A leader stays in office even if the disks of its followers take eight seconds to sync, which is longer
+/// than the lease and the election timeout together. The leader is alive and reachable, and needs no disk to
+/// prove that it still leads.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_disks_do_not_replace_the_leader() {
     let cluster = Cluster::running(unhurried).await;
@@ -361,8 +364,9 @@ async fn slow_disks_do_not_replace_the_leader() {
     assert_eq!((status.state, status.term), (RaftState::Leader, term));
 }
 
-/// A leader whose disk hangs hands the leadership to another node. The other nodes commit its entries
-/// meanwhile, but sooner or later the leader needs a record from its disk, and then all callers wait.
+/// A leader whose disk hangs hands the leadership to another node. It could go on leading for a while,
+/// because the other nodes can commit its entries. But sooner or later the leader would need a record from
+/// its disk, and then all callers would wait.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_disk_hangs_hands_over() {
     let cluster = Cluster::running(plain).await;
@@ -458,8 +462,8 @@ async fn a_panic_of_consensus_is_a_failure_of_its_server() {
 }
 
 /// A leader without followers does not say that it leads, although openraft still treats it as the leader.
-/// Otherwise it would answer the keep-alives of a client that still reaches it, while its successor hears
-/// nothing of that client's session and ends the session.
+/// Otherwise the old leader would go on answering a client's keep-alives. The new leader would hear nothing
+/// from that client, and would end the client's session.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_without_followers_does_not_say_that_it_leads() {
     let cluster = Cluster::running(plain).await;
@@ -481,9 +485,9 @@ async fn a_leader_without_followers_does_not_say_that_it_leads() {
     .await;
 }
 
-/// If the state ends before the log begins, the server gets the state from the leader. This happens when a
-/// power cut destroys the view, the newest snapshot is damaged, and the log begins after the end of the
-/// previous snapshot.
+/// If entries are missing between a server's state and the start of its log, the server gets the state from
+/// the leader. Such a gap arises when a power cut destroys the view and the newest snapshot is damaged. The
+/// server then falls back to the previous snapshot, but the log no longer reaches back that far.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_state_that_is_behind_its_log_comes_back_from_the_leader() {
     let cluster = Cluster::running(small).await;

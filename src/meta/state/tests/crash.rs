@@ -5,8 +5,9 @@ use super::places::without_threads;
 use super::*;
 use crate::runtime::disk::{CrashKeeps, Disk, MemoryDisk};
 
-/// Opens a state, applies changes, builds snapshots, reopens the state and installs the snapshot `received`,
-/// until a step fails. Sets `kept` to the last index that the log may have purged.
+/// Opens a state, applies changes, builds snapshots, reopens the state and installs the snapshot `received`.
+/// Stops at the first step that fails. Sets `kept` to the index of the newest finished snapshot: the log may
+/// be purged up to that index.
 fn story(place: &TestFolder, model: &mut Model, received: &[u8], kept: &mut u64) -> Result<(), StoreError> {
     let mut rng = Rng(77);
     let run = |state: &State, model: &mut Model, rng: &mut Rng, sets: usize| {
@@ -156,8 +157,8 @@ fn a_journal_that_is_cut_anywhere_is_the_state_of_its_whole_batches() {
     });
 }
 
-/// A writer that runs as a task writes the same as one that runs as a thread. The task is alone in its
-/// runtime, as in a simulation.
+/// The writer also works when it runs as a task instead of a thread. As in a simulation, no other task is
+/// spawned in its runtime.
 #[tokio::test]
 async fn a_writer_that_runs_as_a_task_writes_what_is_due() {
     let place = TestFolder::on(Arc::new(MemoryDisk::new()));

@@ -42,16 +42,17 @@ impl TestFolder {
     }
 }
 
-/// Runs `test` with states on disks without threads. Such a state spawns a task, which needs a runtime. The
-/// task never runs here: callers that would wait for it do its work.
+/// Runs `test` inside a tokio runtime. A state on a disk without threads needs that runtime to spawn its
+/// writer task. The task never gets to run here: a caller that would wait for the writer writes the batch
+/// itself.
 pub(super) fn without_threads(test: impl FnOnce()) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
     let _inside = runtime.enter();
     test();
 }
 
-/// Runs `test` twice, with states in sled and with states in a journal. Gives it a function
-/// that makes places.
+/// Runs `test` twice: once with states in sled, and once with states in a journal. `test` gets a function
+/// that makes a new [`TestFolder`] of the right kind.
 pub(super) fn on_both(test: impl Fn(&dyn Fn() -> TestFolder)) {
     test(&TestFolder::on_the_system);
     without_threads(|| test(&|| TestFolder::on(Arc::new(MemoryDisk::new()))));
