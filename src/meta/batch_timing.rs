@@ -3,8 +3,8 @@
 //! An entry costs each of three servers a write, an fsync and some messages, however many operations it
 //! holds. So `proposer` asks here before it makes an entry. A single caller never waits for others. Callers
 //! that send their next request right after an answer all come back when an entry is done. If entries are
-//! slow (a busy machine, a slow disk), the next entry waits for most of these callers. Otherwise it would
-//! leave with the first caller, and the rest would need another entry.
+//! slow (a busy machine, a slow disk), the next entry waits for most of these callers. Without this wait, the
+//! entry would hold only the first caller's operation, and the rest would need another entry.
 //!
 //! Holds: while operations are queued, either an entry is in flight or the wait has an end, so nothing waits
 //! for ever.
@@ -18,24 +18,24 @@ pub(super) const ENTRY_OPS_MAX: usize = 512;
 /// Maximum number of entries in flight. Two keep the disk busy while the network works; the others absorb a
 /// burst.
 const IN_FLIGHT_MAX: usize = 4;
-/// An entry waits until the queue holds this fraction (numerator, denominator) of the operations that were
-/// recently in flight.
+/// A fraction, as (numerator, denominator). If N operations were recently in flight at the same time, the
+/// next entry waits until this fraction of N is queued.
 const COMPANY: (usize, usize) = (7, 8);
 /// Longest time that an entry waits for more operations. The timer of the runtime may fire up to a
 /// millisecond late.
 const PATIENCE: Duration = Duration::from_millis(1);
-/// If the last entry took less than this, the next one does not wait: there is little to win, and the clock
-/// is too coarse.
+/// If the last entry took less than this, the next entry does not wait for more operations. Waiting would
+/// gain little, and the timer is too coarse for such short times.
 const ROUND_MIN: Duration = Duration::from_millis(1);
 
 /// What to do with the queued operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Next {
-    /// Propose them now, as many as fit into one entry.
+    /// Propose the queued operations now, as many as fit into one entry.
     Leaves,
-    /// Wait until more are queued or an entry is done.
+    /// Wait until more operations are queued or an entry is done.
     Stays,
-    /// As `Stays`, but wait no longer than until this time.
+    /// Like `Stays`, but stop waiting at this time.
     StaysUntil(Instant),
 }
 
@@ -81,7 +81,8 @@ impl Pace {
     pub(super) fn left(&mut self, ops: usize) {
         self.entries_in_flight += 1;
         self.ops_in_flight += ops;
-        // `around` shrinks slowly, so that the next entry still waits for callers that were late once.
+        // `around` is the number of operations that the next entry expects. It shrinks slowly, so that
+        // callers that were late once are still expected.
         self.around = self.ops_in_flight.max(self.around - self.around / 16);
         self.since = None;
     }
@@ -150,7 +151,8 @@ mod tests {
         assert_eq!(pace.next(3, now + SLOW), Next::Leaves);
     }
 
-    /// While operations are queued, an entry is in flight or the wait has an end, whatever comes and goes.
+    /// Queued operations never wait for ever: in any sequence of events, either an entry is in flight or the
+    /// wait has a time limit.
     #[test]
     fn queued_operations_never_wait_for_ever() {
         let (mut pace, mut now, mut state) = (Pace::default(), runtime::now(), 1_u64);

@@ -7,10 +7,11 @@
 //!   End(claim) ─────────> commits the end ──────────> asks its question again
 //! ```
 //!
-//! Holds: only liveness depends on this file. The claims themselves are in the namespace, which refuses an
-//! update of a file that another session has claimed. Waiting clients repeat their requests, so a lost answer
-//! or a new leader only costs time. The end of a claim recalls no lease, because a client never answers from
-//! a record that shows another session's claim. (Decision 0028.)
+//! Holds: correctness does not depend on this module; it only keeps clients from waiting for ever. The claims
+//! themselves are in the namespace, which refuses an update of a file that another session has claimed.
+//! Waiting clients repeat their requests, so a lost answer or a new leader only costs time. The end of a
+//! claim recalls no lease, because a client never answers from a record that shows another session's claim.
+//! (Decision 0028.)
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -45,8 +46,8 @@ pub(super) struct Claims {
     signals: Box<[Notify]>,
     /// Notified when claims have ended.
     ended: Notify,
-    /// For each file, a queue of the updates that wait for it. They run in order, so that the writer cannot
-    /// renew its claim for ever.
+    /// For each file, a queue of the updates that wait for the file. The updates run in order of arrival. So
+    /// a writer that claims the file again and again cannot keep the other updates waiting for ever.
     queues: Mutex<BTreeMap<InodeId, Weak<Queue<()>>>>,
 }
 
@@ -118,8 +119,8 @@ impl Claims {
         self.signal(claim.session).notify_waiters();
     }
 
-    /// Makes waiting recalls check their claims again. Call this after a batch of an owner, which may have
-    /// released inodes.
+    /// Makes waiting recalls check their claims again. Call this after an owner's batch, because the batch
+    /// may have released inodes.
     pub(super) fn look_again(&self) {
         self.ended.notify_waiters();
     }
@@ -167,7 +168,7 @@ impl Claims {
                 self.wanted.lock().extend(&claims);
                 claims.iter().for_each(|claim| self.signal(claim.session).notify_waiters());
             }
-            // After a timeout too, the loop looks at the claims again.
+            // Wait until a claim ends or the time is up. In both cases, the loop looks at the claims again.
             let _ = runtime::timeout_at(until.min(next_recall), ended).await;
         }
     }

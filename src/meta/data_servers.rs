@@ -29,7 +29,8 @@ use crate::wire::{Program, RpcError};
 /// tenths of a second, which is less than the caller's timeout.
 const SCANNED_MAX: usize = 64 << 10;
 
-/// Maximum number of data servers whose programs are remembered. No cluster is expected to have more.
+/// Maximum number of data servers for which this server remembers which program they run. No cluster is
+/// expected to have more.
 const CALLERS_MAX: usize = 4096;
 
 /// Answers the requests of data servers.
@@ -224,9 +225,10 @@ impl DataServers {
                 map.groups.get(&entry.group).is_some_and(|g| g.members.contains(&node))
             };
             let mut ours: Vec<Unreferenced> = page.into_iter().filter(is_ours).collect();
-            // An empty answer means that nothing is left. So if the scan stops early without a match, return
-            // the last entry scanned, to tell the caller where to continue. That is safe: nothing refers to
-            // the block, and a server without a replica just reports it as deleted.
+            // The scan may reach its limit without finding a block of `node`. An empty answer would tell the
+            // caller that nothing is left. So return the last entry scanned, and the caller continues from
+            // there. That block is not the caller's, but this is safe: nothing refers to the block, and a
+            // server without a replica just reports it as deleted.
             if ours.is_empty() && is_full && scanned >= SCANNED_MAX {
                 ours.extend(last);
             }
@@ -239,7 +241,7 @@ impl DataServers {
     }
 }
 
-/// What the namespace knows of stored blocks. A shard shares the fate of its block.
+/// What the namespace knows of stored blocks. For a shard, this looks up the block that the shard belongs to.
 fn uses(view: &dyn View, stored: &[BlockId]) -> Result<Vec<BlockUse>, ViewError> {
     namespace::block_refs(view, &Vec::from_iter(stored.iter().map(|id| id.whole())))
 }
@@ -255,7 +257,8 @@ fn elsewhere(map: &ClusterMap, node: NodeId, stored: BlockId, block: BlockRef) -
     }
     let shard = block.shards().find(|shard| shard.id == stored)?;
     let keeper = map.keeper(&shard)?.node;
-    // A stayer may have a second shard, left from the time when it had another place in the group.
+    // Even a member of the group may give up a shard whose keeper is another server. Such a shard is left
+    // from the time when the member had another place in the group.
     let may_go = keeper != node && (!is_member || group.members.len() == width);
     may_go.then(|| Home::Elsewhere { block: shard, stayers: vec![keeper] })
 }

@@ -1,7 +1,7 @@
 //! How long to wait for a leader, and when to look for the next one.
 //!
-//! Holds: a request abandons a silently cut-off leader as soon as another server leads, long before the
-//! request would time out.
+//! Holds: if the leader is cut off without any error, a request stops waiting for it as soon as another
+//! server leads. That is long before the request would time out.
 //! Not here: what the leader is asked (`service`, `linearizer`).
 
 use std::future::Future;
@@ -26,8 +26,8 @@ pub(super) async fn while_leading<T>(
     asked: impl Future<Output = Result<T, RpcError>>,
 ) -> Result<T, RpcError> {
     let mut known = consensus.watch_leader();
-    // If the request is dropped, the leader may still have accepted its update. That is harmless: the update
-    // is sent again under the same request id.
+    // A change of leader cancels `asked`, although the old leader may have accepted the update in that
+    // request. That is harmless: the update is sent again under the same request id.
     tokio::select! {
         reply = asked => reply,
         Ok(_) = known.wait_for(|now| now.is_some_and(|now| now != leader)) => Err(RpcError::LeaderLost),

@@ -50,7 +50,7 @@ impl Admitted {
     }
 }
 
-/// What the guard needs to check and sign the answer to a confined key.
+/// The data with which the guard later checks and signs the answer for a caller with a confined key.
 pub(super) struct Pass {
     key: Arc<KeyInfo>,
     signing: Signing,
@@ -85,8 +85,9 @@ impl Guard {
         }
         let sessions = sessions_of(request);
         if !self.are_own(key, &sessions)? {
-            // Catch up first, because this server may lag. A request with an unknown session is not
-            // forwarded, because another key may get that session id a moment later.
+            // This server does not know one of the sessions. It may lag, so catch up and look again. If the
+            // session is still unknown, answer here and do not forward the request: before the request
+            // reaches the leader, another key may open a session with that id.
             self.linearizer.linearize(deadline).await?;
             // Anybody may end the claims of a session that has ended.
             if !self.are_own(key, &sessions)?
@@ -114,7 +115,8 @@ impl Guard {
             match self.reader.read(|view, _| Opener::of(view, session))? {
                 None => are_open = false,
                 Some(Opener::Key(serial)) if serial == key.serial => {}
-                // While a cluster moves over to keys, a client may open its session at a keyless server.
+                // While a cluster moves over to keys, a client with a key may open its session at a keyless
+                // server. So any key that is not bound may use a session that was opened without a key.
                 Some(Opener::Keyless) if !key.is_bound() => {}
                 Some(_) => return Err(Denial::Forbidden.of(key, format!("has not opened session {session}"))),
             }
@@ -184,7 +186,8 @@ impl Guard {
                     Ok(Admitted::answered(MetaReply::Updated { result: Err(FsError::Stale), epoch }))
                 }
                 (Verdict::Gone, MetaRequest::Query { .. }) => self.stale().map(Admitted::answered),
-                // The client recalls the grants and asks again.
+                // The key's directory was not found, but an owner has a grant on the path to it, so the
+                // directory may exist at the owner. The client recalls these grants and asks again.
                 (_, MetaRequest::Query { .. }) if !grants.is_empty() => {
                     let met =
                         OwnerReply::Met { result: Err(FsError::Denied), claims: grants, epoch, as_of: None };
@@ -194,13 +197,15 @@ impl Guard {
             };
         }
         if let MetaRequest::Query { query, reading, .. } = request {
-            // `signing_for` has just made sure that the state is up to date, so the query need not do so.
+            // `signing_for` has just made sure that the state is up to date, so a stale read is enough for
+            // the query.
             (*reading, pass.query) = (Reading::Stale, Some(query.clone()));
         }
         Ok(Admitted::Confined(Box::new(pass)))
     }
 
-    /// True for an update that was answered before. Applying it again only repeats the answer.
+    /// True if `request` is an update that was answered before. Applying such an update again only repeats
+    /// the answer.
     fn is_answered(&self, request: &MetaRequest) -> Result<bool, RpcError> {
         let MetaRequest::Update(update) = request else { return Ok(false) };
         self.reader.read(|view, _| Ok(namespace::remembered(view, update.session, update.request)?.is_some()))
@@ -244,7 +249,7 @@ fn mark_opener(request: &mut MetaRequest, serial: KeySerial) -> Admitted {
     Admitted::AsItIs
 }
 
-/// The files that have valid tokens.
+/// The files for which `tokens` contains a valid token of `key`.
 fn reached(signing: &Signing, key: &KeyInfo, tokens: &[Token]) -> BTreeSet<InodeId> {
     let file = |token: &Token| if let Scope::File(inode) = token.scope { Some(inode) } else { None };
     tokens.iter().filter(|token| signing.verifies(key.serial, token)).filter_map(file).collect()

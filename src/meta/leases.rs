@@ -15,9 +15,9 @@
 //!
 //! Holds: a fact is noted before it is read, and an update looks for leases after it was applied, so no
 //! update slips through. Until a lease ends, no other leader answers updates
-//! ([`Consensus::leads_until`](super::raft::Consensus::leads_until)). No update waits for a lease of its own
-//! session, or longer than the longest lease.
-//! All leases are in memory only. (Decision 0021.)
+//! ([`Consensus::leads_until`](super::raft::Consensus::leads_until)). An update never waits for a lease of
+//! its own session, and never waits longer than the longest lease lasts. All leases are in memory only.
+//! (Decision 0021.)
 //! Not here: what a client does with a leased answer (`client/names/leases`); leases that can be recalled
 //! (`recalls`).
 
@@ -75,15 +75,16 @@ fn said(query: &Query, answer: &FsResult<QueryReply>) -> Option<Vec<Fact>> {
     }
 }
 
-/// The facts that an update may change, as far as the update itself tells. A create touches the name that it
-/// makes, even though the name is free: an unlink of that name may be applied but not acknowledged yet. The
-/// create must then not be acknowledged while a client still relies on the old inode.
+/// The facts that an update may change, as far as the update itself tells. A create touches its new name,
+/// although that name is free. The reason: an unlink may have just freed the name, and may still be waiting
+/// for the end of a client's lease on it. That client still sees the old inode under the name, so the create
+/// must wait too.
 #[derive(Debug, Default)]
 pub(super) struct Touched {
     facts: Vec<Fact>,
-    /// Names that lead to moved inodes once the update is applied.
+    /// For a rename: the parents and names under which the moved inodes are found afterwards.
     moved: Vec<(InodeId, Name)>,
-    /// The update is a create: if the name existed already, nothing becomes untrue.
+    /// True if the update is a create. A create that finds its name already there changes no fact.
     makes: bool,
 }
 
@@ -263,7 +264,8 @@ impl Leases {
             if !self.hold(session, &facts, runtime::now(), until) {
                 break;
             }
-            // The answer holds if nothing was applied between reading it and noting its facts.
+            // The answer was read first, and its facts were noted afterwards. It is still true if no entry
+            // was applied in between.
             let mut stands = reader.read_at(|now, _, _| Ok(now))? == at;
             if !stands {
                 (at, result, grants) = read()?;
@@ -383,7 +385,8 @@ mod tests {
             let reply = bench.update(update.clone()).unwrap_or_else(|e| panic!("{update:?}: {e}"));
             let touched = touched.all(&reply, &bench.view).unwrap();
             let after = all_said(&bench, &dirs);
-            // If an inode is gone, only its names count as changed.
+            // If an inode is gone, only the facts about its names count as changed, not those about the inode
+            // itself.
             let changed = before.iter().filter(|(fact, value)| match after.get(fact) {
                 Some(now) => now != *value,
                 None => matches!(fact, Fact::Name(..)),

@@ -30,7 +30,7 @@ pub struct Linearizer {
     counts: RoundCounts,
 }
 
-/// Rounds since the start.
+/// How many rounds of questions for a read index this server has run since its start.
 #[derive(Default)]
 pub struct RoundCounts {
     /// All rounds. One round serves all readers that waited for it.
@@ -53,7 +53,7 @@ impl Linearizer {
         }
     }
 
-    /// Rounds since the start.
+    /// How many rounds of questions for a read index this server has run since its start.
     pub(super) fn counts(&self) -> &RoundCounts {
         &self.counts
     }

@@ -1,8 +1,9 @@
 //! Clients that wait for a lock: their query is answered when something has changed.
 //!
-//! `service` calls it once the read is linearizable.
-//! Holds: the answer is sent as soon as this server's state shows that the client no longer waits. Otherwise
-//! it is sent before the client would time out, and the client asks again.
+//! `service` calls this module once the read is linearizable.
+//! Holds: the answer is sent as soon as this server's state shows that the client no longer waits. If the
+//! wait goes on for long, the answer is sent anyway before the client would time out, and the client asks
+//! again.
 //! Not here: which request gets the lock (`namespace`).
 
 use std::time::Duration;
@@ -15,8 +16,8 @@ use crate::types::{Cred, Epoch, Query, QueryReply};
 use crate::wire::RpcError;
 use crate::wire::message::MetaReply;
 
-/// If nothing changes, the answer comes after half of this time, or half of the time that the request has
-/// left, whichever is shorter.
+/// A client that waits for a lock gets an answer after half of this time, even if nothing has changed. If the
+/// request's deadline is nearer than this time, the answer comes half way to the deadline.
 const LOCK_PATIENCE: Duration = Duration::from_secs(10);
 
 /// Answers a client that waits for a lock: as soon as this server's state shows that the wait is over, or
@@ -41,7 +42,8 @@ pub(super) async fn lock_waits(
             let mut changes = locks.watch(asked, place);
             let waits =
                 || reader.read(|view, _| namespace::still_waits_at(view, inode, place, session, request));
-            // If the wait is dropped, nothing is lost: the loop looks at the state again.
+            // Cancelling the wait for `changes` loses nothing: the answer always comes from a new look at the
+            // state.
             while waits()? {
                 if !matches!(runtime::timeout_at(until, changes.changed()).await, Ok(Ok(()))) {
                     return waits_still(reader);

@@ -1,8 +1,8 @@
 //! The interface between consensus and state: what raft needs of a state machine. It names neither openraft
 //! nor sled.
 //!
-//! `raft` calls `apply` and `install_snapshot` from one task at a time, the other methods also from others.
-//! `state` implements it.
+//! `raft` calls `apply` and `install_snapshot` from one task at a time. It may call the other methods from
+//! other tasks too. `state` implements the interface.
 
 use std::path::PathBuf;
 
@@ -60,13 +60,13 @@ pub struct Entry {
 pub struct SnapshotFile {
     /// Name unique among the snapshots of this cluster: index and hash.
     pub id: String,
-    /// The position of the state that it holds.
+    /// The position of the state in the snapshot.
     pub position: Position,
     /// State hash at that position.
     pub hash: StateHash,
     /// Bytes of the file.
     pub len: u64,
-    /// Where it is on this node.
+    /// The path of the file on this node.
     pub path: PathBuf,
 }
 
@@ -79,8 +79,9 @@ pub struct Room {
     pub free: u64,
     /// Space for the next snapshot, and for the growth of the log while it is built.
     pub needed: u64,
-    /// The space that is kept free so that all files can be removed, one after the other: the removals use up
-    /// space before they free any. With less free space than this, no files are made.
+    /// The space that is kept free for removing files. A removal uses up space before it frees any, and the
+    /// reserve is large enough to remove all files, one after the other. With less free space than this, no
+    /// files are made.
     pub reserve: u64,
     /// A number for the disk, the same on all servers that share it; 0 if it is not known.
     pub disk: u64,
@@ -93,8 +94,8 @@ impl Room {
         self.free < self.needed
     }
 
-    /// True if the disk is so full that the log should soon be cut, which frees the space of removed files.
-    /// `reserve` is the sum for all servers that share the disk.
+    /// True if the disk is so full that the log should soon be cut. Cutting the log frees the space that
+    /// removed files still take up. `reserve` is the sum for all servers that share the disk.
     #[must_use]
     pub const fn is_low(self, reserve: u64) -> bool {
         self.free < reserve.saturating_mul(2)
@@ -108,8 +109,9 @@ pub trait Machine: Send + Sync + 'static {
     fn position(&self) -> Position;
 
     /// Applies entries in order and returns one list of replies for each (empty for entries without
-    /// commands). When it returns, every query sees the changes. It reads only cold records from the disk,
-    /// and waits while too many changes in memory are not yet written to the database.
+    /// commands). When the call returns, every query sees the changes. The call reads from the disk only
+    /// those records that are not in memory. It waits if too many changes have yet to be written to the
+    /// database.
     ///
     /// # Errors
     /// When the state can no longer follow the log: the node must stop.
@@ -131,9 +133,9 @@ pub trait Machine: Send + Sync + 'static {
     /// When the disk is full or fails: the previous snapshot stays.
     fn build_snapshot(&self) -> Result<SnapshotFile, StoreError>;
 
-    /// The newest durable snapshot. The whole file is read and verified only if this process has neither made
-    /// nor read it before. Verifying takes long, and consensus calls this again and again while a server that
-    /// needs a snapshot is away.
+    /// The newest durable snapshot. If this process has made or read the file before, the call trusts the
+    /// file. Otherwise it reads and verifies the whole file, which takes long. Verifying each time would cost
+    /// too much: consensus calls this again and again while a server that needs a snapshot is away.
     ///
     /// # Errors
     /// When the directory cannot be read.
@@ -152,8 +154,8 @@ pub trait Machine: Send + Sync + 'static {
     /// When the directory cannot be written.
     fn incoming_path(&self, id: &str) -> Result<PathBuf, StoreError>;
 
-    /// Verifies the received file and replaces the whole state with it, durably. `position` becomes that of
-    /// the snapshot.
+    /// Verifies the received file and replaces the whole state with it, durably. Afterwards,
+    /// [`Machine::position`] returns the position of the snapshot.
     ///
     /// # Errors
     /// When the file is damaged (the state stays as it was) or the disk fails.

@@ -1,9 +1,9 @@
 //! The metadata server's side of grants: the server recalls owned inodes for other clients, and gives owners
 //! the records of their inodes.
 //!
-//! A grant is recalled like a claim (`claims`). Most clients themselves recall the grants that their queries
-//! meet. The server does the recalls for all updates, and for the queries of older clients and of confined
-//! keys.
+//! A grant is recalled like a claim (`claims`). If a query reads an owned inode, most clients recall the
+//! grant themselves. The server does the recalls for all updates, and for the queries of older clients and of
+//! confined keys.
 //! Holds: an answer that rests on an owned inode names the grant, and comes without a lease.
 //! (Decision 0031.)
 
@@ -25,8 +25,9 @@ use crate::wire::claims::ClaimsRequest;
 use crate::wire::message::UpdateRequest;
 use crate::wire::owners::{OwnerReply, OwnerRequest};
 
-/// True if the caller recalls the grants that its queries meet. A confined key cannot: it may name neither a
-/// directory above its own, nor a file for which it has no token yet.
+/// True if the caller itself recalls the grant when one of its queries reads an owned inode. A caller with a
+/// confined key cannot do that. The owned inode may be a directory above the key's directory, or a file for
+/// which the key has no token yet, and the key may not name such an inode in a recall.
 pub(super) fn recalls_by_itself(caller: &PeerInfo) -> bool {
     let is_confined = matches!(&caller.proof, Proof::Key(key) if key.is_confined());
     caller.program.levels.has(Level::OWNERS) && !is_confined
@@ -42,7 +43,7 @@ pub(super) struct Settings {
     pub(super) wait_max: Duration,
 }
 
-/// Answers the requests of owners, and finds the grants that other clients' updates meet.
+/// Answers the requests of owners, and finds the grants that are in the way of updates by other clients.
 pub(super) struct Owners {
     settings: Settings,
     reader: Arc<StateReader>,
@@ -94,8 +95,9 @@ impl Owners {
             return Err(too_much());
         }
         self.expect_grants();
-        // Accept a batch even if the disks are full, because programs were told that its changes are done.
-        // Recall the whole grant instead.
+        // If the disks are full, do not refuse the batch: the owner has already told programs that these
+        // changes are done. Accept the batch, and recall the whole grant so that the owner stops making
+        // changes by itself.
         if let OwnerUpdate::Batch { grant, .. } = update
             && self.pulses.is_full()
         {
@@ -104,9 +106,10 @@ impl Owners {
         Ok(true)
     }
 
-    /// Finds the grants that keep an update from running. Call this right before the update is proposed.
-    /// `Some`: the caller must recall these grants, and begin the update again. The list is empty if the only
-    /// obstacle is that the update's names now lead to inodes whose leases `turn` has not recalled.
+    /// Finds the grants that keep an update from running. Call this right before the update is proposed. If
+    /// the result is `Some`, the caller must recall these grants, and begin the update again. An empty list
+    /// means that no grant is in the way, but the update must begin again anyway: its names now lead to other
+    /// inodes, and `turn` has not recalled the leases on those inodes.
     pub(super) fn grants_in_the_way(
         &self,
         update: &Update,
@@ -126,8 +129,9 @@ impl Owners {
         })
     }
 
-    /// The request for one more round of recalls. After `until` this fails with `Busy`, so that the client
-    /// asks again: the client would treat a longer wait as a failure of this server.
+    /// Builds the request for one more round of recalls. Fails with `Busy` if `until` has passed, and the
+    /// client then sends its request again. If the client had to wait any longer, it would conclude that this
+    /// server has failed.
     pub(super) fn recall_before(
         &self,
         until: Instant,

@@ -1,9 +1,9 @@
 //! Channels to the other metadata servers: for requests that the leader must answer, and for questions about
 //! the servers themselves. Consensus has its own channels.
 //!
-//! Holds: the channels lead to the members of the applied state, which `worker` reports. Until that state has
-//! members, the channels lead to the configured servers. If the configuration has an address for a member,
-//! that address is used instead of the one in the log, so that a server may move.
+//! Holds: the channels lead to the members as of the applied state; `worker` passes these members in. Until
+//! that state has members, the channels lead to the configured servers. If the configuration has an address
+//! for a member, that address is used instead of the one in the log, so that a server may move.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -120,7 +120,7 @@ impl Peers {
         Ok(channel.peer_program().unwrap_or_default())
     }
 
-    /// The programs of the other servers; none for a server to which there never was a connection.
+    /// The program that each other server runs; `None` if this server has never been connected to it.
     pub fn programs(&self) -> Vec<(NodeId, Option<Program>)> {
         self.state.read().channels.iter().map(|(node, channel)| (*node, channel.peer_program())).collect()
     }
@@ -142,7 +142,8 @@ impl Peers {
     /// Asks the server at `address`, which should be `node`, for its name, its addresses and its program.
     ///
     /// # Errors
-    /// When the exchange failed, also because another node or a server of another cluster answers there.
+    /// When the exchange failed. It also fails if another node, or a server of another cluster, answers at
+    /// `address`.
     pub async fn introduction_at(
         &self,
         node: NodeId,

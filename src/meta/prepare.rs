@@ -3,7 +3,7 @@
 //! Called by the proposer of the leader.
 //! Holds: everything that depends on a clock is decided here, once; each command has a later time than the
 //! previous one, even across a change of leader. (Inode, session and group ids come from counters in the
-//! replicated state; block ids from their writers.)
+//! replicated state. Block ids come from the writers of the blocks.)
 
 use std::time::Duration;
 
@@ -19,8 +19,8 @@ const SLOWER: u32 = 2;
 /// Gives commands their times.
 #[derive(Debug, Default)]
 pub struct Prepare {
-    /// The time of the newest command. The next field, `given`, is the moment at which that time was given
-    /// out.
+    /// The timestamp of the newest command. `given` says when that timestamp was given out, by the monotonic
+    /// clock.
     newest: Timestamp,
     given: Option<Instant>,
 }
@@ -79,7 +79,7 @@ mod tests {
     }
 
     /// Times increase with every change, even if the clock of an earlier leader was ahead. If all new files
-    /// had the same time, `make` would build nothing.
+    /// had the same time, the build tool `make` would see no file as newer, and would build nothing.
     #[test]
     fn times_increase_even_if_an_earlier_clock_was_ahead() {
         const SECOND: i64 = Timestamp::NANOS;

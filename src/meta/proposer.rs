@@ -45,7 +45,8 @@ struct Waiter {
 
 impl Waiter {
     fn answer(self, reply: Result<Reply, RpcError>) {
-        // End the turn before replying, because the caller may rely on its change at once.
+        // Release `turn` before replying, because the caller may rely on its change as soon as it has the
+        // reply.
         drop(self.turn);
         // If the caller has gone away (its connection broke), it asks another server under the same request
         // id.
@@ -79,7 +80,8 @@ impl Proposer {
         let stop = tasks.stopping();
         let task = run(consensus, state, items, counts.clone());
         tasks.spawn("proposer", async move {
-            // Dropped at a stop: entries in flight may still commit, and their callers ask again elsewhere.
+            // When the server stops, `task` is cancelled. Entries in flight may still commit; their callers
+            // ask another server again.
             tokio::select! {
                 () = task => {}
                 () = stop.stopped() => {}
@@ -127,8 +129,8 @@ async fn run(consensus: Consensus, state: State, mut items: mpsc::Receiver<Item>
         let room = ENTRY_OPS_MAX - queued.len();
         tokio::select! {
             biased;
-            // No branch loses anything when it is dropped: a received item is in `queued` at once, and a
-            // future stays in its set.
+            // Cancelling a branch loses nothing: a received item goes into `queued` at once, and an
+            // unfinished proposal stays in `in_flight`.
             Some((outcome, waiters, left)) = in_flight.next(), if !in_flight.is_empty() => {
                 let waiters: Waiters = waiters;
                 pace.done(waiters.len(), runtime::now() - left);
@@ -161,7 +163,7 @@ async fn run(consensus: Consensus, state: State, mut items: mpsc::Receiver<Item>
     }
 }
 
-/// Returns when the wait that `next` asks for is over. Without a time limit, it never returns.
+/// Sleeps until the time limit in `next`. If `next` has no time limit, this never returns.
 async fn moment(next: Next) {
     match next {
         Next::StaysUntil(until) => runtime::sleep_until(until).await,
@@ -208,8 +210,8 @@ fn weight(op: &Op) -> usize {
             })
             .sum(),
         Op::Client { update: Update::SetXattr(set), .. } => set.value.len() + set.name.len(),
-        // These may be of any length here: a name or label that is too long is refused only when it is
-        // applied.
+        // Count names and labels, because they can have any length here. One that is too long is refused only
+        // later, when the command is applied.
         Op::Client { update: Update::RemoveXattr(remove), .. } => remove.name.len(),
         Op::Client { update: Update::OpenSession(open), .. } => open.label.len(),
         Op::Client { update: Update::SetLabel(set), .. } => set.label.len(),
@@ -230,7 +232,8 @@ async fn propose(
 
 fn answer_waiters(outcome: Result<Vec<Reply>, ConsensusError>, waiters: Waiters) {
     match outcome {
-        // If a waiter has gone away (its connection broke), it asks another server under the same request id.
+        // A reply is lost if the client's connection has broken. The client then asks another server under
+        // the same request id.
         Ok(replies) if replies.len() == waiters.len() => {
             for (reply, waiter) in replies.into_iter().zip(waiters) {
                 waiter.answer(Ok(reply));

@@ -67,11 +67,11 @@ struct Caller {
     is_double: bool,
 }
 
-/// A server that runs at another address than the cluster has for it.
+/// A server whose real address differs from the address that the cluster has recorded for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Elsewhere {
     pub(super) node: NodeId,
-    /// Where it runs.
+    /// The address at which the server really runs.
     pub(super) address: NodeAddress,
     /// True if another process answers at the address that the cluster has for this id.
     pub(super) is_double: bool,
@@ -81,7 +81,7 @@ pub(super) struct Elsewhere {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Called {
     pub(super) addresses: Vec<NodeAddress>,
-    /// Another process with the same id answers there.
+    /// True if another process with this server's id answers at such an address.
     pub(super) is_double: bool,
 }
 
@@ -130,8 +130,9 @@ impl Pulses {
         let Heard { answers, callers, .. } = &mut *heard;
         let caller = callers.entry(key).or_insert_with(new);
         caller.last = now;
-        // A restart is not mistaken for a copy, because the two processes do not overlap: the old one neither
-        // answers after the new one has asked, nor asks after the new one has answered.
+        // The caller is a copy only if another process with its id has answered after the caller's first
+        // question. So the two processes must run at the same time. After a restart they do not: the old
+        // process has ended before the new one asks or answers.
         caller.is_double = answers.get(&key.0).is_some_and(|answer| {
             answer.pulse.process.life != key.1
                 && answer.at > caller.first
@@ -147,8 +148,8 @@ impl Pulses {
         heard.replaced.insert(node, (address, now));
     }
 
-    /// Notes the answer of `node` at `now`. `clock` is what the wall clock here said before the question and
-    /// after the answer.
+    /// Notes the answer of `node` at `now`. `clock` holds two readings of this server's wall clock: one from
+    /// before the question, and one from after the answer.
     fn answered(&self, node: NodeId, pulse: Pulse, clock: (Timestamp, Timestamp), now: Instant) {
         let ahead = |of: Timestamp| pulse.clock.0.saturating_sub(of.0);
         let ahead = (ahead(clock.1), ahead(clock.0));
@@ -173,7 +174,7 @@ impl Pulses {
         }
     }
 
-    /// Servers that run at another address than the cluster has for them.
+    /// Servers whose real address differs from the address that the cluster has recorded for them.
     pub(super) fn elsewhere(&self, now: Instant) -> Vec<Elsewhere> {
         let heard = self.heard.lock();
         let is_fresh = |at: Instant| now.saturating_duration_since(at) < FRESH;
@@ -265,7 +266,7 @@ pub(super) struct Disks {
 }
 
 impl Disks {
-    /// The reserve for all servers that share the disk of `room`.
+    /// The sum of the reserves of `node` and of all servers that share its disk. `room` describes that disk.
     fn reserve(&self, node: NodeId, room: &DiskRoom) -> u64 {
         let shares =
             |(other, r): &&(NodeId, DiskRoom)| *other == node || (r.disk != 0 && r.disk == room.disk);
@@ -277,10 +278,10 @@ impl Disks {
         self.told.iter().map(|(node, room)| (*node, room.free, self.reserve(*node, room)))
     }
 
-    /// True if full disks leave less than a majority of the voters able to write. An entry that most voters
-    /// cannot write is never committed, even if it removes a file. `before` is true if the disks were full at
-    /// the last look. A disk then counts as full until a little more than its reserve is free; otherwise the
-    /// answer would flip with every file.
+    /// True if some disks are full, and the voters that can still write are no majority. No entry could be
+    /// committed then, not even one that removes a file. `before` is true if the disks were full at the last
+    /// look. A disk then counts as full until a little more than its reserve is free; otherwise the answer
+    /// would flip with every file.
     pub(super) fn are_full(&self, before: bool) -> bool {
         let more = |reserve: u64| if before { reserve.saturating_add(reserve / 16) } else { reserve };
         let full = self.rooms().filter(|(_, free, reserve)| *free < more(*reserve)).count();
@@ -328,8 +329,9 @@ impl Pulses {
     }
 
     fn look_at(&self, consensus: &Consensus, disks: &Disks) {
-        // The servers judge the disks at different moments, but only the leader refuses updates. So the disks
-        // count as full `before` if this server or the leader last found them full.
+        // The servers judge the disks at different moments, so they may disagree. The leader's verdict
+        // matters, because only the leader refuses updates. So `before` is true if either this server or the
+        // leader last found the disks full.
         let leader = consensus.leader().map(|leader| leader.node);
         let before = self.is_full() || leader.is_some_and(|leader| self.says_full(leader));
         let are_full = disks.are_full(before);
@@ -352,7 +354,7 @@ impl Pulses {
         }
     }
 
-    /// The answer to another server that asks.
+    /// This server's answer when another server asks for a pulse.
     pub(super) fn answer(
         &self,
         process: Process,
@@ -378,7 +380,7 @@ impl Pulses {
             Ok(pulse) => {
                 self.answered(node, pulse, (before, runtime::wall_clock()), runtime::now());
             }
-            // The status names the servers that are silent.
+            // A debug message is enough, because the status names the servers that are silent.
             Err(error) => {
                 tracing::debug!(%node, %error, "a metadata server does not report its disk and clock");
                 self.failed(node, &error, runtime::now());
@@ -394,7 +396,7 @@ pub(super) async fn run(pulses: Arc<Pulses>, consensus: Consensus, peers: Arc<Pe
         let asked = join_all(peers.ids().into_iter().map(|node| pulses.ask(node, &peers)));
         tokio::select! {
             () = stop.stopped() => return,
-            // Questions are dropped only when the server stops. Nobody needs the answers then.
+            // The questions are cancelled only when the server stops. Nobody needs the answers then.
             _ = asked => {}
         }
         let ahead = pulses.odd_clocks(runtime::now()).into_iter().find(|(node, _)| *node == pulses.own.node);
@@ -406,8 +408,8 @@ pub(super) async fn run(pulses: Arc<Pulses>, consensus: Consensus, peers: Arc<Pe
             );
         }
         was_odd = ahead.is_some();
-        // This server takes itself for a copy only after two rounds: a single answer may be a late one about
-        // the process that ran here before.
+        // This server concludes that it is a copy only if two rounds in a row say so. A single answer may be
+        // out of date: it may describe the process that ran here before.
         let called = pulses.called(runtime::now());
         let is_double = called.is_double && was_double;
         was_double = called.is_double;
@@ -445,8 +447,8 @@ mod tests {
         Disks { voters: 3, silent: 0, told: told.collect() }
     }
 
-    /// No files are made when most disks are nearly full: disks of the same size fill together, and all
-    /// servers would stop.
+    /// No files are made when most disks are nearly full. Disks of the same size fill up together, so without
+    /// this rule all servers would stop at once.
     #[test]
     fn nothing_is_made_when_most_disks_are_nearly_full() {
         assert!(!disks(&[]).are_full(false), "nobody has said anything");
@@ -528,7 +530,7 @@ mod tests {
         assert!(!pulses.asked(process(8, "three:1"), from, after(500)));
         answers(8, "three:1", 1000);
         assert_eq!(pulses.elsewhere(after(1100)), []);
-        // The copy, first with an address of its own, then with that of the original.
+        // A copy of server 3 asks: first from an address of its own, then with the address of the original.
         assert!(!pulses.asked(process(9, "copy:1"), from, after(1200)));
         answers(8, "three:1", 2000);
         assert!(pulses.asked(process(9, "copy:1"), from, after(2200)));

@@ -7,8 +7,8 @@
 //! Charapko, Ailijiang, Demirbas, "Linearizable Quorum Reads in Paxos", HotStorage 2019.)
 //!
 //! With three servers, the cost is one message to one other server. The read needs no round of the leader and
-//! no clock, and works while there is no leader. It fails while an update is in flight; the leader's read
-//! index has the advantage that it need not wait for such an update.
+//! no clock, and works while there is no leader. But the read fails while an update is in flight. A read
+//! index from the leader works in that case too, and need not wait for the update.
 //! Holds: only servers that remember everything they ever accepted are counted; the voters are those of the
 //! applied state, the same before and after the questions.
 //! Not here: sharing one round among readers (`runtime/rounds`).
@@ -73,7 +73,8 @@ impl Quorum {
                 }
                 Err(error) => {
                     tracing::debug!(%error, "a metadata server does not say how far its log reaches");
-                    // If `turn` has changed meanwhile, another round has moved on already.
+                    // Make the next round begin with the next server. If `turn` has changed meanwhile,
+                    // another round has already done so.
                     let _ = self.turn.compare_exchange(
                         turn,
                         turn.wrapping_add(1),
@@ -88,10 +89,11 @@ impl Quorum {
     }
 }
 
-/// The index as of which this server may answer now, for a client that asks the `witnesses` itself. `Some`
-/// only if the witnesses and this server are a majority, and this server has applied its whole log. A read
-/// *after* this call shows every update acknowledged before the client's query began, on two conditions: the
-/// client asks the witnesses after the query began, and none of their logs reaches beyond the index.
+/// This server's share of a majority read in which the client itself asks the `witnesses`. Returns the index
+/// that this server has applied. Returns `None` if this server and the witnesses are no majority, or if this
+/// server has not applied its whole log. Read the state *after* this call. The answer is then linearizable on
+/// two conditions: the client asks the witnesses after its query began, and no log of a witness reaches
+/// beyond the returned index.
 pub fn beside(consensus: &Consensus, witnesses: &[NodeId]) -> Option<LogIndex> {
     // Read the applied index before the voters. Then, if an entry up to that index changes the voters,
     // `voters` shows the change.
@@ -101,7 +103,8 @@ pub fn beside(consensus: &Consensus, witnesses: &[NodeId]) -> Option<LogIndex> {
     (own <= applied && are_majority(consensus.node(), witnesses, &voters)).then_some(applied)
 }
 
-/// True if `own`, a voter, and the witnesses are more than half of the voters, each counted once.
+/// True if `own` and the witnesses together are more than half of the voters. `own` is a voter. A server that
+/// is named twice counts once.
 fn are_majority(own: NodeId, witnesses: &[NodeId], voters: &BTreeSet<NodeId>) -> bool {
     let named = |voter: &&NodeId| **voter == own || witnesses.contains(voter);
     voters.iter().filter(named).count() > voters.len() / 2

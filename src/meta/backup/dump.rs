@@ -1,9 +1,9 @@
 //! Copies of the state for dumps: made once, read block by block, deleted when nobody reads them any more.
 //!
-//! `service` calls it for `MetaRequest::Dump`. Holds: a copy is the state at one log index. It shows every
-//! update that was acknowledged before the request, unless the caller asks for a stale read (`BeginAsIs`). At
-//! most [`DUMPS_MAX`] copies are kept; each is a file without a name, which is gone when the copy is dropped
-//! or the process ends.
+//! `service` calls this module for `MetaRequest::Dump`. Holds: a copy is the state at one log index. It shows
+//! every update that was acknowledged before the request, unless the caller asks for a stale read
+//! (`BeginAsIs`). At most [`DUMPS_MAX`] copies are kept; each is a file without a name, which is gone when
+//! the copy is dropped or the process ends.
 //! Not here: the format of a dump's file (`cli/dump`).
 
 use std::collections::BTreeMap;
@@ -25,7 +25,7 @@ const DUMPS_MAX: usize = 2;
 /// Time between two searches for copies that nobody reads.
 const LOOK: Duration = Duration::from_secs(5);
 
-/// The copies of this server.
+/// The copies of the state that this server keeps for dumps.
 pub(in crate::meta) struct Dumps {
     state: State,
     linearizer: Arc<Linearizer>,

@@ -2,8 +2,8 @@
 //! to them.
 //!
 //! If the restored dump was too old, a newer dump can still be restored, as long as its blocks have not been
-//! deleted. `data_servers` asks here before every answer that makes data servers delete blocks, `worker`
-//! before it frees orphans, and `status` to show the grace.
+//! deleted. `data_servers` asks here before every answer that makes data servers delete blocks. `worker` asks
+//! before it frees orphans. `status` shows the grace.
 //! Holds: the time of the restore is in the state, so neither a restart nor a new leader shortens the grace;
 //! blocks written or freed after the restore are reclaimed as usual.
 //! Not here: the deletion itself (the data servers).
@@ -12,8 +12,9 @@ use crate::namespace::Restored;
 use crate::types::{SessionId, Timestamp, floor_secs};
 use crate::wire::message::Grace;
 
-/// The grace of the newest restore, unless it has ended at `now`. New session ids begin at the floor of the
-/// restore, so every id below the floor is older than the restore, whichever dump contains it.
+/// The grace of the newest restore, unless it has ended at `now`. The floor of the restore separates old from
+/// new: sessions opened after the restore get ids from the floor upwards. So every id below the floor is
+/// older than the restore, whichever dump contains it.
 pub(in crate::meta) fn running(newest: Option<Restored>, grace_ms: u64, now: Timestamp) -> Option<Grace> {
     let newest = newest?;
     // `newest.at` comes from the clock of the new cluster's leader, which may have been far behind. So also

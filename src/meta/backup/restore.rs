@@ -1,6 +1,6 @@
 //! The steps of a restore, on the leader.
 //!
-//! `service` calls it for `MetaRequest::Restore`.
+//! `service` calls this module for `MetaRequest::Restore`.
 //! Holds: each step is one command, so all voters do the same, and a step that is resent after the death of a
 //! leader takes effect only once; during a restore, the cluster answers no other request.
 //! Not here: what a step does (`namespace/restore/steps.rs`).

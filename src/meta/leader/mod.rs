@@ -33,8 +33,9 @@ use sessions::SessionTable;
 /// within a few milliseconds; the next tick continues where this one ended.
 const PAGE: usize = 1024;
 
-/// The keys of `table` whose records no longer exist: the keys above `after` and up to `end` that are missing
-/// from `page`. A bound of `None` leaves that side open.
+/// Returns the keys of `table` whose records no longer exist. `page` lists all existing keys above `after`
+/// and up to `end`, so any other key of `table` in that range is gone. A bound of `None` leaves that side
+/// open.
 fn gone_since<K: Ord + Copy, V>(
     table: &BTreeMap<K, V>,
     (after, end): (Option<K>, Option<K>),
@@ -168,8 +169,8 @@ impl Leader {
     }
 
     /// The commands to propose now: expired sessions, states and figures of data servers, new groups, orphans
-    /// to free, and reclaimed blocks. An inode that became an orphan before session `kept_below` began is not
-    /// freed.
+    /// to free, and reclaimed blocks. During the grace after a restore, older orphans are not freed: those
+    /// that lost their last name before session `kept_below` began.
     ///
     /// # Errors
     /// The namespace cannot be read.

@@ -61,10 +61,11 @@ impl NodeTable {
         let silent = now.saturating_duration_since(seen.unwrap_or(self.began).max(self.began));
         match (seen, silent) {
             (_, silent) if silent > times.down_after => NodeState::Down,
-            // A short silence alone proves nothing, because it may be counted from the start of a new leader.
-            // So this arm only worsens the state of a server; only a heartbeat improves it.
+            // This arm must not turn `Down` into `Suspect`. A new leader counts silence from its own start,
+            // so a short silence does not prove that the server is back. Only a heartbeat proves that.
             (_, silent) if silent > times.suspect_after && node.state.answers() => NodeState::Suspect,
-            // The namespace turns Up into Draining if an operator has ordered that.
+            // Propose `Up` even for a server that an operator drains: the namespace turns `Up` into
+            // `Draining`.
             (Some(_), silent) if silent <= times.suspect_after && !node.state.answers() => NodeState::Up,
             _ => node.state,
         }

@@ -23,7 +23,8 @@ const FREED_MAX: usize = 256;
 /// What the leader waits for before it frees an orphan.
 struct Waiting {
     /// The only session that may hold the inode, if the inode was made without a dentry. If the namespace
-    /// later shows another value for this, the inode had a dentry meanwhile, and all sessions are asked.
+    /// later shows a different `holder`, the inode has had a dentry meanwhile. Then the leader asks all
+    /// sessions.
     holder: Option<SessionId>,
     /// Sessions that have not yet said that they do not hold the inode.
     sessions: BTreeSet<SessionId>,
@@ -112,8 +113,8 @@ impl OrphanTable {
         }
     }
 
-    /// The orphans to ask a session about next. Those that it has just answered for are left for its next
-    /// keep-alive.
+    /// The orphans about which the leader asks `session` next. The orphans in `just_answered` are skipped
+    /// until the session's next keep-alive.
     pub(super) fn questions(&self, session: SessionId, just_answered: &[(InodeId, bool)]) -> Vec<InodeId> {
         let known: BTreeSet<InodeId> = just_answered.iter().map(|(inode, _)| *inode).collect();
         let asked = self.asked.get(&session).into_iter().flatten();
@@ -144,7 +145,7 @@ mod tests {
     use super::*;
     use crate::types::Timestamp;
 
-    /// No orphan is kept for the grace after a restore.
+    /// The value of `kept_below` when there is no grace after a restore, so that no orphan is kept.
     const NOBODY: SessionId = SessionId(0);
 
     fn orphan(inode: u64, sessions_below: u64) -> OrphanInfo {
@@ -177,8 +178,8 @@ mod tests {
         assert_eq!(table.observe(&page, 8, &alive, NOBODY), [InodeId(70)]);
     }
 
-    /// Answers from before an inode had a dentry do not count when it becomes an orphan again: meanwhile,
-    /// other sessions may have opened it.
+    /// An orphan gets a dentry, and later becomes an orphan again. The earlier answers of the sessions no
+    /// longer count, because any session may have opened the inode while it had a name.
     #[test]
     fn an_orphan_that_was_linked_is_asked_about_anew() {
         let alive = [SessionId(1), SessionId(2)];

@@ -1,10 +1,11 @@
-//! Which members of a group have deleted their replicas of a block in the reclaim queue.
+//! A table that says, for each block in the reclaim queue, which members of its group have deleted their
+//! replicas.
 //!
 //! A block leaves the queue when all members have deleted it. The table is volatile: under a new leader the
 //! members find the block in the queue again, have nothing to delete, and report that.
 //! Holds: only useful reports are remembered. A report is forgotten if its block has left the queue, or if a
-//! member of the block's group is down; the other members report again when that member is back. Otherwise
-//! such reports would fill the table, and no other block could leave the queue.
+//! member of the block's group is down; the other members report again when that member is back. If these
+//! reports were kept, they would fill the table, and no other block could leave the queue.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,7 +37,8 @@ impl ReclaimTable {
         }
     }
 
-    /// Takes in the next page of the queue. Returns the blocks that all members of their group have deleted.
+    /// Takes in the next page of the reclaim queue. Returns the blocks that all members of their group have
+    /// deleted.
     pub(super) fn observe(
         &mut self,
         page: &[Unreferenced],

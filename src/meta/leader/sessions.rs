@@ -8,7 +8,8 @@ use crate::namespace::SessionInfo;
 use crate::runtime::Instant;
 use crate::types::SessionId;
 
-/// Maximum number of sessions that one command ends: thousands of remembered replies may go with each.
+/// Maximum number of sessions that one command ends: ending one session may delete thousands of remembered
+/// replies.
 const EXPIRED_MAX: usize = 16;
 
 pub(super) struct SessionTable {
@@ -23,7 +24,8 @@ impl SessionTable {
         Self { began: now, seen: BTreeMap::new(), ending: BTreeSet::new() }
     }
 
-    /// Notes a keep-alive. False if it comes too late: the client must not be told that its session lives.
+    /// Notes a keep-alive. Returns false if the leader has already decided to end the session. The client
+    /// must then not be told that its session lives.
     pub(super) fn seen(&mut self, session: SessionId, now: Instant) -> bool {
         let is_in_time = !self.ending.contains(&session);
         if is_in_time {

@@ -1,9 +1,9 @@
 //! Makes the membership changes that an operator asks for: on the leader, one at a time.
 //!
-//! `service` calls it for `MetaRequest::Members`, `worker` at each tick. Holds: `rules` decides from a view
-//! of the members that was gathered while no other change could run; a change that was interrupted, or whose
-//! leader died, is finished at a later tick. Not here: the decisions, and the cluster map after a change
-//! (`worker`).
+//! `service` calls this module for `MetaRequest::Members`, and `worker` calls it at each tick. Holds: no
+//! other change runs while the leader gathers the facts about the members from which `rules` decides. If a
+//! change was interrupted or its leader died, a later tick finishes the change. Not here: the decisions
+//! (`rules`); updating the cluster map after a change (`worker`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -45,7 +45,7 @@ pub(in crate::meta) struct Membership {
     pub(super) proposer: Proposer,
     /// Held while the members are being changed.
     turn: tokio::sync::Mutex<()>,
-    /// The request that holds `turn`.
+    /// The request that is being carried out now, and so holds the lock `turn`.
     now: Mutex<Option<MembersRequest>>,
     /// The name and the addresses that each member has reported to this server.
     introduced: Mutex<BTreeMap<NodeId, MetaNode>>,
@@ -108,7 +108,7 @@ impl Membership {
         // Catch up first: a deposed or newly elected leader may not know the last change.
         match self.consensus.read_index().await {
             Ok(index) => self.consensus.wait_applied(index, runtime::now() + CALL_MAX).await?,
-            // Go on without a majority: the view below shows which servers are silent.
+            // No majority answers. Go on anyway: `self.view()` below finds out which servers are silent.
             Err(ConsensusError::NoQuorum) => {}
             Err(e) => return Err(e.into()),
         }
@@ -209,7 +209,7 @@ impl Membership {
                 if let Some((node, _)) = names.into_iter().find(|(_, taken)| **taken == name) {
                     return Err(Refusal::NameTaken { name, node });
                 }
-                // Learners are not in the map yet.
+                // Learners are not in the cluster map yet, so check their names separately.
                 let introduced = self.introduced();
                 let learner = introduced.values().find(|n| n.name == name && n.node != told.server.node);
                 if let Some(learner) = learner.filter(|n| view.members.contains_key(&n.node)) {
@@ -231,8 +231,9 @@ impl Membership {
         self.introduced.lock().clone()
     }
 
-    /// True if a metadata server has or had the id of `spec`, or if a member has its name. The map is not
-    /// enough for this check: it lists only voters, but learners and removed members have ids too.
+    /// True if the id in `spec` belongs to a present or former metadata server, or if the name in `spec`
+    /// belongs to a member. The map is not enough for this check: it lists only voters, but learners and
+    /// removed members have ids too.
     pub(in crate::meta) fn has(&self, spec: &NodeSpec) -> bool {
         let members = self.consensus.members();
         let is_named =
@@ -290,8 +291,8 @@ impl Membership {
         }
     }
 
-    /// Asks `nodes` for their names. These are the voters that are neither in the map nor in the
-    /// configuration.
+    /// Asks `nodes` for their names, and remembers the answers. The caller passes the voters that are neither
+    /// in the cluster map nor in the configuration.
     pub(in crate::meta) async fn introduce(&self, nodes: &[NodeId]) {
         let asked = nodes.iter().map(|node| self.peers.introduction(*node, ANSWER_MAX));
         for told in join_all(asked).await.into_iter().flatten() {

@@ -20,8 +20,8 @@ use crate::types::{Level, MetaNode, NodeAddress, NodeId};
 use crate::wire::members::{MembersOutcome, MembersRequest, Refusal};
 use crate::wire::{Program, RpcError};
 
-/// The maximum number of ticks in which the founder of a cluster tries to raise the level. A restore cannot
-/// begin while the founder is still trying.
+/// The founder of a cluster tries to raise the level at most this many times, once in each tick. A restore
+/// cannot begin while the founder is still trying.
 const RAISES_MAX: u32 = 40;
 /// Pause between two checks whether all servers of a new cluster answer.
 const FOUNDERS_PAUSE: Duration = Duration::from_secs(1);
@@ -110,8 +110,8 @@ impl Membership {
         })
     }
 
-    /// An error unless commands of level `needed` may be proposed. If the level here is too low, this server
-    /// catches up first.
+    /// Checks that the cluster's level allows commands of level `needed`. If the level in this server's state
+    /// is too low, the server catches up before it decides.
     pub(in crate::meta) async fn allow(&self, needed: Level, deadline: Instant) -> Result<(), RpcError> {
         if needed > Level::FIRST && needed > self.reader.level()? {
             self.linearizer.linearize(deadline).await?;
@@ -133,8 +133,8 @@ impl Membership {
         }
     }
 
-    /// A text that names the servers that are known to keep the level below `needed`, and says what to do.
-    /// This function asks no server.
+    /// Explains why the level is below `needed`, and says what to do. The text names the servers whose
+    /// programs are too old, as far as they are known: this function asks no server.
     fn why(&self, needed: Level) -> String {
         let map = self.reader.map().unwrap_or_default();
         let own = (self.own.node, Some(self.program.clone()));
@@ -153,8 +153,9 @@ impl Membership {
         )
     }
 
-    /// Makes the leader of a cluster without clients try to raise the level during the next ticks. That is
-    /// safe, because the cluster holds nothing yet that an older program would have to read.
+    /// Call this on the leader of a new cluster that has no clients yet. The leader then tries to raise the
+    /// level during the next ticks. That is safe, because the cluster holds nothing yet that an older program
+    /// would have to read.
     pub(in crate::meta) fn begin_to_raise(&self) {
         self.raises.store(RAISES_MAX, Ordering::Relaxed);
     }
@@ -198,8 +199,9 @@ impl Membership {
                 // it.
                 Err(_) => continue,
             }
-            // Ask the members before the change begins: while a change runs, an operator cannot remove a
-            // silent founder.
+            // Start the raise only when all members answer. A raise is a membership change, and only one
+            // change runs at a time. So a raise that waits for a silent founder would keep an operator from
+            // removing that founder.
             if self.is_raising() || self.told().await.iter().any(|told| told.program.is_err()) {
                 continue;
             }

@@ -25,28 +25,29 @@ pub(super) struct View {
 /// A member, as the leader sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Seen {
-    /// Its address.
+    /// The member's address.
     pub(super) address: NodeAddress,
     /// True for a voter, false for a learner.
     pub(super) is_voter: bool,
-    /// The member answers now.
+    /// True if the member answers now.
     pub(super) answers: bool,
-    /// The member remembers everything it ever accepted. A server whose disk was emptied must catch up first.
+    /// True if the member remembers everything it ever accepted. False for a server whose disk was emptied,
+    /// until it has caught up.
     pub(super) remembers: bool,
-    /// How many of the leader's log entries the member may lack.
+    /// The number of entries in the leader's log that the member is not known to have.
     pub(super) lag: u64,
 }
 
 /// What a server says of itself when it is called at an address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Stranger {
-    /// Its id.
+    /// The server's id.
     pub(super) node: NodeId,
-    /// Its cluster, if it belongs to one.
+    /// The server's cluster, if it belongs to one.
     pub(super) cluster: Option<ClusterId>,
-    /// It has no log.
+    /// True if the server has no log.
     pub(super) is_empty: bool,
-    /// The program that it runs.
+    /// The program that the server runs.
     pub(super) program: Program,
 }
 
@@ -85,7 +86,7 @@ impl View {
         majority(after.map(|(node, seen)| (*node, seen)))
     }
 
-    /// An error unless the member answers, remembers what it accepted, and lacks few entries.
+    /// Checks that the member answers, remembers what it accepted, and is at most a few entries behind.
     fn caught_up(node: NodeId, seen: &Seen) -> Result<(), Refusal> {
         if !seen.answers {
             let reason = "it is silent".to_owned();
@@ -99,8 +100,8 @@ impl View {
 }
 
 fn majority<'a>(voters: impl Iterator<Item = (NodeId, &'a Seen)>) -> Result<(), Refusal> {
-    // A voter whose disk was wiped answers, but neither votes nor counts before it has caught up. It may
-    // never catch up once the leaving members are gone.
+    // Count a voter whose disk was wiped as silent, even if it answers. Such a voter takes no part in a
+    // majority until it has caught up, and it may never catch up once the leaving members are gone.
     let (answering, silent): (Vec<_>, Vec<_>) = voters.partition(|(_, seen)| seen.answers && seen.remembers);
     if answering.len() > silent.len() {
         return Ok(());
@@ -113,7 +114,8 @@ fn majority<'a>(voters: impl Iterator<Item = (NodeId, &'a Seen)>) -> Result<(), 
     })
 }
 
-/// Whether `node`, which the cluster does not know yet, may be called at `address` and become a learner.
+/// Whether the new server `node` may become a learner at `address`. This check comes before the leader calls
+/// that address.
 pub(super) fn may_add(view: &View, node: NodeId, address: &NodeAddress) -> Decision {
     if node == NodeId(0) {
         return Err(Refusal::BadId { node });
@@ -138,8 +140,8 @@ pub(super) fn may_add(view: &View, node: NodeId, address: &NodeAddress) -> Decis
     view.can_go_on(None, None).map(|()| Step::Go)
 }
 
-/// Whether the server that answers at `address` may become learner `node` of `cluster`, which works at level
-/// `active`.
+/// Whether the server that answers at `address` may join `cluster` as a learner with the id `node`. `active`
+/// is the cluster's format level.
 pub(super) fn is_fit(
     node: NodeId,
     address: &NodeAddress,
@@ -327,8 +329,8 @@ mod tests {
         assert_eq!(remove(&three, 5), Err(Refusal::Unknown { node: NodeId(5) }));
         assert_eq!(remove(&view(&[1], &[2]), 1), Err(Refusal::LastVoter { node: NodeId(1) }));
         assert_eq!(remove(&view(&[1], &[2]), 2), Ok(Step::Go));
-        // Server 4 is dead for good, and 5 was wiped and waits for 4. Without 3, nothing could be committed
-        // any more.
+        // Server 4 is dead for good, and server 5 was wiped and waits for server 4. If server 3 were removed,
+        // only two of four voters would count, and nothing could be committed any more.
         let wiped = |view, node| but(view, node, |seen| seen.remembers = false);
         let five = wiped(silent(view(&[1, 2, 3, 4, 5], &[]), 4), 5);
         assert!(matches!(remove(&five, 3), Err(Refusal::NoMajority { answering: 2, voters: 4, .. })));

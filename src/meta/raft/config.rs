@@ -16,12 +16,12 @@ use crate::wire::Hello;
 use super::super::StoreError;
 use super::log::LogOptions;
 
-/// Maximum length in bytes of an encoded entry, and so of what one `propose` carries. A frame has room for
-/// more.
+/// Maximum length in bytes of an encoded entry, and so of the commands in one call of `propose`. The limit is
+/// below the maximum length of a frame.
 pub const ENTRY_LEN_MAX: usize = 4 << 20;
 
-/// Timing of consensus. Eight heartbeats fit into a leader's lease, so one lost packet or one slow
-/// fsync causes no election.
+/// Timing of consensus. Eight heartbeats fit into `election_max`, the time for which followers stay with a
+/// silent leader. So one lost packet or one slow fsync causes no election.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Timers {
@@ -29,7 +29,8 @@ pub struct Timers {
     pub heartbeat: Duration,
     /// Shortest silence after which a follower asks for votes.
     pub election_min: Duration,
-    /// Longest such silence. Also the lease of a leader: until it ends, the followers vote for no other node.
+    /// Upper end of the range that begins at `election_min`. Also the *leader's lease*: for this long after
+    /// they have heard from the leader, the followers vote for no other node.
     pub election_max: Duration,
     /// Longest time for the answer to an append, fsync included. Far above the election timeout: a slow disk
     /// of a follower is no reason to send everything again.
@@ -39,9 +40,9 @@ pub struct Timers {
 }
 
 impl Default for Timers {
-    /// Measured: after a leader is killed with -9, another one leads within about 0.8 s (the lease
-    /// adds to the election timeout). A leader is replaced when a majority has not heard from it for
-    /// 600 ms, twelve heartbeats.
+    /// A follower first waits for the leader's lease to end (`election_max`), and then for its election
+    /// timeout. So a leader is replaced when a majority has not heard from it for at least 600 ms, or twelve
+    /// heartbeats. Measured: after a leader is killed with -9, another one leads within about 0.8 s.
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(50),
@@ -113,16 +114,17 @@ impl RaftConfig {
             install_snapshot_timeout: millis(self.timers.snapshot),
             snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(self.snapshot_every),
             max_in_snapshot_log_to_keep: self.log_keep,
-            // Purging one entry at a time would write a record for each.
+            // Purge many entries at a time, because each purge writes a record to the log.
             purge_batch_size: (self.log_keep / 16).max(1),
-            // Entries are bounded by bytes when they are read (`log::READ_LEN_MAX`).
+            // This limits only the number of entries in one append. `log::READ_LEN_MAX` limits their bytes.
             max_payload_entries: 4096,
             replication_lag_threshold: self.snapshot_every + self.log_keep,
             // Without this probe, a leader that has lost its majority, but still reaches some followers,
             // keeps them from electing another leader.
             quorum_loss_probe_interval: Some(lease.saturating_mul(2)),
             enable_pre_vote: Some(true),
-            // A wiped server comes back with an empty log under the same id (`join`).
+            // Allow a follower's log to get shorter: a wiped server comes back with an empty log under the
+            // same id (`join`).
             allow_log_reversion: Some(true),
             // A leader sends entries to its followers while it is still writing them itself. So two followers
             // may commit an entry that this node had not written when it was killed. If this node resumed

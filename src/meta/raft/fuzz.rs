@@ -25,8 +25,8 @@ fn again<T: Serialize + DeserializeOwned>(meta: &[u8]) {
     assert_eq!(pack(&heard).expect("the same again"), said);
 }
 
-/// Decodes the input as each message between metadata servers. The first two bytes say how much of it is
-/// meta; the rest is payload.
+/// Tries to decode the input as every kind of message between metadata servers. The first two bytes give the
+/// length of the frame's meta part; the rest is payload.
 pub(crate) fn message(input: &[u8]) {
     let Some((len, rest)) = input.split_first_chunk() else { return };
     let (meta, payload) = rest.split_at(usize::from(u16::from_le_bytes(*len)).min(rest.len()));

@@ -12,14 +12,14 @@
 //!   until *all* other voters have answered, and refuses all terms up to the highest that any of them knows.
 //!   (It cannot have voted in a higher term, because a candidate stores its term before it asks.) Then it
 //!   joins: it takes entries or a snapshot, and asks its leader how far the leader's log reaches. It neither
-//!   votes nor campaigns until it has applied all of that log. That is enough, because this leader either was
-//!   elected without the forgotten log, or had itself sent all of the forgotten log. No newer membership can
-//!   be in force: an entry that changes the voters is in the logs of a majority of the previous voters, so at
-//!   least one of the asked voters has that entry.
+//!   votes nor campaigns until it has applied all of that log. That is enough: either this leader was elected
+//!   without relying on the log that the node has lost, or the lost log came from this very leader.
+//!   The node cannot miss a newer membership. An entry that changes the voters is in the logs of a majority
+//!   of the previous voters, so at least one of the asked voters has that entry.
 //! - A leader that a majority has confirmed lists this node as a learner: the node has promised nothing that
 //!   counts, and joins in the same way.
-//! - Such a leader does not list this node as a member. If the node was removed, it stops here; otherwise it
-//!   is a stranger and waits to be added.
+//! - A leader that a majority has confirmed does not list this node as a member. If the node was removed, it
+//!   stops here; otherwise it is a stranger and waits to be added.
 //!
 //! All this is safe with one wiped voter at a time. A wiped voter waits as long as any other voter does not
 //! answer, because the silent voter may be the only server that remembers what was promised. If two of three
@@ -54,11 +54,12 @@ const ANSWER_MAX: Duration = Duration::from_secs(2);
 enum Verdict {
     /// There is no cluster: make it.
     Found,
-    /// Other servers are making the cluster: wait for their leader, and promise nothing up to this term.
+    /// Other servers are making the cluster. This node waits for their leader, and refuses all terms up to
+    /// `floor`.
     Follow { floor: u64 },
-    /// There is a cluster, and this node is a member of it. Promise nothing up to this term.
+    /// There is a cluster, and this node is a member of it. The node refuses all terms up to `floor`.
     Join { floor: u64 },
-    /// There may be a cluster, but as far as is known for sure, this node is not a member.
+    /// There may be a cluster, but no reliable answer lists this node as a member.
     Stranger,
     /// The node was a member and was removed.
     Removed,
@@ -66,8 +67,8 @@ enum Verdict {
     Wait,
 }
 
-/// Derives the verdict from the last answer of each server. `founders`: the configured servers, if this node
-/// is to make a cluster with them.
+/// Derives the verdict from the last answer of each server. If this node is a founder, `founders` holds the
+/// configured servers with which it would make a new cluster.
 fn judge(
     me: u64,
     founders: Option<&BTreeMap<NodeId, NodeAddress>>,
@@ -92,7 +93,7 @@ fn judge(
     }
     let Some(founders) = founders else { return Verdict::Stranger };
     match founders.keys().all(|node| node.0 == me || answers.contains_key(&node.0)) {
-        // Some server has seen a leader, but no server has members in its log yet: ask again.
+        // Some server has seen a leader, but no server has a list of members in its log yet: ask again.
         true if seen_leader => Verdict::Wait,
         true if floor > 0 => Verdict::Follow { floor },
         true => Verdict::Found,
@@ -215,8 +216,8 @@ impl Consensus {
                         answered.insert(node.0, roster);
                     }
                     Err(e) => {
-                        // The server does not answer now. If its earlier answer was about a cluster, forget
-                        // that answer: it may be outdated.
+                        // The server does not answer now. If its earlier answer said that it has seen a
+                        // leader, forget that answer: it may be outdated.
                         answered.retain(|id, roster| *id != node.0 || !roster.probed.has_seen_leader);
                         silent.push((node, e));
                     }
@@ -280,7 +281,7 @@ impl Consensus {
         }
     }
 
-    /// Runs while this node joins: until it has applied everything that its leader had.
+    /// The task of a joining node. It ends when the node has applied everything that its leader had.
     pub(super) async fn catch_up(self) {
         let stopping = self.shared.tasks.stopping();
         // Stopping cancels the requests to other nodes; this node asks again after its next start.

@@ -1,9 +1,9 @@
-//! openraft's state machine over [`Machine`]: applies entries in batches, answers their proposers,
-//! builds and installs snapshots.
+//! Adapts [`Machine`] to openraft's trait for state machines. It applies entries in batches, answers their
+//! proposers, and builds and installs snapshots.
 //!
-//! Holds: every responder is answered; the applied index is announced after the state shows it; slow disk
-//! work runs on threads for blocking work, so snapshots are built while entries are applied. An error
-//! stops openraft on this node.
+//! Holds: every waiting proposer is answered; an index is announced as applied only after the state shows it;
+//! slow disk work runs on threads for blocking work, so snapshots are built while entries are applied. An
+//! error stops openraft on this node.
 
 use std::io;
 use std::path::PathBuf;
@@ -43,7 +43,7 @@ pub(super) struct SnapshotFileRef {
     pub(super) len: u64,
 }
 
-/// The state machine as openraft calls it.
+/// Implements openraft's trait for state machines on top of [`Machine`].
 pub(super) struct StateMachine {
     machine: Arc<dyn Machine>,
     writer: PositionWriter,
@@ -58,8 +58,9 @@ fn stop(error: StoreError) -> io::Error {
 }
 
 impl StateMachine {
-    /// `applied` receives each index that the state reaches; before that, `members` receives the members as
-    /// of that index. A new snapshot waits for `transfers` to end, and for `room` to show enough space.
+    /// Whenever the state reaches a new index, the members as of that index go to `members`, and then the
+    /// index goes to `applied`. A new snapshot is built only when `transfers` have ended and `room` shows
+    /// enough space.
     pub(super) fn new(
         machine: Arc<dyn Machine>,
         applied: watch::Sender<LogIndex>,
@@ -76,8 +77,9 @@ impl StateMachine {
     fn apply_batch(&mut self, batch: &mut Batch) -> Result<(), StoreError> {
         let Batch { entries, responders, .. } = std::mem::take(batch);
         let Some(index) = entries.last().map(|entry| entry.position.index) else { return Ok(()) };
-        // This runs here, not on a thread for blocking work: it only uses memory, except for a rare cold
-        // read. For a lone caller, two switches between threads would cost more than the apply itself.
+        // Apply in this task, not on a thread for blocking work: applying works in memory, and only rarely
+        // reads a record from disk. For a lone caller, two switches between threads would cost more than the
+        // apply itself.
         let count = entries.len();
         let replies = self.machine.apply(&entries)?;
         if replies.len() != count {

@@ -2,9 +2,10 @@
 //! learns that it was removed.
 //!
 //! On the leader, `meta/membership/execute` asks for one change at a time, after it has checked that the
-//! change is allowed; `join` asks other nodes for their rosters. Holds: voters change only by a joint
-//! configuration; a node that knows that it was removed no longer campaigns. Not here: whether a change is
-//! wise (`meta/membership/rules`), and what a node with an empty disk concludes from a roster (`join`).
+//! change is allowed; `join` asks other nodes for their *rosters*: what each knows of itself and of the
+//! members. Holds: voters change only by a joint configuration; a node that knows that it was removed no
+//! longer campaigns. Not here: whether a change is wise (`meta/membership/rules`), and what a node with an
+//! empty disk concludes from a roster (`join`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,7 +37,7 @@ const SILENCE: Duration = Duration::from_secs(2);
 /// When all leaders have been silent for this long, a follower counts as cut off. Much longer than a
 /// heartbeat, an election, or a delay on a busy machine.
 const UNHEARD: Duration = Duration::from_secs(3);
-/// Longest wait for a roster.
+/// Longest wait for another node's list of members ([`Roster`]).
 pub(super) const ROSTER_MAX: Duration = Duration::from_secs(2);
 
 /// A change of the members.
@@ -52,17 +53,17 @@ pub enum Change {
     Replace {
         /// The voter that leaves.
         old: NodeId,
-        /// The learner that takes its place.
+        /// The learner that takes the place of `old`.
         new: NodeId,
     },
-    /// Ends a change of voters that another leader began.
+    /// Completes a change of voters that another leader began, or that was interrupted.
     Finish,
 }
 
 /// What a node has learnt about its own membership, in addition to what its log says.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum OwnMembership {
-    /// Nothing more than the log says.
+    /// The node knows nothing beyond what its log says.
     #[default]
     Unknown,
     /// The node has no log, and the cluster does not know it.
@@ -75,7 +76,7 @@ pub(super) enum OwnMembership {
 #[derive(Debug)]
 pub(super) struct Heard {
     began: Instant,
-    /// Milliseconds since `began`.
+    /// When a leader last spoke, in milliseconds after `began`.
     at: AtomicU64,
 }
 
@@ -92,7 +93,7 @@ impl Heard {
 
     /// A leader speaks to this node now.
     pub(super) fn note(&self) {
-        // 0 means never.
+        // Store at least 1, because 0 means that no leader has ever spoken.
         self.at.store(self.millis().max(1), Ordering::Relaxed);
     }
 
@@ -140,27 +141,28 @@ impl Consensus {
         self.shared.members.watch()
     }
 
-    /// This node was a member and no longer is. Once true, this stays true.
+    /// True if this node was a member and no longer is. Once true, this stays true.
     #[must_use]
     pub fn is_removed(&self) -> bool {
         *self.shared.place.borrow() == OwnMembership::Removed
     }
 
-    /// The cluster does not know this node, and its disk is empty.
+    /// True if this node has an empty disk and the cluster does not know the node.
     #[must_use]
     pub fn is_stranger(&self) -> bool {
         *self.shared.place.borrow() == OwnMembership::Stranger
     }
 
-    /// This node leads, or a leader spoke to it lately: the other members reach it.
+    /// True if this node leads, or a leader spoke to it lately. That shows that the other members can reach
+    /// this node.
     #[must_use]
     pub fn hears_leader(&self) -> bool {
         self.shared.heard.is_lately()
             || self.leader().is_some_and(|leader| leader.node == self.shared.config.node)
     }
 
-    /// Sets whether this node may stand for election. It must not if it is a second process that runs with
-    /// the id of a member.
+    /// Sets whether this node may stand for election. A second process that runs with the id of a member must
+    /// not stand.
     pub fn let_elect(&self, may: bool) {
         let is_member = *self.shared.standing.lock() == Standing::Member && !self.is_removed();
         if let Some(raft) = self.shared.raft.get() {
@@ -179,8 +181,8 @@ impl Consensus {
     }
 
     /// On the leader: changes the members. Returns when the change is committed and applied on this node.
-    /// Callers must ask for one change at a time. If a change of voters was dropped half way,
-    /// [`Change::Finish`] ends it.
+    /// Callers must ask for one change at a time. If a change of voters was interrupted half way,
+    /// [`Change::Finish`] completes it.
     ///
     /// # Errors
     /// This node does not lead, or no longer does, or another change is under way.
@@ -331,8 +333,8 @@ impl Consensus {
             } else {
                 now.addresses.clone()
             };
-            // The leader does not send the entry that completes a removal to the removed node, so a leaving
-            // node asks sooner.
+            // A removed node never gets the entry that completes its removal. So a node that is being removed
+            // asks the others after a shorter silence.
             let silence = if now.leaving.contains(&me) { SILENCE / 8 } else { SILENCE };
             if !leads && self.shared.heard.silence() >= silence && !known.is_empty() {
                 tracing::debug!(node = %me, "no leader speaks to this node: it asks the others whether it is still a member");
@@ -345,7 +347,8 @@ impl Consensus {
                     return self.retire(super::log_index_of(roster.at.as_ref())).await;
                 }
             }
-            // A dropped branch loses nothing: the next round reads the members again.
+            // Cancelling any of these waits loses nothing: the next round of the loop reads the members
+            // again.
             tokio::select! {
                 _ = members.changed() => {}
                 () = runtime::sleep(LOOK) => {}

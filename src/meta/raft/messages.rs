@@ -24,7 +24,8 @@ pub mod kind {
 
     /// Entries, or the news that more is committed.
     pub const APPEND: u16 = RAFT_FIRST;
-    /// The leader is alive: no entries, answered without waiting for the disk.
+    /// Says that the leader is alive. It carries no entries, and the receiver answers without waiting for its
+    /// disk.
     pub const HEARTBEAT: u16 = RAFT_FIRST + 1;
     /// A candidate asks for a vote.
     pub const VOTE: u16 = RAFT_FIRST + 2;
@@ -74,11 +75,11 @@ struct EntryHead {
 pub(super) struct Probed {
     /// The node that answers.
     pub(super) node: u64,
-    /// The highest term in which it promised anything.
+    /// The highest term in which the node has voted or stored an entry.
     pub(super) term: u64,
-    /// It has accepted a leader, or holds entries of one.
+    /// True if the node has accepted a leader, or holds entries from a leader.
     pub(super) has_seen_leader: bool,
-    /// It leads, in `term`.
+    /// True if the node is the leader of `term`.
     pub(super) leads: bool,
     /// Last entry in its log.
     pub(super) last: Option<LogId>,
@@ -87,7 +88,7 @@ pub(super) struct Probed {
 /// What a node knows of itself and of the members.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Roster {
-    /// What it would answer to a probe.
+    /// What the node would answer to a probe.
     pub(super) probed: Probed,
     /// True if the node leads, and a majority has confirmed its leadership since the question arrived.
     pub(super) confirmed: bool,
@@ -152,7 +153,7 @@ pub(super) fn unpack<T: DeserializeOwned>(meta: &[u8]) -> Result<T, RpcError> {
     }
 }
 
-/// Meta and payload of an append.
+/// Encodes an append as the meta part and the payload of a frame.
 pub(super) fn pack_append(request: AppendEntriesRequest<TypeConfig>) -> Result<(Vec<u8>, Bytes), RpcError> {
     let mut entries = Vec::with_capacity(request.entries.len());
     let mut parts = Vec::with_capacity(request.entries.len());

@@ -68,8 +68,9 @@ type RaftOf = Raft<TypeConfig, StateMachine>;
 type Metrics = openraft::RaftMetrics<TypeConfig>;
 type MetricsWatch = openraft::alias::WatchReceiverOf<TypeConfig, Metrics>;
 
-/// After this many lease periods without an acknowledgement from a majority, a leader no longer says that it
-/// leads. Its followers elect another leader 1.5 to 2 lease periods after they last heard from it.
+/// A leader stops saying that it leads when no majority has acknowledged it for this many times
+/// `election_max` (the leader's lease). Its followers elect another leader sooner: 1.5 to 2 times
+/// `election_max` after they last heard from it.
 const LEASES_UNHEARD: u32 = 3;
 
 /// Who leads, and since which term.
@@ -77,11 +78,11 @@ const LEASES_UNHEARD: u32 = 3;
 pub struct Leader {
     /// The leader.
     pub node: NodeId,
-    /// Its term.
+    /// The term in which `node` leads.
     pub term: u64,
 }
 
-/// A proposal or a read index that failed.
+/// Why a proposal or a request for a read index failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConsensusError {
     /// This node does not lead: ask the leader. Nothing was done.
@@ -120,7 +121,7 @@ pub enum ConsensusError {
     /// Consensus has stopped on this node.
     #[error("consensus has stopped on this server: {reason}")]
     Stopped {
-        /// Why it stopped.
+        /// Why consensus stopped.
         reason: String,
         /// Whether the entry may still be applied.
         applied: Applied,
@@ -159,7 +160,7 @@ struct Shared {
     tasks: Tasks,
     /// Whether this node may store and vote. The node never loses either right while the process runs.
     standing: Mutex<Standing>,
-    /// Set when `standing` is known.
+    /// The openraft instance. It is started only when `standing` is known.
     raft: OnceLock<RaftOf>,
     /// Allows one bootstrap at a time; held while peers are asked.
     bootstrapping: tokio::sync::Mutex<()>,
@@ -178,7 +179,8 @@ struct Shared {
     failure: watch::Sender<Option<StoreError>>,
     /// Room on the disk, as last measured.
     room: watch::Sender<Option<Room>>,
-    /// The bytes that all metadata servers on this node's disk together need free, as last reported.
+    /// The sum of the reserves of all metadata servers that share this node's disk, in bytes, as last
+    /// reported.
     disk_reserve: AtomicU64,
 }
 
@@ -255,10 +257,10 @@ impl Consensus {
     ///
     /// An entry is applied when a majority has it on disk. If this server's own disk failed before writing
     /// the entry, the entry is in the state but not in the log. Without a snapshot, one of two things goes
-    /// wrong. Either openraft treats the log as purged up to the state, and a power cut could then lose the
-    /// state and every way to rebuild it. Or openraft refuses the log, because it ends with entries that only
-    /// an earlier leader had. Applied entries are committed, so a snapshot of them is as good as one from the
-    /// leader.
+    /// wrong. Either openraft treats the log as purged up to the index of the state; if a power cut then
+    /// destroys the state, nothing can rebuild it. Or the log ends with entries that only an earlier leader
+    /// had, and openraft refuses the log. Applied entries are committed, so a snapshot of them is as good as
+    /// one from the leader.
     async fn cover_state(&self) -> Result<(), StoreError> {
         let (machine, log) = (self.shared.machine.clone(), &self.shared.log);
         let position = machine.position();
@@ -294,7 +296,8 @@ impl Consensus {
         if read_position(&position)?.0.map(store::entry_id) >= purged {
             return Ok(standing);
         }
-        // The state may be empty: openraft then installs the newest snapshot.
+        // The state may be behind only because it is empty. openraft then installs the newest snapshot, so
+        // check whether that snapshot reaches the log.
         let snapshot = runtime::blocking("find snapshot", move || machine.current_snapshot()).await?;
         let position = snapshot.map_or(position, |snapshot| snapshot.position);
         let (applied, membership) = read_position(&position)?;
@@ -323,7 +326,7 @@ impl Consensus {
         Ok(Standing::Joining)
     }
 
-    /// Starts openraft with this standing.
+    /// Starts openraft. `standing` says whether this node may store entries and vote.
     async fn take_part(&self, standing: Standing) -> Result<(), StoreError> {
         let shared = &self.shared;
         self.cover_state().await?;
@@ -370,8 +373,8 @@ impl Consensus {
                 let now = metrics.borrow_watched();
                 (leader_of(&now), failure_of(&now), now.running_state.is_ok())
             };
-            // openraft reports why it ends, unless it panics. So make up an error for a panic; otherwise this
-            // server would answer "not ready" for ever.
+            // When openraft panics, it closes the metrics channel without reporting an error. So create an
+            // error for that case; otherwise this server would answer "not ready" for ever.
             let panicked = || StoreError::new("consensus", "it panicked: see the log before this line");
             let failure = failure.or_else(|| (closed && is_running).then(panicked));
             if self.shared.leader.send_if_modified(|before| std::mem::replace(before, leader) != leader) {
@@ -386,7 +389,7 @@ impl Consensus {
             if closed {
                 return;
             }
-            // A dropped branch loses nothing: the metrics keep their newest value.
+            // Cancelling a branch loses nothing: the metrics keep their newest value.
             tokio::select! {
                 changed = metrics.changed() => closed = changed.is_err(),
                 () = stopping.stopped() => return,
@@ -399,10 +402,11 @@ impl Consensus {
     }
 
     /// Appends an entry with these encoded commands. Returns when a majority has it on disk and this node has
-    /// applied it. Many calls may be in flight; their entries are applied in the order of the first polls.
+    /// applied it. Many calls may be in flight; their entries are applied in the order in which the futures
+    /// were first polled.
     ///
     /// # Errors
-    /// See [`ConsensusError::applied`] before proposing the same again.
+    /// See [`ConsensusError::applied`] before proposing the same commands again.
     pub async fn propose(&self, commands: Bytes) -> Result<Vec<Reply>, ConsensusError> {
         if commands.len() > ENTRY_LEN_MAX {
             return Err(ConsensusError::TooLong { len: commands.len() });
@@ -431,7 +435,8 @@ impl Consensus {
         let (answer, must_run) = self.shared.reads.join();
         if must_run {
             let this = self.clone();
-            // The task ends when no call waits. A round takes at most as long as the leader's lease.
+            // The task ends when no call waits. A round takes at most as long as the leader's lease
+            // (`election_max`).
             runtime::spawn("read index", async move {
                 this.shared.reads.run(|| this.read_round()).await;
             })
@@ -462,7 +467,7 @@ impl Consensus {
             return Ok(());
         }
         let (mut applied, mut failure) = (self.shared.applied.subscribe(), self.shared.failure.subscribe());
-        // A dropped branch loses nothing: both branches read watch channels, which keep their values.
+        // Cancelling a branch loses nothing: both branches read watch channels, which keep their values.
         tokio::select! {
             biased;
             reached = runtime::timeout_at(deadline, applied.wait_for(|applied| *applied >= index)) => match reached {
@@ -483,9 +488,10 @@ impl Consensus {
         self.shared.config.node
     }
 
-    /// The index of the last entry in the log of this node, committed or not. No committed entry that this
-    /// node ever accepted has a higher index. `None` after the node was removed. Also `None` if the node
-    /// started with an empty disk and has not caught up: such a node cannot know what it accepted earlier.
+    /// The index of the last entry in the log of this node, committed or not. Every committed entry that this
+    /// node ever accepted is at or below this index. `None` after the node was removed. Also `None` if the
+    /// node started with an empty disk and has not caught up: such a node cannot know what it accepted
+    /// earlier.
     #[must_use]
     pub fn accepted(&self) -> Option<LogIndex> {
         if *self.shared.standing.lock() != Standing::Member || self.is_removed() {
@@ -511,9 +517,9 @@ impl Consensus {
     /// The leader, as far as this node knows.
     ///
     /// openraft's leader does not step down when it loses its majority, although another node may lead by
-    /// then. So this node stops saying that it leads when a majority has been silent for longer than a lease
-    /// plus an election. Otherwise a deposed leader could tell a session or a data server "you count as
-    /// alive" while the new leader declares that session or server dead.
+    /// then. So this node stops saying that it leads when a majority has been silent for longer than the
+    /// leader's lease (`election_max`) plus an election. Otherwise a deposed leader could tell a session or a
+    /// data server "you count as alive" while the new leader declares that session or server dead.
     #[must_use]
     pub fn leader(&self) -> Option<Leader> {
         let metrics = self.shared.raft.get()?.metrics();
@@ -521,7 +527,8 @@ impl Consensus {
             let metrics = metrics.borrow_watched();
             let leader = leader_of(&metrics)?;
             let patience = self.shared.config.timers.election_max * LEASES_UNHEARD;
-            // Before the first acknowledgement, a leader cannot decide anything.
+            // A leader that has had no acknowledgement yet does not count as unheard. That is safe, because
+            // such a leader cannot decide anything.
             let unheard = metrics.last_quorum_acked.is_some_and(|at| at.elapsed() > patience);
             if leader.node == self.shared.config.node
                 && unheard
@@ -606,7 +613,7 @@ impl Consensus {
         self.shared.log.delay_syncs(by);
     }
 
-    /// The leader that openraft names instead of this node.
+    /// The id and address of the leader that openraft names when it tells this node to forward a request.
     fn forward(&self, forward: &ForwardToLeader<TypeConfig>) -> Option<(NodeId, NodeAddress)> {
         let node = forward.leader_id?;
         let address = forward.leader_node.as_ref().map(|node| node.addr.as_str());

@@ -1,5 +1,5 @@
-//! openraft's network over [`Channel`]. Each peer has three connections, so that neither entries nor a
-//! snapshot delay a heartbeat.
+//! Implements openraft's network traits on top of [`Channel`]. Each peer has three connections, so that
+//! neither entries nor a snapshot delay a heartbeat.
 //!
 //! Holds: appends are pipelined, and are sent and answered in order; every call has a deadline; a stream of
 //! appends ends if the entries that it must send next are purged from the log.
@@ -165,14 +165,14 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 }
 
-/// One peer as openraft calls it.
+/// The object through which openraft sends requests to one peer.
 pub(super) struct Client {
     /// See [`Network::announced`].
     announced: Arc<AtomicU64>,
     append: Channel,
     ask: Channel,
     bulk: Channel,
-    /// HEARTBEAT for a client that sends only heartbeats, else APPEND.
+    /// The kind of frame for appends: `HEARTBEAT` if this `Client` sends only heartbeats, else `APPEND`.
     kind: u16,
     timers: Timers,
     log: Log,
@@ -219,9 +219,9 @@ struct StuckStream {
 }
 
 impl StuckStream {
-    /// Fails at the second request without entries whose next entry is purged. The first such request must
-    /// pass, for two reasons: it tells a peer that is receiving a snapshot what is committed, and a heartbeat
-    /// consists of just one such request.
+    /// Looks for a stuck request: the request is empty, and the entry that would come next is purged. The
+    /// second stuck request of a stream fails. The first must pass, for two reasons: a peer that is receiving
+    /// a snapshot learns the commit index from it, and a heartbeat is a stream of just one empty request.
     fn check(&mut self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), ReadError> {
         if !request.entries.is_empty() {
             return Ok(());
@@ -261,9 +261,9 @@ impl RaftNetworkV2<TypeConfig> for Client {
         Ok(append(self.append.clone(), self.kind, request, self.timers.append).await?.into())
     }
 
-    /// Sends a stream of appends. Ignores the timeout in `_option`, which is one heartbeat interval. That is
-    /// far too short for an append that waits for a disk. For heartbeats, openraft's worker that sends them
-    /// enforces the timeout itself.
+    /// Sends a stream of appends. Ignores the timeout in `_option`: it is one heartbeat interval, far too
+    /// short for an append that waits for a disk. Heartbeats still get that timeout, because openraft
+    /// enforces it itself when it sends them.
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
@@ -307,7 +307,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        // The peer answers a vote after an fsync.
+        // Wait at least `election_max`, because the peer must sync its vote to disk before it answers.
         self.ask(kind::VOTE, &request, option.soft_ttl().max(self.timers.election_max)).await
     }
 

@@ -25,7 +25,7 @@ const PATIENCE: Duration = Duration::from_millis(1);
 
 type Append = AppendEntriesRequest<TypeConfig>;
 
-/// Passes `appends` on, but drops each notice that another append follows within [`PATIENCE`].
+/// Passes `appends` on, but drops a notice if another append arrives within [`PATIENCE`] after it.
 pub(super) fn with_next_entries<S>(appends: S) -> impl Stream<Item = Append>
 where
     S: Stream<Item = Append> + Unpin,
@@ -50,7 +50,7 @@ where
     loop {
         tokio::select! {
             biased;
-            // If `next` is dropped, it has taken nothing from the stream.
+            // Cancelling `appends.next()` is safe: it has then taken nothing from the stream.
             next = appends.next() => match next {
                 Some(next) if next.entries.is_empty() => notice = next,
                 Some(next) => return next,

@@ -1,9 +1,9 @@
 //! Handles what peers send: decodes it, checks whether this node may answer, hands it
 //! to openraft, and replies.
 //!
-//! `service` calls it for each frame with a consensus message. Holds: a node that does not know yet
-//! whether it is a member answers only probes and questions for the roster; a node that joins with an
-//! empty disk gives no vote.
+//! `service` calls this module for each frame with a consensus message. Holds: a node that does not know yet
+//! whether it is a member answers only probes and questions about who the members are; a node that joins with
+//! an empty disk gives no vote.
 
 use bytes::Bytes;
 use openraft::RaftState;
@@ -88,9 +88,10 @@ impl Consensus {
     }
 
     /// openraft answers an append, including a heartbeat, only when everything that it accepted is on disk.
-    /// Entries need that. But a heartbeat only asks whether this node still follows the sender, and waiting
-    /// for a slow sync would cost the leader its lease. So this function answers as soon as openraft's core
-    /// has processed the heartbeat and follows the sender.
+    /// That wait is right for an append with entries. But a heartbeat only asks whether this node still
+    /// follows the sender, and waiting for a slow sync could make the leader's lease (`election_max`) run
+    /// out. So this function answers as soon as openraft's core has processed the heartbeat and follows the
+    /// sender.
     async fn heartbeat(
         &self,
         raft: &RaftOf,
@@ -102,12 +103,13 @@ impl Consensus {
         let (vote, prev) = (request.vote, request.prev_log_id);
         let append = raft.append_entries(request);
         tokio::pin!(append);
-        // This question follows the heartbeat in the same queue, so its answer comes after
-        // the heartbeat is processed.
+        // Ask openraft's core whether it follows the sender. The question goes into the same queue as the
+        // heartbeat, behind it, so the answer comes after the heartbeat is processed.
         let (tx, follows) = oneshot::channel();
         let follows = async {
-            // The receiver of `tx` may be gone, because the append was answered first. openraft's own method
-            // for reading its state would report that as an error.
+            // If the append is answered first, the receiver of `tx` is gone. openraft's own method for
+            // reading its state would report that as an error. So use `external_request`, and ignore a failed
+            // `send`.
             let ask = move |state: &RaftState<TypeConfig>| {
                 let _ = tx.send(*state.vote_ref() == vote && state.log_ids.last().copied() >= prev);
             };
@@ -119,7 +121,8 @@ impl Consensus {
             answer = &mut append => return api(answer),
             follows = follows => follows?,
         };
-        // The append dropped here has done its work; only its answer is lost.
+        // If `follows` is true, the future `append` is dropped unfinished. That is harmless: openraft has
+        // already processed the heartbeat, and only its answer is lost.
         if follows { Ok(AppendEntriesResponse::Success) } else { api(append.await) }
     }
 

@@ -1,10 +1,10 @@
-//! How long this node is certain to lead. Clients rely on records for a moment (leases), and the leader may
-//! promise that only while no other node can answer updates.
+//! How long this node is certain to lead. A lease lets a client rely on a record for a moment. The leader may
+//! give a lease only for a time in which no other node can answer updates. Such a time is a *promise*.
 //!
-//! `meta::recalls` and `meta::leases` ask for a promise. A follower votes for no other node during its
-//! leader's lease ([`super::Timers::election_max`]). So if a majority has just acknowledged this node, no
-//! other node is elected during that lease, and a promise ends before the lease does. Three things could end
-//! the term sooner, so each of them waits:
+//! `meta::recalls` and `meta::leases` ask for a promise. After a follower has acknowledged its leader, it
+//! votes for no other node for [`super::Timers::election_max`]. So if a majority has just acknowledged this
+//! node, no other node is elected for that long. A promise always ends within that time. Three things could
+//! end the term sooner, so each of them waits:
 //!
 //! - A hand-over waits until all promises are over. Nothing more is promised in that term.
 //! - A vote of this node for another one waits as well.
@@ -22,21 +22,23 @@ use crate::runtime::{self, Instant};
 use crate::types::LogIndex;
 
 impl Timers {
-    /// The time, by this node's clock, during which the voters elect no other node after they have
-    /// acknowledged this node. It is a little shorter than the lease, because the voters' clocks may run a
-    /// little faster.
+    /// After the voters have acknowledged this node, they elect no other node for this long, by this node's
+    /// clock. The time is a little shorter than `election_max`, because the voters' clocks may run a little
+    /// faster.
     fn covered(&self) -> Duration {
         self.election_max - self.election_max / 32
     }
 
-    /// Longest promise, and so the longest lease on a record. The promise plus the age of the last
-    /// acknowledgement must be shorter than the time that the acknowledgement covers.
+    /// Longest promise, and so the longest lease on a record. A promise must end within `covered()` after the
+    /// last acknowledgement of a majority, and that acknowledgement is already a little old when the promise
+    /// begins.
     #[must_use]
     pub fn promise_max(&self) -> Duration {
         self.election_max * 3 / 4
     }
 
-    /// Longest promise to a client from which nothing can be recalled: updates wait until the promise ends.
+    /// Longest promise for a lease that cannot be recalled (`meta::leases`). It is short, because conflicting
+    /// updates must wait until such a lease ends.
     #[must_use]
     pub fn unrecalled_max(&self) -> Duration {
         self.election_min / 2
@@ -91,7 +93,7 @@ impl Promises {
     }
 }
 
-/// Nothing is promised while this exists.
+/// A guard: while it exists, this node makes no new promise.
 #[derive(Debug)]
 pub(super) struct Hold<'p>(&'p Promises);
 
@@ -108,7 +110,7 @@ impl Consensus {
         self.shared.config.timers.promise_max()
     }
 
-    /// Longest time for which a client may be promised something that cannot be recalled.
+    /// Longest promise for a lease that cannot be recalled (`meta::leases`).
     #[must_use]
     pub fn unrecalled_max(&self) -> Duration {
         self.shared.config.timers.unrecalled_max()

@@ -22,15 +22,16 @@ const LOOK: Duration = Duration::from_millis(250);
 /// How long the leader's disk may lag behind. A busy disk delays a write by tenths of a second,
 /// which callers hardly notice.
 const LATE_MAX: Duration = Duration::from_secs(2);
-/// The minimum number of times that the commit index must advance while this disk writes no entry, before the
-/// disk counts as late. A disk that is as fast as the others may be behind by a write or two.
+/// This disk counts as late only if it has written no entry while the commit index advanced at least this
+/// many times. Fewer would prove nothing: even a disk that is as fast as the others may be behind by a write
+/// or two.
 const ADVANCES_MIN: u32 = 3;
 
 /// How far the disk of this node lags behind the others.
 #[derive(Debug)]
 struct Lag {
-    /// The index of the last entry on this disk. From the moment in the field `since` on, the disk has been
-    /// behind the commit index and has written no further entry.
+    /// The index of the last entry on this disk. `since` is the moment when the disk got stuck there: after
+    /// that moment, the disk has written no further entry, and has been behind the commit index.
     own: Option<u64>,
     since: Instant,
     /// The last committed entry. `advances` counts how often it has advanced after the moment `since`.
@@ -91,7 +92,8 @@ impl Consensus {
                 () = stopping.stopped() => return,
             }
             // Consensus on this node may now block until the disk has stored the vote for the next leader.
-            // That delays nobody: a leader without acknowledgements soon stops saying that it leads.
+            // Callers do not keep waiting for this node: it gets no more acknowledgements, so it soon stops
+            // saying that it leads.
             lag = Lag::new(own, committed, runtime::now());
         }
     }

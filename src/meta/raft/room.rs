@@ -1,9 +1,9 @@
 //! Keeps the raft log from filling the disk, and snapshots from taking the room that the log needs.
 //!
 //! All voters have about the same log and state, and often the same size of disk, so their disks fill up
-//! together. A server that cannot write its log takes no part. So this node checks every second how long its
-//! log is and how much room the disk has. Started by `take_part`. `machine` waits for room before it builds a
-//! snapshot, and the status shows the room.
+//! together. A server that cannot write its log drops out of consensus. So this node checks every second how
+//! long its log is and how much room the disk has. `take_part` starts this check. `machine` waits for room
+//! before it builds a snapshot, and the status shows the room.
 //!
 //! Holds: a log longer than [`super::RaftConfig::log_len_max`] is cut as far as a snapshot covers it; if no
 //! snapshot covers any entry of that log, a snapshot is built.
@@ -25,8 +25,8 @@ const LOOK_LOW: Duration = Duration::from_millis(100);
 /// Longest pause between snapshots on a nearly full disk, provided that entries were applied since the last
 /// snapshot. The pause is short because removed records take room until the next snapshot.
 const SNAPSHOT_LOW: Duration = Duration::from_secs(60);
-/// A rate in bytes a second. On a nearly full disk, the pause between snapshots is the room that a snapshot
-/// needs divided by this rate. So a smaller snapshot is built sooner.
+/// Sets the pause between snapshots on a nearly full disk: one second for each `SNAPSHOT_PACE` bytes that a
+/// snapshot needs. So a smaller snapshot is built sooner.
 const SNAPSHOT_PACE: u64 = 1 << 20;
 /// On a small disk, a segment's length is the disk's size divided by this number, but at least
 /// `SEGMENT_LEN_MIN` bytes.
@@ -81,7 +81,7 @@ impl Consensus {
         *self.shared.room.borrow()
     }
 
-    /// Tells this node how many bytes all metadata servers on its disk need free there together.
+    /// Tells this node the sum of the reserves of all metadata servers that share its disk, in bytes.
     pub fn share_disk(&self, reserve: u64) {
         self.shared.disk_reserve.store(reserve, Ordering::Relaxed);
     }
@@ -107,7 +107,8 @@ impl Consensus {
         }
     }
 
-    /// Measures the room, and cuts the log if it is too long. `asked`: when a snapshot was last asked for.
+    /// Measures the room, and cuts the log if it is too long. `asked` is the moment of the last request for a
+    /// snapshot.
     async fn look_at_room(&self, asked: &mut Instant) {
         let shared = &self.shared;
         let (node, machine) = (shared.config.node, shared.machine.clone());
@@ -155,11 +156,11 @@ impl Consensus {
         let is_due = is_low && applied > snapshot && runtime::now().saturating_duration_since(*asked) > pause;
         let done = match cut(len, len_max, snapshot, purged) {
             Cut::Nothing if !is_due => return,
-            // These entries were kept for followers that were away for a moment; such a follower
-            // gets the snapshot instead.
+            // This purges the entries that `log_keep` holds for followers that are away for a moment. Such a
+            // follower will get the snapshot instead.
             Cut::Purge(upto) => raft.trigger().purge_log(upto).await,
-            // Do not ask for a snapshot that has no room. Asking during a build is harmless: openraft ignores
-            // the request.
+            // Ask for a snapshot only if the disk has room for it. It does not matter whether a snapshot is
+            // already being built: openraft then ignores the request.
             Cut::Nothing | Cut::Snapshot if is_short => return,
             Cut::Nothing | Cut::Snapshot => {
                 *asked = runtime::now();

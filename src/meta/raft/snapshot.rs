@@ -109,7 +109,8 @@ impl Receiver {
         Self { machine, disk, incoming: Arc::default() }
     }
 
-    /// Says where to continue with snapshot `id`. Removes another one that was partly received.
+    /// Tells the sender where to continue with the snapshot that `begin` names. If a different snapshot was
+    /// partly received, its file is removed.
     pub(super) async fn begin(&self, begin: SnapshotBegin) -> Result<SnapshotTurn, RpcError> {
         let (machine, disk, incoming) = (self.machine.clone(), self.disk.clone(), self.incoming.clone());
         runtime::blocking("begin snapshot", move || {

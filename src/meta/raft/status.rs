@@ -10,17 +10,18 @@ use super::membership::OwnMembership;
 use super::types::{TypeConfig, log_index, log_index_of};
 use crate::types::{LogIndex, NodeAddress, NodeId};
 
-/// The part that this node plays.
+/// What this node is now in consensus: follower, leader and so on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RaftState {
-    /// Its disk is empty, and it does not know yet whether it is a member: it neither votes nor stores.
+    /// The node has an empty disk, and does not know yet whether it is a member. It neither votes nor stores
+    /// entries.
     Blank,
-    /// Its disk is empty, and it is not a member of the cluster: it waits to be added.
+    /// The node has an empty disk, and is not a member of the cluster. It waits to be added.
     Stranger,
-    /// It was a member and no longer is.
+    /// The node was a member and no longer is.
     Removed,
-    /// It joined an existing cluster with an empty disk. It stores entries, but does not vote until it
+    /// The node joined an existing cluster with an empty disk. It stores entries, but does not vote until it
     /// has all that the leader had.
     Joining,
     /// Follows a leader, or waits for one.
@@ -40,15 +41,15 @@ pub enum RaftState {
 pub struct RaftStatus {
     /// This node.
     pub node: NodeId,
-    /// The part that it plays.
+    /// What the node is now: follower, leader and so on.
     pub state: RaftState,
-    /// Newest term it has seen.
+    /// The newest term that the node has seen.
     pub term: u64,
-    /// Leader of that term, if known.
+    /// The leader of `term`, if known.
     pub leader: Option<NodeId>,
-    /// Last entry in its log; 0: none.
+    /// The last entry in the node's log; 0 if there is none.
     pub last_log: LogIndex,
-    /// Last entry it knows to be committed.
+    /// The last entry that the node knows to be committed.
     pub committed: LogIndex,
     /// Last entry applied.
     pub applied: LogIndex,
@@ -58,7 +59,7 @@ pub struct RaftStatus {
     pub snapshot: LogIndex,
     /// Voters and learners, with the addresses written into the log.
     pub members: BTreeMap<NodeId, NodeAddress>,
-    /// The voters among them.
+    /// The voters among `members`.
     pub voters: BTreeSet<NodeId>,
     /// On the leader: the last entry that each peer is known to have on disk.
     pub matched: BTreeMap<NodeId, LogIndex>,

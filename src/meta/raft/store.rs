@@ -1,6 +1,7 @@
-//! openraft's log traits over [`Log`].
+//! Implements openraft's log traits on top of [`Log`].
 //!
-//! Holds: openraft's core task waits only for votes to be on disk; everything else is queued.
+//! Holds: openraft's core task waits for the disk only when it saves a vote. All other writes are just
+//! queued.
 //! Not here: the log itself.
 
 use std::fmt::Debug;
@@ -110,7 +111,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         }
     }
 
-    /// Reads the range in steps: after a restart it is the whole log.
+    /// Reads the range in steps, because after a restart the range can be the whole log.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -200,8 +201,9 @@ mod tests {
     use super::*;
     use crate::runtime::disk::{CrashKeeps, MemoryDisk};
 
-    /// A vote survives a crash, so that no term has two leaders. The note that the candidate won is not
-    /// synced on its own: that would delay the election.
+    /// A vote survives a crash, so that no term has two leaders. The later record that says "the candidate
+    /// has won" is synced only together with the first entry of the term, because a sync of its own would
+    /// delay the election.
     #[tokio::test]
     async fn a_vote_survives_a_crash_and_so_does_the_election_with_its_first_entry() {
         let disk = MemoryDisk::new();
@@ -230,7 +232,8 @@ mod tests {
         assert_eq!(after_a_crash(&[vote], None).await, vote);
         assert_eq!(after_a_crash(&[vote, elected], None).await, vote, "the election is learnt again");
         assert_eq!(after_a_crash(&[vote, elected], Some(0)).await, elected);
-        // This node had not voted in that term, or had voted for a candidate that lost.
+        // These votes are synced at once, because they are new: this node had not voted in that term, or had
+        // voted for a candidate that lost.
         for other in [Vote::new_committed(4, 1), Vote::new_committed(4, 3)] {
             assert_eq!(after_a_crash(&[other], None).await, other);
         }

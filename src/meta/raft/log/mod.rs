@@ -321,8 +321,8 @@ impl Log {
 
     /// Changes the marks (all state besides the entries), and queues the change. If `done` is given, the
     /// change is written and synced right away. Otherwise it is written with the next append. A crash may
-    /// lose such a change, but that breaks no promise: the leader sends the commit index again, and
-    /// truncations and purges are repeated.
+    /// lose a change that still waits for an append, but that breaks no promise: the leader sends the commit
+    /// index again, and truncations and purges are repeated.
     pub(super) fn update(&self, change: impl FnOnce(&mut HardState), done: Option<Done>) -> io::Result<()> {
         let mut state = self.shared().state.lock();
         state.check()?;
@@ -331,8 +331,8 @@ impl Log {
         if hard == state.hard && done.is_none() {
             return Ok(());
         }
-        // If a new segment is needed, begin it before the change is applied: a segment must begin with the
-        // marks as they were at the end of the previous segment.
+        // If a new segment is needed, begin it before the change is applied: the first record of a segment
+        // must repeat the marks (`HardState`) with which the previous segment ended.
         state.begin_segment_if_full(&self.shared().dir, HEADER_LEN + 256, self.shared().options.segment_len);
         state.hard = hard;
         state.trim();
@@ -348,7 +348,7 @@ impl Log {
     /// As [`Log::update`], but returns when the change is on disk.
     pub(super) async fn update_durably(&self, change: impl FnOnce(&mut HardState)) -> io::Result<()> {
         let (tx, rx) = tokio::sync::oneshot::channel();
-        // The caller may have stopped waiting.
+        // Ignore a failed `send`: it only means that the caller has stopped waiting.
         self.update(change, Some(Box::new(move |result| drop(tx.send(result)))))?;
         rx.await.unwrap_or_else(|_| Err(closed()))
     }

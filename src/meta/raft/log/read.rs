@@ -75,8 +75,8 @@ impl Log {
 }
 
 impl State {
-    /// Plans a read of `from..to`. Returns the cached entries, and the runs that must be read from disk. The
-    /// entries of the runs are older than the cached ones.
+    /// Plans a read of `from..to`. Returns the cached entries, and the byte ranges ([`Run`]) that must be
+    /// read from disk. The entries on disk come before the cached ones.
     fn plan(&self, from: u64, to: u64, len_max: usize) -> (Vec<StoredEntry>, Vec<Run>) {
         let to = to.min(self.first + self.slots.len() as u64);
         let cached_from = self.first + (self.slots.len() - self.cache.len()) as u64;

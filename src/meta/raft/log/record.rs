@@ -149,8 +149,8 @@ pub(super) fn segment_header(number: u64, behind: Behind) -> Vec<u8> {
     out
 }
 
-/// Checks that `bytes` begin with the header of segment `number`. Returns what follows the records in that
-/// segment.
+/// Checks that `bytes` begin with the header of segment `number`. Returns what the header says about the end
+/// of the file: whether zeros may follow the last record.
 pub(super) fn check_segment_header(bytes: &[u8], number: u64) -> Result<Behind, String> {
     let found = bytes.get(..SEGMENT_HEADER_LEN).ok_or("it is shorter than its header")?;
     let known = [Behind::End, Behind::Room];
@@ -198,7 +198,7 @@ fn header_crc(header: &[u8], number: u64, offset: u32) -> u32 {
 /// The position at which a record will be written.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RecordPosition {
-    /// The number of its segment.
+    /// The number of the record's segment.
     pub(super) number: u64,
     pub(super) behind: Behind,
     pub(super) offset: u32,
@@ -286,9 +286,9 @@ pub(super) fn header(bytes: &[u8], number: u64, offset: u32) -> Result<Header, B
     })
 }
 
-/// True if an unfinished write into preallocated zeros explains `bytes`. The caller passes the rest of the
-/// file, from a record that could not be decoded. An unfinished write stores only a prefix of its data, and
-/// that prefix ends at a page boundary.
+/// `bytes` is the rest of the file, beginning with a record that could not be decoded. Returns true if that
+/// record looks like an unfinished write into preallocated zeros. An unfinished write stores only a prefix of
+/// its data, and that prefix ends at a page boundary.
 pub(super) fn unfinished(bytes: &[u8], number: u64, offset: u32) -> bool {
     let offset_in_page = offset as usize % PAGE_LEN;
     let written = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);

@@ -220,8 +220,8 @@ fn take(
 ) -> Result<(), String> {
     match record {
         Record::State(state) if opens_segment && opens_log => {
-            // This record begins the oldest segment, so all earlier entries are purged and their files are
-            // gone.
+            // This record begins the oldest segment. So the entries up to `state.last` are purged, and their
+            // files are gone.
             found.first = next(state.last);
             found.hard = state;
         }

@@ -366,7 +366,8 @@ async fn a_write_that_stopped_at_a_page_is_cut_in_the_boot_that_wrote_it() {
         fs::write(&path, &bytes).unwrap();
         let log = open(copy.path(), OPTIONS).unwrap();
         let found = all(&log).await;
-        // The last body ends in zeros, which look the same whether they were written or not.
+        // The log may find one entry more than was written completely. The last body ends in zeros, and these
+        // look the same whether they were written or not.
         let whole = ends[1..].iter().filter(|end| **end <= stop).count();
         let least = 5 + whole;
         assert!(
@@ -401,7 +402,8 @@ async fn zeros_that_begin_within_a_page_are_damage() {
         let mut bytes = fs::read(&path).unwrap();
         bytes[end - zeros..].fill(0);
         fs::write(&path, &bytes).unwrap();
-        // If the zeros begin where a record does, they look like the end of the log.
+        // Skip the case in which the zeros begin exactly at the start of the record: such zeros look like the
+        // end of the log.
         if zeros != 200 + HEADER_LEN + 16 {
             assert!(open(copy.path(), OPTIONS).is_err(), "{zeros} zeros");
         }

@@ -6,7 +6,8 @@
 //! the writer is a task, which sleeps for the disk's latency before each batch.
 //!
 //! Holds: a segment is synced before the next one begins; a new segment gets its final name only when its
-//! header and first record of marks are on disk; nothing is written after the writer's task is dropped.
+//! header and its first record (the marks, `HardState`) are on disk; nothing is written after the writer's
+//! task is dropped.
 //!
 //! The writer treats a full disk like a disk that hangs: callers wait for their result until there is room.
 //! Records that were already reported as written stay durable.
@@ -206,7 +207,7 @@ fn write_in_order(shared: &Shared, chunk: &mut Chunk, unsynced: &mut Option<Arc<
 /// Says whether the earlier bytes of a segment are known to be on disk when more bytes are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Before {
-    /// All of them are on disk.
+    /// All earlier bytes of the segment are on disk.
     Synced,
     Unknown,
 }

@@ -23,7 +23,7 @@ pub(super) struct MemMachine {
     mem: Mutex<Mem>,
     /// If true, the next apply fails, as with a broken disk.
     pub(super) breaks: AtomicBool,
-    /// Room on its disk.
+    /// The room that this machine reports for its disk.
     pub(super) room: Mutex<Room>,
     /// Bytes that `delete_spare_files` frees.
     pub(super) spare: Mutex<u64>,

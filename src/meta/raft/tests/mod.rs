@@ -73,12 +73,12 @@ async fn run_alone(config: &RaftConfig, machine: &Arc<MemMachine>, commands: &[&
     tasks.stop().await;
 }
 
-/// A state that is ahead of its log is covered by a snapshot at the start.
+/// If a server starts with a state that is ahead of its log, it builds a snapshot of that state.
 ///
-/// A server applies what a majority has on disk. If its own disk fails first, its log lacks the last applied
-/// entries. Without the snapshot, openraft treats the log as purged up to the state, and after a power cut
-/// nothing can rebuild that state. If the log ends with entries that only an earlier leader had, the server
-/// cannot even start.
+/// A server applies an entry as soon as a majority has it on disk. If the server's own disk fails before it
+/// has stored the entry, the state is ahead of the log. openraft then treats the log as purged up to the
+/// index of the state. Without the snapshot, nothing could rebuild that state after a power cut. And if the
+/// log ended with entries that only an earlier leader had, the server could not even start.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_state_that_is_ahead_of_its_log_is_kept() {
     let dir = TempDir::new().unwrap();

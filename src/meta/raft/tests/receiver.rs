@@ -43,8 +43,8 @@ async fn a_snapshot_continues_where_it_broke_off() {
     let file = receiver.end("a".into()).await.unwrap();
     assert_eq!(std::fs::read(&file.path).unwrap(), b"one two!");
 
-    // The connection breaks while the state installs the file. The leader begins anew, which must not
-    // touch that file.
+    // The connection breaks while the state installs the file. The leader sends the snapshot again from its
+    // start. This second transfer must not touch the file that is being installed.
     assert_eq!(begins_at(&receiver, "a").await, 0);
     assert_eq!(part(&receiver, "a", 0, b"ONE ").await, 4);
     assert_eq!(std::fs::read(&file.path).unwrap(), b"one two!");

@@ -35,7 +35,7 @@ impl Owed {
         Ok(())
     }
 
-    /// Appends the entries in two halves that wait for the disk together.
+    /// Appends the entries in two halves. Queues both halves first, and then waits until they are on disk.
     async fn append(&mut self, log: &Log, mut entries: Vec<StoredEntry>) -> io::Result<()> {
         let later = entries.split_off(entries.len() / 2);
         let mut waits = Vec::new();
@@ -135,7 +135,8 @@ async fn what_was_acknowledged_survives_any_call_that_fails() {
             for at in 0..healthy.calls() {
                 let (disk, mut owed) = (disk(), Owed::default());
                 disk.fail_call(at, error);
-                // This may succeed: a purged file that cannot be removed is not a failure.
+                // `story` may succeed despite the failed call: the log does not fail if it cannot remove a
+                // purged file.
                 let _ended = story(&disk, &mut owed).await;
                 disk.crash(keeps);
                 come_back(&disk, &mut owed, &format!("{keeps:?}, {error:?} at call {at}")).await;
