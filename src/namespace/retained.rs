@@ -19,7 +19,8 @@ use crate::types::{BlockId, BlockRef, RewriteStep, SessionId, Timestamp};
 /// How long the blocks of a dump are retained: eight days, enough for weekly dumps.
 const RETAINED_MS: u64 = 8 * 24 * 3_600_000;
 /// Maximum number of open sessions that [`note_dump`] records. The limit exists because each session costs
-/// `apply` up to 65 scans, in the binary search of [`next_index`].
+/// `apply` up to 65 scans, in the binary search of [`next_index`]. All blocks of further open sessions count
+/// as old: a rewrite may then retain too many blocks, but never too few.
 const SESSIONS_MAX: usize = 1024;
 
 /// When the last two dumps began, and which blocks existed at the last dump. The time of the dump before the
@@ -28,10 +29,11 @@ const SESSIONS_MAX: usize = 1024;
 pub(super) struct Dumps {
     pub(super) last: Timestamp,
     pub(super) before: Timestamp,
-    /// Divides the sessions into old and new ones. A session with a lower id is old: either it had ended when
-    /// the last dump began, or it is listed in `next_indexes`.
+    /// The id of the first session that was opened after the last dump began. All blocks of a session with a
+    /// lower id count as older than the dump, unless `next_indexes` lists the session.
     pub(super) next_session: SessionId,
-    /// For each session that was open at the last dump, the index after its last published block.
+    /// For the first [`SESSIONS_MAX`] sessions that were open at the last dump: the index after the last
+    /// block that the session had published.
     pub(super) next_indexes: BTreeMap<SessionId, u64>,
 }
 
@@ -74,15 +76,12 @@ pub(super) fn note_dump(txn: &mut Txn<'_>, at: Timestamp) -> Result<(), ViewErro
     if txn.founded()?.inode_count <= 1 {
         return Ok(());
     }
-    let (mut next_session, mut open) = (txn.founded()?.next_session, Vec::new());
+    let (next_session, mut open) = (txn.founded()?.next_session, Vec::new());
     scan(&txn.records, &keys::all_sessions(), |key, _| {
         open.extend(keys::first(key).map(SessionId));
-        Ok(if open.len() <= SESSIONS_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+        Ok(if open.len() < SESSIONS_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
     })?;
-    if let Some(left_out) = open.get(SESSIONS_MAX) {
-        next_session = *left_out;
-    }
-    let noted = open.into_iter().take(SESSIONS_MAX).map(|id| Ok((id, next_index(&txn.records, id)?)));
+    let noted = open.into_iter().map(|id| Ok((id, next_index(&txn.records, id)?)));
     let next_indexes = noted.collect::<Result<_, ViewError>>()?;
     let before = Dumps::read(&txn.records)?.last;
     txn.records.put(keys::DUMPS, &Dumps { last: at, before, next_session, next_indexes })
@@ -167,4 +166,34 @@ pub fn release_due(view: &dyn View, now: Timestamp) -> Result<Option<RewriteStep
     let Dumps { last, before, .. } = Dumps::read(view)?;
     let until = [before, last].into_iter().find(|dump| now < dump.plus_millis(RETAINED_MS)).unwrap_or(now);
     Ok((!oldest(view, until, 1)?.is_empty()).then_some(RewriteStep::Release(until)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::ops::fixture::{Bench, T0};
+    use super::*;
+    use crate::types::{OpenSession, Update};
+
+    /// A dump needs the blocks of all sessions that were open when it began, even of those that the record
+    /// has no room for.
+    #[test]
+    fn blocks_of_sessions_beyond_the_limit_count_as_old() {
+        let mut bench = Bench::new();
+        let inode = bench.make_file("f");
+        for _ in 0..=SESSIONS_MAX {
+            let open = OpenSession { ttl_ms: 9_000, label: String::new() };
+            bench.update(Update::OpenSession(open)).unwrap();
+        }
+        // The file is newer than the dump, so only the id of a block decides.
+        let at = Timestamp(T0);
+        let mut txn = Txn::new(&bench.view);
+        note_dump(&mut txn, at).unwrap();
+        let (dumps, file) = (Dumps::read(&txn.records).unwrap(), txn.inode(inode).unwrap());
+        let need = |session| dumps.need(&file, BlockId { session: SessionId(session), index: 0 }, at);
+        let last_listed = SESSIONS_MAX as u64;
+        assert_eq!(dumps.next_indexes.len(), SESSIONS_MAX);
+        assert!(!need(last_listed), "this session is listed, and had published no block");
+        assert!(need(last_listed + 1) && need(last_listed + 2), "these sessions are left out");
+        assert!(!need(last_listed + 3), "this session is newer than the dump");
+    }
 }
