@@ -87,6 +87,17 @@ impl Record {
     }
 }
 
+/// The record that has moved furthest: the one that has left the clusters of the most other records. A
+/// directory still names an old cluster if the server could not write to it during a move. The length of
+/// `formerly` only breaks a tie, because that length stops growing at [`LIVES_MAX`].
+pub(super) fn furthest<'r>(records: impl Iterator<Item = &'r Record> + Clone) -> Option<&'r Record> {
+    let clusters = records.clone().filter_map(|record| record.cluster);
+    records.max_by_key(|record| {
+        let left_count = clusters.clone().filter(|cluster| record.formerly.contains(cluster)).count();
+        (left_count, record.formerly.len())
+    })
+}
+
 /// The identity of `dir`; `None` if it has none.
 ///
 /// # Errors
@@ -202,6 +213,26 @@ mod tests {
             let error = read(&*disk, dir).unwrap_err().to_string();
             assert!(error.contains("/d") && error.contains("pohmelfs-data"), "byte {at}: {error}");
             disk.flip(&dir.join(FILE), at, 0x10);
+        }
+    }
+
+    /// A directory that missed a move never decides, however often the server has moved before.
+    #[test]
+    fn the_furthest_record_is_found_after_any_number_of_moves() {
+        let new = Record {
+            cluster: None,
+            node: NodeId(3),
+            directory: 77,
+            members: Vec::new(),
+            formerly: Vec::new(),
+        };
+        let mut behind = Record { cluster: Some(ClusterId(0)), ..new.clone() };
+        for to in (1..).map(ClusterId).take(LIVES_MAX + 3) {
+            let ahead = behind.moved(to);
+            for records in [[&ahead, &behind], [&behind, &ahead], [&ahead, &new]] {
+                assert_eq!(furthest(records.into_iter()), Some(&ahead), "after the move to {to}");
+            }
+            behind = ahead;
         }
     }
 

@@ -350,10 +350,7 @@ impl BlockStore {
     #[must_use]
     pub fn cluster(&self) -> Option<ClusterId> {
         let records = self.records.lock();
-        // The record that lists the most earlier clusters decides. A directory still names the old cluster if
-        // the server could not write to it when the server changed clusters.
-        let moved = records.iter().flatten().filter(|record| !record.formerly.is_empty());
-        let furthest = moved.max_by_key(|record| record.formerly.len()).and_then(|record| record.cluster);
+        let furthest = identity::furthest(records.iter().flatten()).and_then(|record| record.cluster);
         furthest.or_else(|| records.iter().flatten().find_map(|record| record.cluster))
     }
 
@@ -361,7 +358,7 @@ impl BlockStore {
     #[must_use]
     pub fn formerly(&self) -> Vec<ClusterId> {
         let records = self.records.lock();
-        let furthest = records.iter().flatten().max_by_key(|record| record.formerly.len());
+        let furthest = identity::furthest(records.iter().flatten());
         furthest.map_or_else(Vec::new, |record| record.formerly.iter().rev().copied().collect())
     }
 

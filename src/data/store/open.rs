@@ -295,9 +295,7 @@ pub(super) fn agree(
 ) -> Result<(NodeId, Option<ClusterId>, Vec<ClusterId>), StoreError> {
     let mut node = who.node;
     let mut cluster = who.cluster;
-    let furthest = known.iter().map(|(_, record)| record).max_by_key(|record| {
-        known.iter().filter(|(_, other)| other.cluster.is_some_and(|c| record.formerly.contains(&c))).count()
-    });
+    let furthest = identity::furthest(known.iter().map(|&(_, record)| record));
     let formerly = furthest.map(|record| record.formerly.clone()).unwrap_or_default();
     if !formerly.is_empty() {
         cluster = cluster.or(furthest.and_then(|record| record.cluster));
