@@ -498,7 +498,10 @@ impl Core {
                     ticket.answered();
                     ticket.learn(&result, then);
                     self.saw_epoch(epoch);
-                    return Ok(ticket.meaning(result)?);
+                    let Some(result) = ticket.meaning(result) else {
+                        return Err(ClientError::GivenUp { after: began.elapsed() });
+                    };
+                    return Ok(result?);
                 }
             }
         }

@@ -68,8 +68,9 @@ pub enum ClientError {
         /// How long the call waited.
         after: Duration,
     },
-    /// A change of an open file had no answer in time. The change may have taken effect already; if it has
-    /// not, it never will.
+    /// A change of an open file had no answer in time, or the answer to a change of the root's attributes was
+    /// lost and the next attempt was denied. The change may have taken effect already; if it has not, it
+    /// never will.
     #[error(
         "no metadata server answered within {after:.1?}: the change has taken effect or never will; check, and repeat it if needed, once `pohmelfs status` shows a leader"
     )]

@@ -21,13 +21,15 @@ use crate::placement::form_groups;
 use crate::runtime::{self, Tasks};
 use crate::types::{
     BlockId, Capacity, Checksum, ClusterId, DataNode, DomainLabel, FsError, InodeId, Layout, LogIndex,
-    MetaNode, NodeAddress, NodeId, NodeLoad, NodeReport, NodeSpec, Timestamp, Update, UpdateReply,
-    UpdateResult, codec,
+    MetaNode, NodeAddress, NodeId, NodeLoad, NodeReport, NodeSpec, RetryClass, Timestamp, Update,
+    UpdateReply, UpdateResult, codec,
 };
 use crate::wire::message::{
     BlockFate, DataReply, DataRequest, MetaReply, MetaRequest, Reading, ReplicaState, UpdateRequest,
 };
-use crate::wire::{Hello, Role, RpcError};
+use crate::wire::needs::Need;
+use crate::wire::rights::Denial;
+use crate::wire::{Applied, Hello, Role, RpcError};
 
 const CLUSTER: ClusterId = ClusterId(7);
 
@@ -54,6 +56,8 @@ pub(crate) enum Fault {
     /// The server has no disk space. A metadata server then refuses every update that makes the namespace
     /// grow, and does not log the update. A data server refuses blocks.
     Full,
+    /// A metadata server denies the updates that a read-only key may not make, and does not log them.
+    Denies,
     /// The server lags behind. At the first request with `Reading::Beside` or `Reading::Stale`, it copies its
     /// state. It answers all such requests from that copy.
     Lags,
@@ -229,6 +233,10 @@ impl Handler for MetaHandler {
             Fault::Full if matches!(&request, MetaRequest::Update(update) if update.update.grows()) => {
                 let result = Err(FsError::NoSpace);
                 Ok(reply(&MetaReply::Updated { result, epoch: self.world.epoch() }, Bytes::new()))
+            }
+            Fault::Denies if Need::of_meta(&request) == Need::Write => {
+                let (code, text) = (Denial::ReadOnly as u16, "the key is read-only".into());
+                Err(RpcError::Other { code, text, retry: RetryClass::Never, applied: Applied::No })
             }
             Fault::Late(ms) => {
                 let answer = self.answer(request);

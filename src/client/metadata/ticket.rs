@@ -58,6 +58,8 @@ pub(in crate::client) struct Ticket {
     /// The error with which a server refused the update. Set only after [`Ticket::is_refused_in_doubt`] has
     /// replaced the refused update by one that changes nothing.
     refusal: Option<FsError>,
+    /// The caller's update sets attributes of the root, so it gets the same reply as its replacement.
+    sets_root: bool,
     /// Marks the cached records that the update touches, while the update is in flight.
     updating: Option<Updating>,
     settle: mpsc::UnboundedSender<Ticket>,
@@ -76,6 +78,7 @@ impl Ticket {
     ) -> Self {
         // Closing a session also ends its given-up updates, so `CloseSession` need not wait for them.
         let in_order = !matches!(update, Update::CloseSession);
+        let sets_root = matches!(&update, Update::SetAttrs(set) if set.inode == ROOT_INODE);
         let (id, lowest_unanswered) = session.take(in_order).await;
         let request = MetaRequest::Update(UpdateRequest {
             session: session.id(),
@@ -92,6 +95,7 @@ impl Ticket {
             in_doubt: false,
             given_up: false,
             refusal: None,
+            sets_root,
             updating: None,
             settle: settle.clone(),
         }
@@ -99,8 +103,8 @@ impl Ticket {
 
     /// Call this when a server refuses the update, for lack of space or rights, without writing it to the
     /// log. An earlier attempt may still be in the log. In that case this method puts an update without
-    /// effect under the same request id and returns true; the answer will tell which of the two updates the
-    /// cluster applied. Returns false if no earlier attempt can be in the log.
+    /// effect under the same request id and returns true; [`Ticket::meaning`] then reads from the answer
+    /// which of the two updates the cluster applied. Returns false if no earlier attempt can be in the log.
     pub(in crate::client) fn is_refused_in_doubt(&mut self, why: FsError) -> bool {
         match &mut self.request {
             Some(MetaRequest::Update(request)) if self.in_doubt && self.refusal.is_none() => {
@@ -113,14 +117,18 @@ impl Ticket {
         true
     }
 
-    /// Translates the server's answer into the result for the caller of the update.
-    pub(in crate::client) fn meaning(&self, result: UpdateResult) -> UpdateResult {
+    /// Translates the server's answer into the result for the caller of the update. Returns `None` if the
+    /// answer does not tell whether the update took effect.
+    pub(in crate::client) fn meaning(&self, result: UpdateResult) -> Option<UpdateResult> {
         match (result, self.refusal) {
             // The original update was refused, and replaced by an empty change of the root (`instead_of`). A
-            // reply with the root's attributes must answer that replacement: updates that can be refused in
-            // this way never get such a reply. So the original update has not taken effect.
-            (Ok(UpdateReply::Attr(attr)), Some(why)) if attr.inode == ROOT_INODE => Err(why),
-            (other, _) => other,
+            // reply with the root's attributes answers that replacement, so the original has not taken
+            // effect. The exception is an original that sets attributes of the root: it gets the same reply,
+            // and a server may deny a later attempt although an earlier attempt is in the log.
+            (Ok(UpdateReply::Attr(attr)), Some(why)) if attr.inode == ROOT_INODE => {
+                (!self.sets_root).then_some(Err(why))
+            }
+            (other, _) => Some(other),
         }
     }
 
@@ -213,6 +221,7 @@ impl Drop for Ticket {
                 in_doubt: true,
                 given_up: true,
                 refusal: None,
+                sets_root: self.sets_root,
                 updating: self.updating.take(),
                 settle: self.settle.clone(),
             };

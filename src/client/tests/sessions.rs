@@ -239,3 +239,24 @@ async fn a_refusal_without_disk_space_says_nothing_about_an_earlier_attempt() {
     next(&[Fault::Full]);
     client.rmdir("/made").await.unwrap();
 }
+
+/// A change of the root's attributes that took effect is not reported as denied, even if its answer was lost
+/// and the next attempt was denied.
+#[tokio::test]
+async fn a_change_of_the_root_that_took_effect_is_not_reported_as_denied() {
+    let fake = Fake::start(1, 0).await;
+    let client = fake.client().await;
+    client.mkdir("/dir", 0o755).await.unwrap();
+    let (root, dir) = (client.stat("/").await.unwrap().inode, client.stat("/dir").await.unwrap().inode);
+    let lose_then_deny = || {
+        let mut faults = [Fault::Forgetful, Fault::Denies].into_iter();
+        *fake.world.dice.lock() = Some(Box::new(move || faults.next().unwrap_or_default()));
+    };
+    let chmod = || crate::types::SetAttr { mode: Some(0o775), ..crate::types::SetAttr::default() };
+    lose_then_deny();
+    assert_eq!(client.setattr_at(dir, chmod(), false).await.unwrap().mode, 0o775);
+    lose_then_deny();
+    let error = client.setattr_at(root, chmod(), false).await.unwrap_err();
+    assert!(matches!(error, ClientError::GivenUp { .. }), "{error}");
+    assert_eq!(client.stat("/").await.unwrap().mode, 0o775);
+}
