@@ -31,23 +31,23 @@ const COLUMNS: usize = 80;
 /// Parses a command line. As in clap, a request for help is returned as an error.
 pub(super) fn parse<T: Parser>(words: &[OsString]) -> Result<T, clap::Error> {
     let parsed = T::try_parse_from(words);
-    // For `fs ls` and `fs du`, `-h` means sizes with units, as in coreutils. There it means help only if the
-    // command line ends with `ls -h` or `du -h`.
+    // For `fs ls` and `fs du`, `-h` means sizes with units, as in coreutils. The exception: if the command
+    // line ends with `ls -h` or `du -h`, the flag means help.
     let lone_h = matches!(words, [.., name, flag] if flag == "-h" && (name == "ls" || name == "du"));
     let is_help = |e: &clap::Error| {
         matches!(e.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand)
     };
     if lone_h || parsed.as_ref().is_err_and(is_help) {
         let mut command = T::command();
-        // Hands the common flags down to every command.
+        // `build` copies the global flags into every subcommand.
         command.build();
         shorten(command, None, lone_h).try_get_matches_from(words)?;
     }
     parsed
 }
 
-/// Shortens the `-h` help of `command` and its subcommands. `top` is the first word of the command, after the
-/// name of the program.
+/// Shortens the `-h` help of `command` and its subcommands. `top` is the word that follows the name of the
+/// program, such as `fs` in `pohmelfs fs ls`.
 fn shorten(mut command: Command, top: Option<&str>, lone_h: bool) -> Command {
     if let Some(long) = command.get_after_help().map(ToString::to_string) {
         command = command.after_help(first_examples(&long)).after_long_help(long);

@@ -115,7 +115,7 @@ const QUIET: &str = "openraft=error,sled=warn,hyper=warn,raft_log=warn";
 /// log.
 ///
 /// # Errors
-/// When the filter cannot be read.
+/// If the log filter cannot be parsed.
 pub(super) fn start(global: &Global, level: &str) -> Result<(), String> {
     start_to(global, level, None)
 }
@@ -123,7 +123,7 @@ pub(super) fn start(global: &Global, level: &str) -> Result<(), String> {
 /// As [`start`], but appends the log to `file` if one is given.
 ///
 /// # Errors
-/// When the filter cannot be read, or the file cannot be opened.
+/// If the log filter cannot be parsed, or the file cannot be opened.
 pub(super) fn start_to(global: &Global, level: &str, file: Option<&Path>) -> Result<(), String> {
     let directives = match &global.log {
         Some(own) => own.clone(),
@@ -198,7 +198,7 @@ mod tests {
         }
     }
 
-    /// A log disk that is full costs log lines, never the server.
+    /// When the disk of the log is full, log lines are lost, but the server keeps running.
     #[test]
     fn a_full_disk_loses_log_lines_and_counts_them() {
         let (room, held) = (Arc::new(Mutex::new(usize::MAX)), Arc::new(Mutex::new(Vec::new())));
@@ -209,7 +209,8 @@ mod tests {
             log("before");
             *room.lock() = 2;
             (0..3).for_each(|_| log("lost"));
-            // There is room for the line "lost", but not for the report of lost lines that must precede it.
+            // The fourth log line alone would fit into 20 bytes. But the report about the three lost lines
+            // must be written first, and does not fit. So the fourth line is lost too.
             *room.lock() = 20;
             log("lost");
             *room.lock() = usize::MAX;

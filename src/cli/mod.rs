@@ -70,10 +70,10 @@ struct Cli {
     command: Command,
 }
 
-/// Heading under which `--help` lists the flags of every command.
+/// Heading under which `--help` lists the flags that all commands share.
 const COMMON: &str = "Options of every command";
 
-/// Flags of every command.
+/// The flags that all commands share.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Global {
     /// Metadata servers, HOST:PORT, separated by commas
@@ -187,7 +187,7 @@ pub(crate) struct ServeArgs {
     /// Check the configuration and exit
     #[arg(long)]
     pub(crate) check: bool,
-    /// Set by `serve` and `try`: the server stops when this process, its parent, ends
+    /// The process id of the parent, set by `serve` and `try`. The server stops when the parent ends
     #[arg(long, env = "POHMELFS_PARENT", hide = true, value_name = "PID")]
     pub(crate) parent: Option<i32>,
 }
@@ -226,13 +226,13 @@ impl Failure {
         Self { message: String::new(), code: 0 }
     }
 
-    /// A signal ended the command.
+    /// The failure of a command that a signal has ended.
     pub(crate) fn by_signal(kind: SignalKind) -> Self {
         let code = 128 + u8::try_from(kind.as_raw_value()).unwrap_or_default();
         Self { message: String::new(), code }
     }
 
-    /// The command line or the configuration is invalid.
+    /// A failure with exit code 2: the command line or the configuration is invalid.
     pub(crate) fn usage(message: impl ToString) -> Self {
         Self { message: message.to_string(), code: 2 }
     }
@@ -243,7 +243,7 @@ impl Global {
     /// servers in the configuration of this machine.
     ///
     /// # Errors
-    /// When the list is missing or empty, or an address is invalid.
+    /// If the list of servers is missing or empty, or an address is invalid.
     pub(crate) fn servers(&self) -> Result<Vec<NodeAddress>, Failure> {
         if self.cluster.is_none()
             && let Some(servers) = machine::own_cluster()?

@@ -23,7 +23,8 @@ static LINES: LazyLock<MultiProgress> =
 
 /// Runs a command and shows its bars.
 pub(super) async fn showing<T>(command: impl Future<Output = T>) -> T {
-    // Use a separate task, because some commands read files without ever yielding.
+    // The timer that reveals the bars needs a task of its own. Some commands read files without ever
+    // yielding, so a timer in the command's task would never fire.
     let _reveal = runtime::spawn("show progress", async {
         runtime::sleep(QUIET).await;
         LINES.set_draw_target(ProgressDrawTarget::stderr());
@@ -65,7 +66,7 @@ pub(super) fn bytes(total: Option<u64>) -> ProgressBar {
     bar(total, template)
 }
 
-/// Like [`bytes`], for things such as "blocks".
+/// Like [`bytes`], but the bar counts other things. `what` names them, for example "blocks".
 pub(super) fn things(total: Option<u64>, what: &'static str) -> ProgressBar {
     let template = match total {
         Some(_) => "{wide_bar} {human_pos} of {human_len} {prefix} {rate:>10} {left:>13}",

@@ -31,7 +31,7 @@ use crate::wire::dump::{RestoreProgress, RestoreRefusal};
 use crate::wire::message::{MetaReply, MetaRequest, kind};
 use crate::wire::status::ClusterStatus;
 
-/// Longest time without an answer from any server.
+/// A step of the restore fails if no server has answered for this long.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Longest wait for one server: it may have to write received records to its disk first.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);

@@ -88,8 +88,8 @@ fn pretend(mut config: config::MetaConfig) -> Result<config::MetaConfig, Failure
     Ok(config)
 }
 
-/// Starts the log. Call this before the configuration is read, because reading logs a warning for each
-/// environment variable that matches no key.
+/// Starts the log. Call this before the configuration is read. The code that reads the configuration needs
+/// the log: it warns of each environment variable that matches no configuration key.
 fn start_log(global: &Global) -> Result<(), Failure> {
     logging::start(global, "info").map_err(Failure::usage)
 }

@@ -81,7 +81,7 @@ impl Write for Out {
 /// Prints text to standard output.
 ///
 /// # Errors
-/// Standard output was closed or cannot be written.
+/// If standard output was closed or cannot be written.
 pub(super) fn print(text: &str) -> Result<(), Failure> {
     let mut out = Out::new();
     out.write_all(text.as_bytes())?;
@@ -92,7 +92,7 @@ pub(super) fn print(text: &str) -> Result<(), Failure> {
 /// the result of the command's work. `code` is returned even if standard output was closed early.
 ///
 /// # Errors
-/// When writing to standard output failed for another reason than a close.
+/// If printing failed, unless the only reason is that standard output was closed.
 pub(super) fn end(said: Result<(), Failure>, code: ExitCode) -> Result<ExitCode, Failure> {
     match said {
         Err(failure) if failure.code > 0 => Err(failure),
@@ -104,7 +104,7 @@ pub(super) fn end(said: Result<(), Failure>, code: ExitCode) -> Result<ExitCode,
 /// Sleeps between two rounds of a command that repeats its output.
 ///
 /// # Errors
-/// Standard output was closed; this is reported at once, before the time is over.
+/// If standard output is closed. The error is returned at once, without waiting for the end of the pause.
 pub(super) async fn pause(length: Duration) -> Result<(), Failure> {
     let unread = async {
         #[allow(unsafe_code, reason = "tokio wants a promise about the descriptor")]
@@ -215,13 +215,13 @@ pub(super) fn is_output_unseen() -> bool {
     !io::stdout().is_terminal() && !matches!(kind, Ok(FileType::Fifo | FileType::Socket))
 }
 
-/// Parses a flag that is a time: in seconds, unless the text names another unit.
+/// Parses the value of a flag as a duration. A number without a unit means seconds.
 pub(super) fn seconds(text: &str) -> Result<Duration, String> {
     let wanted = || "give a number of seconds, or a time such as 5min".to_owned();
     units::time(text, Duration::from_secs(1)).ok_or_else(wanted)
 }
 
-/// Parses a flag that is a time: in milliseconds, unless the text names another unit.
+/// Parses the value of a flag as a duration. A number without a unit means milliseconds.
 pub(super) fn milliseconds(text: &str) -> Result<Duration, String> {
     let wanted = || "give a number of milliseconds, or a time such as 10s".to_owned();
     units::time(text, Duration::from_millis(1)).ok_or_else(wanted)

@@ -29,7 +29,7 @@ const RATES: [&str; 4] = ["queries/s", "updates/s", "    read/s", "   write/s"];
 const FIGURES_WIDTH: usize = 52;
 /// The minimum width of a name, in columns, however narrow the terminal is.
 const NAME_WIDTH_MIN: usize = 20;
-/// The table of servers is left out if it would leave fewer lines than this for clients.
+/// The table of servers is shown only if at least this many lines remain for clients.
 const CLIENT_LINES_MIN: usize = 5;
 
 #[derive(Clone, Debug, Args)]

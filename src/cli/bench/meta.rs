@@ -1,10 +1,10 @@
 //! `pohmelfs bench meta`: creates and lookups per second, for several numbers of callers.
 //!
 //! Calls go to all metadata servers in turn, so most creates arrive at a follower, and followers answer most
-//! lookups. Each caller works in a directory of its own, as programs usually do; with `--shared` all work in
-//! one. The lookups use 10,000 names in all. Lookups are measured before creates. The reason: after the
-//! creates, the servers write to their databases for as long as the creates took, which would slow lookups
-//! down.
+//! lookups. Each caller works in a directory of its own, as programs usually do; with `--shared`, all callers
+//! use the same directory. The lookups use 10,000 names in all. Lookups are measured before creates. The
+//! reason: after the creates, the servers write to their databases for as long as the creates took, which
+//! would slow lookups down.
 
 use std::time::Duration;
 
@@ -29,10 +29,11 @@ const WARM_UP: Duration = Duration::from_millis(500);
 /// their databases.
 const REST: Duration = Duration::from_secs(4);
 
-/// The total number of names for the lookups. They are divided among the measurements.
+/// The total number of names that the bench creates in order to look them up. Each measurement of lookups
+/// gets an equal share of these names.
 const NAMES: u64 = 10_000;
 
-/// Names that are created at the same time.
+/// How many of the names for the lookups are created at the same time.
 const FILLERS: usize = 64;
 
 #[derive(Clone, Debug, Args)]
@@ -50,7 +51,7 @@ pub(super) struct MetaArgs {
     /// Measure only creates
     #[arg(long)]
     no_lookups: bool,
-    /// Sessions that the callers share
+    /// Number of sessions that the callers share
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=64))]
     clients: u8,
     /// Let all callers work in one directory

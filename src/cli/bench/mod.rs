@@ -81,8 +81,8 @@ async fn in_own_directory<R>(
             text::complain(&format!("{dir} was not removed: {by_hand}"));
             return Err(interrupted);
         }
-        // If the bench succeeded, return the error of the removal. If the bench failed too, the next arm only
-        // prints that error, and the code below returns the error of the bench.
+        // The removal failed. If the bench succeeded, return the error of the removal. If the bench failed
+        // too, the next arm prints the error of the removal, and the function returns the error of the bench.
         Ok(Err(e)) if matches!(outcome, Ok(Ok(_))) => {
             return Err(Failure::new(format!(
                 "the measurement succeeded, but {dir} cannot be removed: {e}; {by_hand}"

@@ -1,4 +1,5 @@
-//! `pohmelfs check`: checks the invariants of the namespace, and each block on each data server of its group.
+//! `pohmelfs check`: checks the invariants of the namespace, and asks the data servers of each block's group
+//! whether they have the block.
 //!
 //! Holds: a block that is overwritten while the check runs is not reported; a bad replica is reported only if
 //! an extent still refers to its block; a block is lost only if no replica can be read. Memory does not grow
@@ -30,8 +31,9 @@ use crate::wire::message::{BlockFate, DataReply, DataRequest, MetaReply, MetaReq
 /// a data server to read blocks.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(600);
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(120);
-/// Blocks per page and per request to a data server. With `--deep` a request has only `VERIFY_DEEP` blocks,
-/// because the server reads up to 4 MiB for each block.
+/// The check lists the blocks page by page. `PAGE` is the number of blocks in a page, and in one request to a
+/// data server. With `--deep` a request has only `VERIFY_DEEP` blocks, because the server reads up to 4 MiB
+/// for each block.
 const PAGE: u32 = 2048;
 const VERIFY_DEEP: usize = 16;
 /// Requests to data servers at the same time.
@@ -41,8 +43,8 @@ const VERIFY_IN_FLIGHT: usize = 8;
 const REPEATS_MAX: u32 = 3;
 /// Maximum number of problems that the report lists. Further problems are only counted.
 const LISTED_MAX: usize = 1000;
-/// The check looks up which files use harmed blocks, for at most this many blocks. A list of that size takes
-/// tens of MiB of memory. Half of this limit is reserved for unreadable blocks.
+/// The check remembers at most this many harmed blocks, to look up later which files use them. A list of that
+/// size takes tens of MiB of memory. Once the list is half full, only unreadable blocks are added.
 const HARMED_MAX: usize = 1 << 20;
 
 #[derive(Clone, Debug, Args)]
@@ -226,7 +228,7 @@ async fn check(client: &Client, deep: bool) -> Result<Report, ClientError> {
     Ok(report)
 }
 
-/// Asks each data server about its blocks in a page.
+/// Checks one page of blocks: asks each data server about the blocks that it should hold.
 async fn check_page(
     client: &Client,
     map: &ClusterMap,
@@ -280,7 +282,8 @@ async fn check_page(
         }
     }
     drop(answers);
-    // A block that was overwritten during the check may be deleted already, which is no problem.
+    // If a file was overwritten during the check, its old blocks may be deleted already. That is no problem,
+    // so report only blocks that a file still refers to.
     let unread = || blocks.iter().map(|block| block.id).filter(|id| !good.contains_key(id));
     let referenced =
         still_referenced(client, bad.iter().map(|(_, block, _)| block.id).chain(unread()).collect()).await?;
@@ -388,14 +391,15 @@ async fn check_coded(
     Ok(())
 }
 
-/// True if the block's group has leavers, and enough of its members have good replicas.
+/// True if the block's group is in a move (it has leavers), and the block already has as many good replicas
+/// as its storage class asks for.
 fn is_moving(map: &ClusterMap, block: &BlockRef, good_count: u32) -> bool {
     let wanted = map.width(block.group.class());
     map.members(block.group).count() > wanted && good_count as usize >= wanted
 }
 
-/// The state of each replica of `blocks` on one server, and whether its bytes can be read. On a disk that has
-/// failed a replica is never good, but its bytes may still be readable.
+/// The state of each replica of `blocks` on one server, and whether its bytes can be read. A replica on a
+/// failed disk is never good, but its bytes may still be readable.
 async fn ask(
     client: &Client,
     node: NodeId,
@@ -407,9 +411,10 @@ async fn ask(
         return Ok(states.into_iter().map(|state| (state, state == ReplicaState::Good)).collect());
     }
     let read = verify(client, node, blocks, true).await?;
-    // The deep check has read the replicas. A replica on a failed disk may be readable without being good, so
-    // also ask for the states. Ask only after the read, because a read may have repaired a replica. If the
-    // server does not answer, use the results of the deep check.
+    // The deep request above shows which replicas are readable. But a replica on a failed disk may be
+    // readable without being good. So a second request asks for the states that the server has recorded. This
+    // request comes second, because a read may repair a replica. If it fails, use the results of the deep
+    // request.
     let known = verify(client, node, blocks, false).await.unwrap_or_else(|_| read.clone());
     let replica = |(read, known)| match read {
         ReplicaState::Good => (known, true),

@@ -1,6 +1,7 @@
 //! Judges a coded block by what the members of its group said about its shards.
 //!
-//! Holds: a shard counts once, whichever member has it, so a move is not reported as a problem.
+//! Holds: a shard counts once, whichever member of the group has it. So a shard that is being moved to
+//! another member is not reported as a problem.
 
 use crate::types::{BlockId, BlockRef, ClusterMap, NodeId};
 use crate::wire::message::ReplicaState;

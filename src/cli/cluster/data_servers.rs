@@ -31,12 +31,13 @@ pub(super) struct Waiting {
     /// For a data server: end at once, while the blocks move in the background
     #[arg(long, conflicts_with = "timeout")]
     pub(super) no_wait: bool,
-    /// Longest wait [default: none for a data server, 600 for a new metadata server]
+    /// Longest wait, in seconds [default: no limit for a data server, 600 for a new metadata server]
     #[arg(long, value_name = "SECONDS", value_parser = text::seconds)]
     pub(super) timeout: Option<Duration>,
 }
 
-/// The server that an operator means by an id or a name. An id is accepted even if the status lacks it.
+/// The server that an operator means by an id or a name. An id is accepted even if `status` lists no server
+/// with that id.
 pub(super) fn node_of(status: &ClusterStatus, word: &str) -> Result<NodeId, Failure> {
     if let Ok(id) = word.parse() {
         return Ok(NodeId(id));
@@ -84,8 +85,10 @@ pub(super) async fn take_out(
                     let end = format!("data server {} is removed, and its machine can be wiped", server.name);
                     return tell(&ordered, &end, json);
                 }
-                // The leader's list of drains may be newer than the list of servers. So a finished drain may
-                // briefly look as if it was called off. Believe that only after `UNORDERED_MAX`.
+                // The leader's list of drains may be newer than the list of servers. Then a finished drain is
+                // no longer listed, while its server is not yet shown as removed. A drain that was called off
+                // looks the same. So report the drain as called off only after it has been unlisted for
+                // `UNORDERED_MAX`.
                 let is_unordered =
                     status.upkeep.as_ref().is_some_and(|upkeep| !upkeep.draining.contains(&node.0));
                 unordered_count = if is_unordered { unordered_count + 1 } else { 0 };

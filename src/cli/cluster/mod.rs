@@ -36,7 +36,7 @@ pub(super) use policy::{PolicyArgs, policy};
 
 /// After a change, the list of members is read again until it shows the change, at most this many times.
 const LOOKS_MAX: usize = 30;
-/// Longest wait of `replace` for a new metadata server, without `--timeout`.
+/// How long `replace` waits for a new metadata server to catch up, unless `--timeout` is given.
 const CATCH_UP_MAX: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Debug, Args)]
@@ -115,7 +115,7 @@ The drain goes on if this command is interrupted.")]
         /// Node id or name of the data server
         #[arg(value_name = "NODE")]
         node: String,
-        /// Only this directory of the data server: its blocks move to the other ones
+        /// Only this directory of the data server: its blocks move to the server's other directories
         #[arg(long, value_name = "PATH")]
         dir: Option<String>,
         /// Call the drain off: the server stays, and takes blocks again
@@ -135,7 +135,7 @@ The node id of a removed server is never used again.")]
         /// Node id or name of the server to remove
         #[arg(value_name = "NODE")]
         node: String,
-        /// Only this directory of the data server: its blocks move to the other ones
+        /// Only this directory of the data server: its blocks move to the server's other directories
         #[arg(long, value_name = "PATH")]
         dir: Option<String>,
 
@@ -152,7 +152,7 @@ Examples:
         /// Node id or name of the server to remove
         #[arg(value_name = "OLD")]
         old: String,
-        /// Node id of the new server, never used before; or the name of a data server; with --dir, a path
+        /// A node id that was never used (metadata server), a name (data server), or a path (with --dir)
         #[arg(value_name = "NEW")]
         new: String,
         /// HOST:PORT where the other servers reach the new one; not needed for a data server
@@ -191,7 +191,7 @@ Examples:
   pohmelfs cluster label \"build farm\"
   pohmelfs cluster label \"\"            removes it")]
     Label {
-        /// At most 64 bytes
+        /// The new label, at most 64 bytes
         #[arg(value_name = "LABEL")]
         label: Option<String>,
     },
@@ -327,9 +327,9 @@ async fn replace(
     printer.show_outcome(&outcome, &MembersRequest::Replace { old, new }).await
 }
 
-/// Returns a message that names the servers that prevent a higher format level, as far as the answering
-/// server knows them. The command checks this before it asks the leader to raise the level. The reason: a
-/// program from before format levels existed would not understand that request.
+/// If `status` shows servers that prevent a higher format level, returns a message that names them. The
+/// command checks this itself before it asks the leader to raise the level. The reason: the leader may run a
+/// program that is too old to know format levels, and would not understand that request.
 fn keeps_level(status: &ClusterStatus) -> Option<String> {
     if status.level == 0 {
         return Some(format!(
@@ -410,7 +410,8 @@ impl Printer {
     }
 }
 
-/// The refusal, with advice that fits the command and the server it names.
+/// The text of a refusal. If the refusal names an unknown node, adds advice that fits the node and the
+/// command.
 fn explained(refusal: &Refusal, wanted: &MembersRequest, status: Option<&ClusterStatus>) -> String {
     let Refusal::Unknown { node } = refusal else { return refusal.to_string() };
     if let Some(server) = status.and_then(|status| status.data.iter().find(|d| d.node == *node)) {
@@ -526,8 +527,8 @@ mod tests {
         assert_eq!((&value["members"][2]["role"], &value["removed"][0]), (&json!("learner"), &json!(3)));
     }
 
-    /// Advice fits the command and the role of the server: for a data server it is never `pohmelfs cluster
-    /// add`.
+    /// The advice in a refusal fits the command and the role of the server. For a data server, the advice
+    /// never suggests `pohmelfs cluster add`.
     #[test]
     fn advice_fits_the_command_and_the_server() {
         let data = DataNodeStatus { node: NodeId(101), name: "data-1".into(), ..DataNodeStatus::default() };

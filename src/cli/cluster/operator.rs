@@ -1,5 +1,5 @@
-//! Changes of the members, as an operator makes them. Each change consists of small requests that can be sent
-//! again.
+//! Changes which servers are members of the cluster, on behalf of an operator. Each change consists of small
+//! requests that can be sent again.
 //!
 //! Used by `pohmelfs cluster`, and by `tests/simulation` in virtual time. Holds: a refusal is an answer, not
 //! a failure; after a failure the outcome is unknown, and the same call can be repeated.
@@ -69,7 +69,7 @@ impl Operator {
     /// learner to catch up, then makes the learner a voter.
     ///
     /// # Errors
-    /// The outcome is unknown.
+    /// If the command cannot find out whether the change took effect.
     pub async fn add(
         &mut self,
         node: NodeId,
@@ -86,7 +86,7 @@ impl Operator {
     /// up.
     ///
     /// # Errors
-    /// The outcome is unknown.
+    /// If the command cannot find out whether the change took effect.
     pub async fn promote(&mut self, node: NodeId, wait: Option<Duration>) -> Result<Outcome, Failure> {
         let request = MembersRequest::Promote { node };
         match wait {
@@ -98,7 +98,7 @@ impl Operator {
     /// Removes a member for ever.
     ///
     /// # Errors
-    /// The outcome is unknown.
+    /// If the command cannot find out whether the change took effect.
     pub async fn remove(&mut self, node: NodeId) -> Result<Outcome, Failure> {
         self.change(&MembersRequest::Remove { node }).await
     }
@@ -106,7 +106,7 @@ impl Operator {
     /// Replaces a voter by a new server; waits at most `wait` for the new one to catch up.
     ///
     /// # Errors
-    /// The outcome is unknown.
+    /// If the command cannot find out whether the change took effect.
     pub async fn replace(
         &mut self,
         old: NodeId,
@@ -122,8 +122,9 @@ impl Operator {
         let request = MembersRequest::Replace { old, new };
         let role = status.meta.iter().find(|m| m.node == old).map(|m| m.role.as_str());
         if !matches!(role, Some("voter" | "leaving")) {
-            // The status may come from a server that has not seen the last change of members yet. So send the
-            // request to the leader, which checks `old` before it checks `new`.
+            // The status does not show `old` as a voter, but may come from a server that has not seen the
+            // last change of members yet. So send the request to the leader, which checks `old` first. If the
+            // leader objects only to `new`, then `old` is valid, and the replacement can go on.
             match self.change(&request).await? {
                 Err(Refusal::Unknown { node }) if node == new => {}
                 Err(Refusal::Behind { .. } | Refusal::Joining { .. }) => {}
@@ -141,7 +142,7 @@ impl Operator {
     /// sent.
     ///
     /// # Errors
-    /// No leader is known, or the outcome is unknown.
+    /// If no leader is known, or if the command cannot find out whether the change took effect.
     pub async fn transfer_leader(
         &mut self,
         to: Option<NodeId>,
@@ -160,7 +161,7 @@ impl Operator {
         Ok((request, outcome))
     }
 
-    /// The status of the cluster, from a server that knows a leader if there is one.
+    /// The status of the cluster. Prefers the answer of a server that knows a leader.
     pub(super) async fn look(&mut self) -> Result<ClusterStatus, Failure> {
         let status = status::ask(&self.channels).await?;
         // Add new members to `channels`, because the servers that were given at first may leave the cluster.
@@ -179,7 +180,7 @@ impl Operator {
     /// Gives an order for the background work on blocks.
     ///
     /// # Errors
-    /// The outcome is unknown, or the cluster is too old for orders.
+    /// If the command cannot find out whether the order took effect, or if the cluster is too old for orders.
     pub async fn order(&mut self, order: Order) -> Result<Ordered, Failure> {
         let began = runtime::now();
         loop {
@@ -267,7 +268,7 @@ impl Operator {
                     };
                     progress.say(node, lag);
                 }
-                // The server became a learner just now and is not connected yet, or it restarts.
+                // The server became a learner just now and is not connected yet, or it is restarting.
                 Err(Refusal::Unreachable { .. })
                     if silent_since.is_none_or(|since| since.elapsed() < SILENCE_MAX) =>
                 {

@@ -64,7 +64,7 @@ Examples:
         #[command(flatten)]
         values: Values,
     },
-    /// Let a directory inherit values again: those named by flags, or all
+    /// Let a directory inherit values again: those that the flags name, or all if no flag is given
     #[command(after_help = "\
 Examples:
   pohmelfs policy unset /scratch
@@ -84,7 +84,7 @@ struct Values {
     #[arg(long, value_name = "COUNT", value_parser = replicas())]
     replicas: Option<u8>,
     /// Replicas that must be durable before a write is acknowledged [default: as before, but at most the
-    /// replicas]
+    /// number of replicas]
     #[arg(long, value_name = "COUNT", value_parser = replicas())]
     write_rule: Option<u8>,
     /// Size of a full block: a power of two from 64KiB to 4MiB
@@ -215,9 +215,9 @@ async fn change(operator: &mut Operator, dir: InodeId, old: Policy, new: Policy)
     if dir != ROOT_INODE || replica_count.or(durable_min).is_none() {
         return operator.order(order(old, new)).await;
     }
-    // For the root directory, send two orders. The number of replicas and the write rule go into the second
-    // order, which changes groups and rewrites no file. All other values go into the first order, because
-    // that order is cheap to take back if the second is refused.
+    // For the root directory, send two orders. The first order has all values except the number of replicas
+    // and the write rule. The second order has these two values; it changes groups, but rewrites no file. If
+    // the second order is refused, the first is taken back, which is cheap.
     let new = Policy { replica_count: None, durable_min: None, ..new };
     let first = operator.order(order(old, new)).await?;
     if !matches!(first, Ordered::Done | Ordered::Already) {

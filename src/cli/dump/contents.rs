@@ -53,7 +53,7 @@ impl Contents {
     /// Counts a record.
     ///
     /// # Errors
-    /// This program does not know the record's format.
+    /// If this program does not know the record's format.
     pub(crate) fn add(&mut self, key: &[u8], value: &Bytes) -> Result<(), String> {
         let unknown = |e: ViewError| format!("{}: use a later version of pohmelfs", e.reason);
         match dump_record(key, value).map_err(unknown)? {

@@ -371,8 +371,9 @@ mod tests {
         }
     }
 
-    /// The file format never changes, because dumps are kept for years. Only the compressed blocks may come
-    /// out differently with a newer compressor; even then, dumps with the recorded bytes must stay readable.
+    /// The file format never changes, because dumps are kept for years. This test compares a new dump with
+    /// recorded bytes. A newer compressor may change the compressed blocks, but nothing else may differ. Even
+    /// then, the recorded dump must stay readable.
     #[test]
     fn the_bytes_of_a_dump_never_change() {
         crate::golden::check("dump_file", vec![("a dump of five records".into(), whole())]);

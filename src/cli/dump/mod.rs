@@ -79,7 +79,7 @@ pub(super) struct DumpArgs {
 enum Failed {
     /// Another attempt, at the same server or another one, may succeed.
     Here(String),
-    /// No attempt at any server can succeed.
+    /// Another attempt would fail too, whichever server is asked.
     Everywhere(Failure),
 }
 

@@ -47,7 +47,7 @@ pub(super) async fn run(client: &Client, args: &GetArgs) -> Result<ExitCode, Fai
         to_output(client, &args.source, !io::stdout().is_terminal()).await?;
         return Ok(ExitCode::SUCCESS);
     }
-    // A signal drops the copy, which removes the files that still have a temporary name.
+    // A signal drops the future of `copy`. That drop removes the files that still have a temporary name.
     unless_interrupted(copy(client, args)).await?
 }
 
@@ -162,7 +162,8 @@ struct Temporary(PathBuf);
 
 impl Drop for Temporary {
     fn drop(&mut self) {
-        // If the removal fails, the file's temporary name still tells the user that it is a leftover.
+        // A failed removal is only logged: the user can tell from the temporary name that the file is a
+        // leftover.
         if let Err(e) = std::fs::remove_file(&self.0)
             && e.kind() != io::ErrorKind::NotFound
         {

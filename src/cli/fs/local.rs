@@ -5,8 +5,8 @@
 //! once; when `end` returns, the file is durable.
 //! Not here: names and attributes (`get`, `put`).
 //!
-//! The disk starts to write each block at once, while later blocks are still in flight, instead of writing
-//! everything at the fsync (decision 0012).
+//! The disk starts to write each block at once, while later blocks are still in flight. Otherwise all the
+//! writing would be left to the fsync at the end (decision 0012).
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -91,8 +91,8 @@ impl BlockWriter for LocalFile {
 fn write(file: &File, bytes: &[u8], at: u64) -> io::Result<()> {
     file.write_all_at(bytes, at)?;
     if bytes.len() >= BEGIN_MIN {
-        // This advice says that the pages are no longer needed, so the kernel starts to write them. The call
-        // does not wait for the disk.
+        // `DontNeed` tells the kernel that it may drop these pages from its cache. The pages are dirty, so
+        // the kernel starts to write them to the disk. The call does not wait for the disk.
         let len = NonZeroU64::new(bytes.len() as u64);
         if let Err(error) = rustix::fs::fadvise(file, at, len, Advice::DontNeed) {
             tracing::debug!(%error, "the system decides when to write");
@@ -135,7 +135,8 @@ mod tests {
         room.iter_mut().enumerate().for_each(|(i, byte)| *byte = (i * 7 + i / 251).to_le_bytes()[0]);
         let bytes = room.freeze(3_000_000);
         let mut file = LocalFile::create(&path).await.unwrap();
-        // Whole pages, then an unaligned end, an unaligned start, and a write within one page.
+        // The first write covers whole pages. The second ends within a page, the third starts within a page,
+        // and the fourth lies inside one page.
         let mut at = 0;
         for to in [1 << 20, (1 << 20) + 300_001, 2_000_000, 2_000_001, 3_000_000] {
             file.take(bytes.slice(at..to)).await.unwrap();

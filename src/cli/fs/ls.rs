@@ -1,7 +1,7 @@
 //! `ls`, with the flags of coreutils.
 //!
-//! Holds: a program that reads the output gets one entry a line, and owners as numbers. Names that begin with
-//! a dot are always listed.
+//! Holds: if the output is not a terminal, each entry has its own line, and users and groups are shown as
+//! numbers. Names that begin with a dot are always listed.
 
 use std::cmp::Reverse;
 use std::io::{self, IsTerminal, Write};
@@ -22,7 +22,8 @@ use crate::types::{Attr, FileKind};
 
 /// Spaces between two columns of names.
 const GAP: usize = 2;
-/// A directory with fewer names is listed too quickly to need a progress bar.
+/// The listing of a directory gets a progress bar only if the directory has at least this many names. Smaller
+/// directories are listed too quickly to need a bar.
 const LARGE_DIR: u64 = 500;
 
 #[derive(Clone, Debug, Args)]
@@ -61,7 +62,7 @@ pub(super) struct LsArgs {
     /// Reverse the order
     #[arg(short)]
     reverse: bool,
-    /// Like -l, with owners as numbers on a terminal too
+    /// Like -l, but always show users and groups as numbers; -l shows their names on a terminal
     #[arg(short, hide_short_help = true)]
     numeric: bool,
     /// Show inode numbers
@@ -70,7 +71,7 @@ pub(super) struct LsArgs {
     /// Mark directories with /, symlinks with @, and programs with *
     #[arg(short = 'F', hide_short_help = true)]
     classify: bool,
-    /// Print one name a line on a terminal too
+    /// Print one name per line, even on a terminal
     #[arg(short = '1', hide_short_help = true)]
     one: bool,
     #[command(flatten)]

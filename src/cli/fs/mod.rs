@@ -28,8 +28,8 @@ use crate::client::{Client, ClientError, ClientOptions};
 use crate::runtime::umask;
 use crate::types::{FileKind, FsError, RenameMode};
 
-/// Files of a tree copied at the same time. Each small file waits for a commit, and one commit serves many
-/// files.
+/// How many files of a tree are copied at the same time. Each small file waits for a commit. Files that are
+/// copied at the same time can share one commit.
 const FILES_IN_FLIGHT: usize = 32;
 
 /// Arguments of `fs`.
@@ -209,8 +209,8 @@ async fn dispatch(client: &Client, command: &FsCommand) -> Result<ExitCode, Fail
 async fn remove_tree(client: &Client, path: &Path) -> Result<(), ClientError> {
     let mut count = 0;
     if progress::is_watched() {
-        // `spot` fails for the root directory. Call `spot` first, so that a removal of `/` fails before the
-        // whole cluster is counted.
+        // An attempt to remove `/` should fail at once, not after all names in the cluster were counted.
+        // `spot` is called only for this purpose: it fails for the root directory.
         client.spot(path).await?;
         // Skip a directory that cannot be listed: the removal reports it later.
         let failed = |e: ClientError| if e.fs().is_some() { Ok(()) } else { Err(e) };
@@ -293,8 +293,8 @@ impl Failures {
         Ok(())
     }
 
-    /// Returns the value in `result`. Passes an error to [`Failures::refused`], which either notes the error
-    /// or returns it. The result for a noted error is `None`.
+    /// Returns the value in `result`. If `result` is an error that concerns only one path, notes the error
+    /// and returns `None`. Any other error is returned; see [`Failures::refused`].
     fn unless_refused<T>(&mut self, result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
         result.map(Some).or_else(|error| self.refused(error).map(|()| None))
     }
@@ -305,9 +305,10 @@ impl Failures {
 }
 
 /// The mode of a copy. `theirs` is the user and group of the original, `ours` those of the copy. The copy of
-/// a file loses setuid if the user differs, and setgid if the group differs: otherwise the copy would run
-/// with the rights of whoever made it, and anybody can set these bits on a program of their own. (cp(1)
-/// without `--preserve=ownership` does the same. On a directory, setgid grants no rights.)
+/// a file loses setuid if the user differs, and setgid if the group differs. Otherwise anybody could set
+/// these bits on a program of their own, and a copy made by root would then run as root. cp(1) without
+/// `--preserve=ownership` drops these bits too. A directory keeps its mode, because setgid on a directory
+/// grants no rights.
 fn mode_of_copy(mode: u32, is_dir: bool, theirs: (u32, u32), ours: (u32, u32)) -> u32 {
     let mut mode = mode;
     if !is_dir && theirs.0 != ours.0 {

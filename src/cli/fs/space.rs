@@ -49,7 +49,7 @@ pub(super) struct DuArgs {
     /// Show a line for each owner
     #[arg(long)]
     by_owner: bool,
-    /// Show bytes on data servers, and replicas. Takes one more request for each file
+    /// Show the bytes on data servers too, and the number of replicas. Takes one more request for each file
     #[arg(long)]
     stored: bool,
     #[command(flatten)]
@@ -114,7 +114,7 @@ impl Sum {
     }
 }
 
-/// The lines of `du`, by directory and, with `--by-owner`, by user.
+/// The lines of `du`. The key is a directory; with `--by-owner` the key also has a user id.
 type Sums = BTreeMap<(PathBuf, Option<u32>), Sum>;
 
 pub(super) async fn du(client: &Client, args: &DuArgs) -> Result<ExitCode, Failure> {

@@ -119,7 +119,8 @@ async fn moving_linking_and_removing_are_as_in_coreutils() {
     assert_eq!(fs(&client, &several).await.unwrap_err().code, 2);
 }
 
-/// A `get` that fails leaves neither a partial nor a temporary file, and keeps the old one.
+/// A `get` that fails leaves neither a partial nor a temporary file, and keeps the local file that it would
+/// have replaced.
 #[tokio::test]
 async fn a_failed_get_leaves_no_partial_file() {
     let fake = Fake::start(1, 3).await;

@@ -38,7 +38,8 @@ pub(super) async fn entries(
     Ok(entries)
 }
 
-/// A bar for a command that prints names while it finds them.
+/// A progress bar for a command that prints each name as soon as it is found. The bar is hidden if it could
+/// mix with these names on the screen.
 pub(super) fn bar_beside_output() -> ProgressBar {
     if text::is_output_unseen() { progress::things(None, "names found") } else { ProgressBar::hidden() }
 }

@@ -53,7 +53,7 @@ Run it on one machine only. A second run adds what is missing.")]
     Server {
         /// The name or the IP address of the machine
         name: Host,
-        /// Further names under which browsers reach its page
+        /// Further names under which browsers reach the web page of this machine
         #[arg(long, value_name = "HOSTS", value_delimiter = ',')]
         alias: Vec<Host>,
         /// How long the key is valid
@@ -89,7 +89,7 @@ Copy each file over the old one. Running programs use it within seconds.")]
         /// The name or the serial of the key
         name: String,
     },
-    /// Print a token with which the page and HTTP show files
+    /// Print a login token, which is needed to see files on the web page and over HTTP
     #[command(after_help = "Examples:\n  pohmelfs keys login --key admin.key")]
     Login {
         /// How long the token is valid
@@ -140,7 +140,7 @@ struct RenewArgs {
     /// Step 1: sign with a new authority. The new keys work together with the old ones
     #[arg(long, conflicts_with = "drop_old_authority")]
     new_authority: bool,
-    /// Step 2: refuse the old authority. Every machine must have its file of step 1
+    /// Step 2: refuse the old authority. Every machine must already have its new key from step 1
     #[arg(long)]
     drop_old_authority: bool,
 }
@@ -174,7 +174,8 @@ pub(in crate::cli) async fn run(global: &Global, args: &KeysArgs) -> Result<Exit
 
 const SERVER_USE: &str = "There, `pohmelfs init ... --start --key FILE`\ninstalls it, or `key_file` in the configuration names it.\n";
 
-/// A copy of the flags. If the flags name no key, the copy names the admin's key in `dir`.
+/// Returns a copy of the global flags. If the user gave no key, the copy names the admin's key in `dir`,
+/// provided that this file exists.
 fn as_admin(global: &Global, dir: &Path) -> Global {
     let admin = Some(Folder::file(dir, ADMIN)).filter(|file| file.exists());
     Global { key_file: global.named_key().or(admin), ..global.clone() }

@@ -7,8 +7,8 @@
 //! NAME.key            each key
 //! ```
 //!
-//! Holds: a file is replaced in one step, and is never open to other users; a key is listed before its file
-//! exists, so every key can be revoked; one command at a time uses the directory.
+//! Holds: a file is replaced in one step, and is never open to other users; a key is listed in `keys.json`
+//! before its file exists, so every key can be revoked; one command at a time uses the directory.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -26,7 +26,7 @@ use crate::types::{KeyInfo, KeyRole, KeySerial, Timestamp};
 
 /// The name of the directory, unless a command names another.
 pub(in crate::cli) const FOLDER: &str = "pohmelfs-keys";
-/// The name of the first key.
+/// The name of the admin's key, which is the first key that `init` makes.
 pub(in crate::cli) const ADMIN: &str = "admin";
 /// How long a key is valid by default. The time is long, because a server whose key expires is cut off.
 pub(super) const DAYS: u16 = 1826;
@@ -214,8 +214,8 @@ fn save_authority(path: &Path, authority: &Authority) -> Result<(), Failure> {
     write_secret(&path.join(AUTHORITY), authority.to_text().as_bytes(), None)
 }
 
-/// Replaces `file` durably by one that only its owner may read. The new file belongs to the user `owner` if
-/// given, and otherwise to the caller.
+/// Durably replaces `file` by a new file that contains `bytes`. Only the owner may read the new file. The
+/// file belongs to the user `owner` if given, and otherwise to the caller.
 pub(in crate::cli) fn write_secret(file: &Path, bytes: &[u8], owner: Option<u32>) -> Result<(), Failure> {
     let new = file.with_file_name(format!(".new-{:016x}", runtime::random_u64()));
     let mut opened = File::options().write(true).create_new(true).mode(0o600).open(&new).map_err(at(file))?;

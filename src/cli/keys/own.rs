@@ -21,7 +21,7 @@ pub(super) fn forbid_core_files() -> Result<(), Failure> {
         .map_err(|e| Failure::new(format!("cannot keep the key out of core files: {e}")))
 }
 
-/// The key of a server; none if `file` is empty.
+/// Loads the key of a server from `file`. Returns `None` if `file` is the empty path.
 pub(in crate::cli) fn of_server(file: &Path, allow_keyless: bool) -> Result<Option<Key>, Failure> {
     let key = Key::of_server(file, allow_keyless)?;
     key.map(|key| forbid_core_files().map(|()| key)).transpose()
@@ -38,14 +38,14 @@ impl Global {
     /// on this machine. That server must belong to the cluster that the command addresses.
     ///
     /// # Errors
-    /// That key cannot be used.
+    /// If a key was named or found, but cannot be used.
     pub(crate) fn key(&self) -> Result<Option<Key>, Failure> {
         if let Some(file) = self.named_key() {
             forbid_core_files()?;
             return Ok(Some(Key::load(file)?));
         }
-        // Ignore errors: most machines have no configuration file, and `servers` reports mistakes in the file
-        // to the commands that need it.
+        // Ignore errors, because most machines have no configuration file. If the file has mistakes and the
+        // command needs the file, `Global::servers` reports them.
         let source = Source { file: Some(MACHINE_FILE.into()), ..Source::default() };
         let Ok(machine) = Machine::load(&source) else { return Ok(None) };
         let (own, asked) = (machine.cluster(), self.servers()?);

@@ -43,7 +43,7 @@ Examples:
   pohmelfs config check host1.toml --set meta.limits.cache_bytes=4GiB
   pohmelfs config check --json | jq -r '.data.directories[]'")]
     Check {
-        /// The file, instead of --config
+        /// The configuration file to check; the same as --config
         file: Option<PathBuf>,
         #[command(flatten)]
         source: FileArgs,
@@ -51,8 +51,8 @@ Examples:
         #[arg(long)]
         json: bool,
     },
-    /// Print a line for each directory: `meta` or `data`, and its path. systemd then starts the service only
-    /// after these paths are mounted
+    /// Print a line for each directory of the servers: `meta` or `data`, then the path. With this list,
+    /// systemd starts the service only after these paths are mounted
     #[command(hide = true, after_help = "Examples:\n  pohmelfs config directories --config host1.toml")]
     Directories(FileArgs),
 }

@@ -1,4 +1,4 @@
-//! Reads and writes the configuration files of machines for commands.
+//! How commands read and write the configuration file of a machine.
 //!
 //! Holds: an existing file with another configuration is never replaced, because that file may be the only
 //! record of a cluster's disks.

@@ -31,7 +31,7 @@ pub(in crate::cli) struct InitArgs {
     /// Write only the file of this machine, to /etc/pohmelfs, and start its service, now and at every boot
     #[arg(long)]
     start: bool,
-    /// With --start: which host this machine is [default: the one that has an address of this machine]
+    /// With --start: which of the hosts is this machine [default: the host whose address is local]
     #[arg(long, value_name = "HOST", requires = "start")]
     this: Option<Host>,
     /// Use no keys: everybody who reaches a port may do everything

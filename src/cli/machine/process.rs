@@ -1,8 +1,8 @@
 //! A server as a child process of `serve` or `try`.
 //!
 //! Holds: a server stops when its parent ends, even by `kill -9`. The server gets the signals of a terminal
-//! only through its parent. Otherwise it would get each signal twice, and the second signal would end the
-//! server before it has stopped gracefully.
+//! only through its parent. If the terminal also signalled the server directly, each signal would arrive
+//! twice, and the second one would end the server before it has stopped gracefully.
 
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -16,7 +16,7 @@ use crate::cli::{Failure, Global, health, logging};
 use crate::config::{Part, Server};
 use crate::{http, runtime};
 
-/// Time between two checks of the server processes. Nobody notices such a delay.
+/// Time between two checks of the server processes. A delay of this length is too short for a user to notice.
 pub(super) const LOOK_GAP: Duration = Duration::from_millis(100);
 /// Longest wait for a server to stop: longer than the server waits for its own tasks.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -107,7 +107,7 @@ pub(super) async fn stop_all(processes: &mut [Process], stop: &mut Stop) -> Resu
         // Data servers go first, so that they do not wait for metadata servers that are gone.
         for part in [Part::Data, Part::Meta] {
             for process in processes.iter().filter(|process| process.server.part == part) {
-                // A suspended process handles no signal until it continues.
+                // Send SIGCONT too, because a suspended process handles SIGTERM only after it continues.
                 process.signal(Signal::TERM).and_then(|()| process.signal(Signal::CONT))?;
             }
             for process in processes.iter_mut().filter(|process| process.server.part == part) {

@@ -1,6 +1,7 @@
 //! `pohmelfs serve`: runs the servers of one configuration file, and restarts a server that has ended.
 //!
-//! Holds: the end of one server never stops the other. If all servers fail at their start, the command fails.
+//! Holds: when one server ends, the other server of the machine keeps running. If all servers fail at their
+//! start, the command fails.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -73,13 +74,14 @@ pub(in crate::cli) fn run(global: &Global, args: &ServiceArgs) -> Result<ExitCod
     })
 }
 
-/// When a server was last started, or is started next.
+/// The state that decides when a server is restarted.
 #[derive(Clone)]
 struct Schedule {
     /// While the server runs, the time of its last start. Otherwise the time of its next start.
     start: Instant,
     pause: Duration,
-    /// The server has ended with an error of its own, soon after its last start.
+    /// True if the server failed soon after its last start. A server that a signal has killed does not count
+    /// as failed.
     cannot_start: bool,
 }
 
@@ -91,7 +93,7 @@ impl Schedule {
     }
 }
 
-/// Starts the servers, and starts each again when it has ended. Returns only with a failure.
+/// Starts the servers, and restarts every server that ends. Runs forever, unless it returns an error.
 async fn keep_running(processes: &mut [Process]) -> Result<ExitCode, Failure> {
     for process in processes.iter_mut() {
         process.start()?;

@@ -54,7 +54,8 @@ pub(super) fn read_key(given: Option<&Path>) -> Result<Vec<u8>, Failure> {
     Ok(net::read_secret(file)?)
 }
 
-/// Makes `machine` the configuration of this machine and starts it. Returns a line for each server.
+/// Installs `machine` as the configuration of this machine, and starts the service. Returns a line about the
+/// state of each server.
 pub(super) async fn start(machine: Machine, key: Option<Vec<u8>>) -> Result<String, Failure> {
     let machine = &if key.is_some() { machine.with_key(Path::new(KEY_FILE)) } else { machine };
     let file = Path::new(MACHINE_FILE);

@@ -41,7 +41,7 @@ SIGUSR1 starts the servers again that were killed.")]
 pub(in crate::cli) struct TryArgs {
     /// Directory for the cluster's files. The next start finds them there [default: a temporary directory]
     dir: Option<PathBuf>,
-    /// Number of data servers. From 3 on, there are three metadata servers and three replicas [default: 1]
+    /// Number of data servers. With 3 or more, you get three metadata servers and three replicas [default: 1]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..=9))]
     servers: Option<u8>,
     /// The first of 60 ports [default: free ports]
@@ -61,8 +61,8 @@ pub(in crate::cli) async fn run(global: &Global, args: &TryArgs) -> Result<ExitC
     let outcome = tokio::select! {
         ended = Box::pin(trial.run(global, args)) => ended,
         () = stop.asked() => Ok(()),
-        // The terminal was closed: stop the cluster. Under nohup, standard output is not a terminal, so the
-        // cluster goes on.
+        // SIGHUP means that the terminal was closed: stop the cluster. Under nohup, standard output is not a
+        // terminal, so this branch is disabled and the cluster keeps running.
         _ = hang_up.recv(), if std::io::stdout().is_terminal() => Ok(()),
     };
     let kept = format!("`{} try {}` starts it again", program(), quoted(&trial.dir.path));
@@ -231,7 +231,7 @@ impl Trial {
     }
 }
 
-/// The command with which a shell in any directory runs this program.
+/// The word that a user must type in a shell to run this program. The word works from any directory.
 fn program() -> String {
     let called = PathBuf::from(std::env::args_os().next().unwrap_or_else(|| "pohmelfs".into()));
     let is_on_path = called.components().count() == 1;

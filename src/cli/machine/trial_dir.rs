@@ -4,7 +4,7 @@
 //! meta-1/  meta-1.toml  meta-1.log  meta-1.pid     the same for each server
 //! mnt/                                             a place to mount on
 //! pohmelfs-keys/                                   the authority and its keys
-//! try.new                                          there until the first start has succeeded
+//! try.new                                          exists until the first start has succeeded
 //! try.pid                                          locked while the cluster runs
 //! ```
 //!
@@ -22,8 +22,8 @@ use crate::cli::keys::folder::{ADMIN, FOLDER, Folder};
 use crate::config::{Machine, Part, Plan, Server};
 use crate::{net, runtime};
 
-/// The range from which ports are drawn at random. It lies below the range that Linux gives to outgoing
-/// connections, so that the drawn ports are still free at the next start.
+/// The range from which ports are drawn at random. Linux uses higher ports for outgoing connections. So no
+/// such connection can occupy a drawn port before the next start of the cluster.
 const PORTS: std::ops::Range<u64> = 10_000..32_000;
 /// Maximum number of attempts to pick free ports at random. This many are enough even if a tenth of all ports
 /// is in use.
@@ -85,12 +85,15 @@ impl TrialDir {
         self.path.join("mnt")
     }
 
-    /// The file that marks the cluster as new. The file stays if the first start is interrupted.
+    /// The file that marks the cluster as new. The first start deletes this file after it has given the
+    /// cluster's root directory to the user. If that start is interrupted, the file stays, and the next start
+    /// does the work.
     pub(super) fn new_mark(&self) -> PathBuf {
         self.file("try", "new")
     }
 
-    /// The configuration files of one kind of server, in the order of their numbers, which may have gaps.
+    /// The configuration files of one kind of server, sorted by the number in the file name. The numbers may
+    /// have gaps.
     fn configurations(&self, part: Part) -> Vec<PathBuf> {
         let paths = (1..=u8::MAX).map(|number| self.file(&format!("{}-{number}", part.name()), "toml"));
         paths.filter(|file| file.exists()).collect()
@@ -183,11 +186,11 @@ impl TrialDir {
     /// Deletes a temporary directory.
     pub(super) fn close(self) -> Result<(), Failure> {
         if !self.is_temporary {
-            // Empty `try.pid`, because another process may get this process id later.
+            // Remove the process id from `try.pid`, because another process may get this process id later.
             return self.lock.set_len(0).map_err(cannot("empty try.pid in", &self.path));
         }
-        // Remove the mount point first. That fails while something is mounted there, so that no files on a
-        // mount are deleted.
+        // Remove the mount point first. If something is still mounted there, this removal fails, and the
+        // function returns before it can delete any files on that mount.
         match fs::remove_dir(self.mount_point()) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 Err(cannot("delete", &self.mount_point())(error))

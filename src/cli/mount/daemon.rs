@@ -1,5 +1,5 @@
-//! The background mode: starts this program again as a child in the foreground mode. The child reports the
-//! outcome of the mount through a pipe.
+//! The background mode of `pohmelfs mount`. This program starts itself as a child process, and the child
+//! mounts in the foreground mode. The child reports the outcome of the mount through a pipe.
 //!
 //! The child is a new process, not a fork, because a process with threads cannot be forked safely. The parent
 //! starts the child before it starts any threads.

@@ -1,16 +1,16 @@
 //! `mount.pohmelfs SOURCE DIR [-sfnvN] [-o OPTIONS]`: the helper that mount(8) runs for the type `pohmelfs`.
 //!
-//! The helper is this binary under another name. It has a second name, `mount.fuse.pohmelfs`, because a mount
-//! that is not in fstab has the type `fuse.pohmelfs`, and mount(8) runs the helper of that type to change the
-//! options of such a mount. SOURCE is `HOST:PORT,HOST:PORT`. It may end in `:/PATH`, the directory of the
-//! cluster that becomes the root of the mount. A host without a port gets the default port.
+//! The helper is this binary under another name. The helper is also installed as `mount.fuse.pohmelfs`.
+//! mount(8) runs it under that name to change the options of a mount that is not in fstab, because such a
+//! mount has the type `fuse.pohmelfs`. SOURCE is `HOST:PORT,HOST:PORT`. It may end in `:/PATH`, the directory
+//! of the cluster that becomes the root of the mount. A host without a port gets the default port.
 
 use std::ffi::OsString;
 
 /// The names under which mount(8) runs this program.
 const NAMES: [&str; 2] = ["mount.pohmelfs", "mount.fuse.pohmelfs"];
-/// mount(8) implies these options unless `nosuid` or `nodev` is given. But up to version 2.38, its library
-/// does not pass them on to a helper, so the helper adds them itself.
+/// These options are defaults of mount(8): they apply unless `nosuid` or `nodev` is given. But up to version
+/// 2.38, libmount does not pass these defaults on to a helper. So this helper adds them itself.
 const MEANT: &str = "suid,dev";
 /// The default port of a metadata server.
 const PORT: &str = "7000";

@@ -62,14 +62,14 @@ pub(crate) struct MountArgs {
     /// [default: 30]
     #[arg(long, value_name = "SECONDS", value_parser = options::seconds)]
     timeout: Option<Duration>,
-    /// Without effect since format level 3: names and attributes are kept for as long as nobody else changes
-    /// them
+    /// This flag has no effect since format level 3: names and attributes are kept for as long as nobody else
+    /// changes them
     #[arg(long, hide_short_help = true, value_name = "MS", value_parser = options::milliseconds)]
     list_attr_ttl: Option<Duration>,
     /// The log file [default: standard error in the foreground, otherwise a file under /var/log/pohmelfs]
     #[arg(long, value_name = "FILE")]
     log_file: Option<PathBuf>,
-    /// The path after the servers in the source of mount(8); `-o subdir=` overrides it
+    /// The PATH in a source of the form `SERVERS:/PATH`, as given to mount(8); `-o subdir=` overrides it
     #[arg(long, hide = true, value_name = "PATH")]
     subdir: Option<PathBuf>,
     /// `mount -s`: ignore unknown options
@@ -118,8 +118,9 @@ pub(super) fn run(global: &Global, args: &MountArgs) -> Result<ExitCode, Failure
         (timeout.is_some(), "timeout"),
         (memory.is_some(), "memory"),
         (fuse.transport != Transport::Auto, "transport"),
-        // A mount can share the filesystem of an existing mount. A mount that asks for `sync` must not share
-        // a filesystem without `sync`. The reverse is allowed, because more syncing does no harm.
+        // A mount can share the filesystem of an existing mount. If the new mount asks for `sync`, that
+        // filesystem must have `sync` too. Otherwise either kind of filesystem will do, because more syncing
+        // does no harm.
         (fuse.sync, "sync"),
         (given.long_cookies, "long_cookies"),
         (given.write_back.is_some(), "writeback"),
@@ -156,8 +157,8 @@ pub(super) fn run(global: &Global, args: &MountArgs) -> Result<ExitCode, Failure
 }
 
 /// True if the requested subdirectory of the cluster is already mounted on `args.dir`. This check is for
-/// `mount -a`, which tries to mount a subdirectory again on every run: in the table of mounts, it recognizes
-/// only mounts of a whole filesystem.
+/// `mount -a`. That command skips what is already mounted, but it recognizes only mounts of a whole
+/// filesystem. So it tries to mount a subdirectory again on every run.
 fn is_mounted_so(args: &MountArgs) -> bool {
     let there = args.source.as_ref().and_then(|source| {
         let entry = table::at(&args.dir)?;
@@ -184,7 +185,7 @@ async fn serve(dir: &Path, tell: bool, options: MountOptions) -> Result<ExitCode
     service.close_spare_client().await;
     if tell {
         // Detach from the parent process only now. Until the directory is mounted, an automounter lets only
-        // its own child processes access the directory.
+        // its own processes access the directory, and a detached process no longer counts as one of them.
         daemon::detach();
         let shares_with = service.shares_with().map(|dir| dir.display().to_string());
         let is_served_elsewhere = shares_with.is_some();
@@ -200,8 +201,9 @@ async fn serve(dir: &Path, tell: bool, options: MountOptions) -> Result<ExitCode
             _ = term.recv() => {
                 tracing::info!(signal = "SIGTERM", "asked to stop");
                 // A service manager sends SIGTERM to stop the mount on one directory. This process may serve
-                // other directories too. In the background mode, it keeps those directories mounted. In the
-                // foreground mode it cannot, because the service manager waits for the process to end.
+                // other directories too. In the background mode, the process keeps those directories mounted.
+                // In the foreground mode it must unmount them too, because the service manager waits for the
+                // process to end.
                 if tell && !std::mem::replace(&mut is_asked, true) && service.let_go().await {
                     tracing::info!("this program serves the other directories until they are unmounted; a second SIGTERM unmounts them");
                     continue;

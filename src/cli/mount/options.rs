@@ -14,8 +14,7 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Default limit for buffers of file data, in bytes.
 pub(super) const MEMORY: usize = 256 << 20;
-/// Upper limit of `list_ttl` and `call_window`. Useful values are far smaller; this leaves room for
-/// experiments.
+/// The largest value that is accepted for `list_ttl` and `call_window`. Neither option has an effect.
 const MILLISECONDS_MAX: Duration = Duration::from_secs(600);
 
 /// The lowest memory limit. With less memory there would be no room for a block.
@@ -88,7 +87,8 @@ const PASSED_OVER: &[&str] = &[
     "default_permissions",
     "max_read",
     "blksize",
-    // The subtype of the mount is always `pohmelfs`. Tools pass this option together with `fsname`.
+    // The subtype of the mount is always `pohmelfs`. The option is accepted because tools pass it together
+    // with `fsname`.
     "subtype",
 ];
 
@@ -96,7 +96,7 @@ const PASSED_OVER: &[&str] = &[
 /// unknown options are ignored.
 ///
 /// # Errors
-/// An option is unknown or has an invalid value; the error names it.
+/// If an option is unknown or has an invalid value. The error names the option.
 pub(super) fn parse(list: &str, sloppy: bool) -> Result<Given, String> {
     let mut given = Given::default();
     for option in list.split(',').map(str::trim).filter(|o| !o.is_empty()) {
@@ -155,7 +155,7 @@ pub(super) fn parse(list: &str, sloppy: bool) -> Result<Given, String> {
 /// Parses a size in bytes, such as `256M`.
 ///
 /// # Errors
-/// The text is not a size, or the size is too small.
+/// If the text is not a size, or the size is too small.
 pub(super) fn size(text: &str) -> Result<usize, String> {
     let bad = || format!("{text:?} is not a size: give 256M or 1G, for instance");
     let bytes = units::bytes(text).and_then(|bytes| usize::try_from(bytes).ok()).ok_or_else(bad)?;
@@ -171,7 +171,7 @@ pub(super) fn size(text: &str) -> Result<usize, String> {
 /// Parses a time in seconds, from 1 second to a day.
 ///
 /// # Errors
-/// The text is not a time in this range.
+/// If the text is not a time in this range.
 pub(super) fn seconds(text: &str) -> Result<Duration, String> {
     let allowed = Duration::from_secs(1)..=Duration::from_secs(86_400);
     let time = units::time(text, Duration::from_secs(1)).filter(|time| allowed.contains(time));
@@ -181,7 +181,7 @@ pub(super) fn seconds(text: &str) -> Result<Duration, String> {
 /// Parses a time in milliseconds, from 0 to ten minutes.
 ///
 /// # Errors
-/// The text is not a time in this range.
+/// If the text is not a time in this range.
 pub(super) fn milliseconds(text: &str) -> Result<Duration, String> {
     let time = units::time(text, Duration::from_millis(1)).filter(|time| *time <= MILLISECONDS_MAX);
     time.ok_or_else(|| format!("{text:?}: give milliseconds, 0 to {}", MILLISECONDS_MAX.as_millis()))

@@ -136,7 +136,8 @@ fn prometheus(s: &MountStatus) -> String {
     let mut out = String::new();
     let escape = |text: &str| text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
     let dir = escape(&s.dir);
-    // Each row is the suffix of the name, further labels, and the value.
+    // Writes one metric. Each row has three parts: a suffix for the metric's name, the labels besides `dir`,
+    // and the value.
     let mut family = |name: &str, kind: &str, help: &str, rows: Vec<(&str, String, String)>| {
         let _ = writeln!(out, "# HELP pohmelfs_mount_{name} {help}\n# TYPE pohmelfs_mount_{name} {kind}");
         for (suffix, labels, value) in rows {
@@ -266,8 +267,8 @@ mod tests {
         assert!(people(&s, None).contains("read"));
     }
 
-    /// Quantiles are in metrics of the type `summary`, with a sum and a count. The format reserves the label
-    /// `quantile` for them, and strict readers refuse it in a gauge.
+    /// Every metric with quantiles has the type `summary`, with a sum and a count. The Prometheus format
+    /// reserves the label `quantile` for summaries, and strict readers refuse that label in a gauge.
     #[test]
     fn quantiles_belong_to_summaries() {
         let op =

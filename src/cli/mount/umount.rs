@@ -22,8 +22,8 @@ pub(crate) struct UmountArgs {
     /// The directory to unmount
     #[arg(value_name = "DIR")]
     dir: PathBuf,
-    /// Unmount even while files on it are open. Their use fails from then on, unless the filesystem is also
-    /// mounted on another directory
+    /// Unmount even while files on it are open. Calls on these files fail from then on, unless the filesystem
+    /// is also mounted on another directory
     #[arg(long, short = 'f')]
     force: bool,
 }
@@ -49,9 +49,9 @@ pub(crate) async fn run(args: &UmountArgs) -> Result<ExitCode, Failure> {
         let force = args.force;
         let unmounted = runtime::blocking("umount", move || {
             if force {
-                // First abort waiting requests, then detach the directory even if it is in use. The kernel
-                // aborts the requests of all directories on which the filesystem is mounted, so abort only
-                // when this is the last of them.
+                // First abort waiting requests, then detach the directory even if it is in use. The
+                // filesystem may be mounted on several directories, and the kernel aborts the requests for
+                // all of these directories. So abort only if the filesystem is mounted nowhere else.
                 if is_last {
                     let _ = rustix::mount::unmount(&dir, UnmountFlags::FORCE);
                 }
@@ -89,7 +89,9 @@ pub(crate) async fn run(args: &UmountArgs) -> Result<ExitCode, Failure> {
             Err(e) => return Err(Failure::new(format!("cannot run fusermount3 (package fuse3): {e}"))),
         }
     }
-    // All closed files are durable by now. The program may still flush bytes written through memory mappings.
+    // All closed files are durable by now. But the program of the mount may still be flushing bytes that were
+    // written through memory mappings. So wait for the program to end, unless it serves other directories
+    // too.
     let deadline = runtime::now() + END_TIMEOUT;
     while !others() && socket.exists() && runtime::now() < deadline {
         if !status::answers(&socket).await {
@@ -100,7 +102,8 @@ pub(crate) async fn run(args: &UmountArgs) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Tells the program of a mount to end. If the process id is unknown, the program has already ended.
+/// Tells the program of a mount to end. `program` is its process id; `None` means that the program has
+/// already ended.
 fn end(program: Option<u32>) {
     let pid = program.and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
     if let Some(pid) = pid

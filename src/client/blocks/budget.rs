@@ -37,7 +37,8 @@ pub(in crate::client) fn try_take(budget: &Arc<Semaphore>, len: usize) -> Option
     budget.clone().try_acquire_many_owned(units).ok()
 }
 
-/// Total bytes of the blocks that a client holds because they could not be stored. No budget counts these.
+/// Total bytes of the blocks that a client holds because they could not be stored. These bytes do not count
+/// against any budget.
 #[derive(Clone, Debug, Default)]
 pub(in crate::client) struct FailedLen(Arc<AtomicUsize>);
 
@@ -48,7 +49,7 @@ impl FailedLen {
     }
 }
 
-/// The bytes of a block that could not be stored. They count in [`FailedLen`] until this is dropped.
+/// The bytes of a block that could not be stored. They count in [`FailedLen`] until this value is dropped.
 #[derive(Debug)]
 pub(in crate::client) struct Failed {
     bytes: Bytes,

@@ -73,7 +73,7 @@ impl Client {
 
 fn spans(mut ranges: Vec<(BlockRef, Range<u32>, u32)>) -> Vec<Span> {
     ranges.sort_by_key(|(block, range, _)| (block.id, range.start));
-    // Several clones may name the same range.
+    // Cloned files share blocks, so the same range may be listed several times.
     ranges.dedup();
     let mut spans: Vec<Span> = Vec::new();
     for (block, range, to) in ranges {

@@ -2,8 +2,8 @@
 //! avoid for now.
 //!
 //! `upload` and `download` choose servers here before each exchange, and report its result afterwards. Holds:
-//! one bulk connection to each server; a server that failed is avoided for some seconds, then tried again;
-//! these connections live in the client's runtime, whichever runtime a call comes from.
+//! the client has one bulk connection to each server. The connections live in the client's own runtime, even
+//! if a call comes from another runtime. A server that failed is avoided for some seconds, then tried again.
 //! Not here: the state of a server as the cluster sees it (the cluster map), and the further connections for
 //! short reads (`short_reads`).
 
@@ -84,7 +84,7 @@ impl DataServer {
     /// Sends a request and waits at most `timeout` for the answer.
     ///
     /// # Errors
-    /// The error that the server answers, or the failure of the exchange.
+    /// If the server answers with an error, or if the exchange fails.
     pub(in crate::client) async fn call(
         &self,
         request: &DataRequest,
@@ -150,7 +150,7 @@ impl DataServer {
         }
     }
 
-    /// Records that the server returned `len` bytes in this time.
+    /// Records that the server took `time` to return `len` bytes.
     pub(super) fn gave(&self, len: u32, time: Duration) {
         self.took(Work::Get, time);
         let mut record = self.record.lock();
@@ -189,7 +189,7 @@ impl DataServer {
     }
 }
 
-/// Bytes of a block that were requested from a server. They count as awaited until this is dropped.
+/// Bytes of a block that were requested from a server. They count as awaited until this value is dropped.
 #[derive(Debug)]
 pub(super) struct Awaited {
     pub(super) server: Arc<DataServer>,
@@ -203,7 +203,8 @@ impl Awaited {
     pub(super) fn new(server: Arc<DataServer>, len: u32) -> Self {
         let len = u64::from(len);
         let before = server.awaited_len.fetch_add(len, Ordering::Relaxed);
-        // Allow for twice the awaited bytes, because replies to cancelled requests arrive too.
+        // The reply queues behind the bytes that were requested earlier. Replies to cancelled requests arrive
+        // too, although they no longer count as awaited. So allow for twice the awaited bytes.
         let due = server.channel.received_len() + 2 * (before + len);
         Self { server, len, due }
     }
@@ -234,9 +235,10 @@ pub(super) struct Leaving {
 /// How far the upload of a block had come at the last call of [`Leaving::is_coming`].
 #[derive(Debug, Default)]
 struct Way {
-    /// The block has left this machine once the socket has taken this many bytes in total. The number is
-    /// fixed at the first call of `is_coming`: it covers all bytes that were queued by then. If later bytes
-    /// counted too, each new send to a hanging server would make the earlier blocks seem to be still moving.
+    /// The block has left this machine once the socket has taken this many bytes in total. The first call of
+    /// `is_coming` sets the number to all bytes that were queued by then. The number never grows afterwards.
+    /// Otherwise this block would seem to be moving as long as later blocks are sent, even if the server
+    /// hangs.
     due: Option<u64>,
     /// True if the block had not left this machine at the last call of `is_coming`.
     is_here: bool,
@@ -273,8 +275,8 @@ impl Way {
         let is_here = taken < *self.due.get_or_insert(pushed);
         let was_here = std::mem::replace(&mut self.is_here, is_here);
         // A block that has left this machine since the last call still needs time to arrive and be stored. So
-        // it counts as on its way once more. The first call cannot know whether the block has left, so only
-        // `moves` decides then.
+        // this call still reports the block as on its way. The first call has no earlier call to compare
+        // with, so it returns `moves`.
         if is_here || is_first { moves } else { was_here }
     }
 }
@@ -292,14 +294,14 @@ pub(in crate::client) struct DataServers {
 }
 
 impl DataServers {
-    /// Starts without connections. New ones live in the runtime `home`.
+    /// Starts without connections. Connections that are opened later run their tasks in the runtime `home`.
     pub(in crate::client) fn new(label: String, key: Option<Key>, tokens: Arc<Tokens>, home: Handle) -> Self {
         Self { label, key, tokens, home, open: Mutex::new(HashMap::new()), seed: runtime::random_u64() }
     }
 
     /// A random number below 1024 that is always the same for a given block and server. Replicas are ranked
-    /// with this number, so this client reads all parts of a block from the same server, which has the
-    /// block's checksums in memory after the first read.
+    /// with this number, so this client reads all parts of a block from the same server. That saves work:
+    /// after the first read, that server has the block's checksums in memory.
     pub(super) fn draw(&self, block: BlockId, node: NodeId) -> u64 {
         let words = [block.session.0, block.index, node.0].map(u64::to_le_bytes);
         xxhash_rust::xxh3::xxh3_64_with_seed(words.as_flattened(), self.seed) % 1024
@@ -341,8 +343,8 @@ impl DataServers {
 
     /// True while blocks are being transferred over a slow network, from or to any server.
     pub(in crate::client) fn is_moving(&self) -> bool {
-        // A socket accepts bytes in larger portions than it delivers them, so sending is allowed a longer gap
-        // than receiving.
+        // A socket takes outgoing bytes in large portions, but delivers incoming bytes in small portions. So
+        // on a slow network the pauses are longer while sending than while receiving.
         let sends = |s: &DataServer| s.channel.is_sending(MOVING_GAP * 3);
         self.open.lock().values().any(|s| sends(s) || s.channel.is_receiving(MOVING_GAP))
     }
