@@ -2,9 +2,10 @@
 //!
 //! The [first page](crate) has a whole program.
 //!
-//! Holds: an update takes effect once, however often it was sent; blocks are durable before they are
-//! published; memory for blocks in flight is bounded; every call ends by its deadline, with two exceptions:
-//! `Client::lock` waits until it has the lock, and the transfer of a block may go on while its bytes move.
+//! Holds: an update takes effect once, however often it was sent. Blocks are durable before they are
+//! published. Memory for blocks in flight is bounded. Every call ends by its deadline, with two exceptions:
+//! `Client::lock` waits until it has the lock, and a slow transfer of a block may go on for as long as it
+//! makes progress.
 //! Not here: what the namespace permits (`namespace`), what servers do (`meta`, `data`), the kernel
 //! (`mount`).
 //!
@@ -69,7 +70,8 @@ pub use self::owner::{SyncMark, WriteBackUse};
 pub use self::records::RecordUse;
 pub use crate::types::SYMLINKS_MAX;
 
-/// How long `close` waits for the workers to end: longer than `workers` may take to close the session.
+/// How long `close` waits for the workers to end. One of them closes the session, so this time must be longer
+/// than the timeout for that request in `workers.rs`.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A connection to the cluster: a session, the cluster map, and the calls. Clones are cheap and share the
@@ -104,7 +106,7 @@ impl Client {
     /// Must be called inside a runtime.
     ///
     /// # Errors
-    /// When no server answers within `options.connect_timeout`; when the key is unusable, missing or refused.
+    /// If no server answers within `options.connect_timeout`, or if the key is unusable, missing or refused.
     pub async fn connect(addresses: &[NodeAddress], options: ClientOptions) -> Result<Self, ClientError> {
         let key = Key::from_env().map_err(|e| std::io::Error::new(std::io::ErrorKind::InvalidInput, e))?;
         Self::connect_with_key(addresses, options, key).await
@@ -217,7 +219,7 @@ impl Client {
     /// Fetches the cluster map if the cluster has a newer one.
     ///
     /// # Errors
-    /// When no server answers.
+    /// If no server answers.
     pub async fn refresh_map(&self) -> Result<Arc<ClusterMap>, ClientError> {
         self.core.refresh_map(self.core.deadline()).await
     }
@@ -227,7 +229,7 @@ impl Client {
     /// requests take long, such as a check of the namespace.
     ///
     /// # Errors
-    /// When no server answers in time.
+    /// If no server answers in time.
     pub async fn request(&self, request: &MetaRequest, timeout: Duration) -> Result<MetaReply, ClientError> {
         let deadline = runtime::now() + timeout;
         match (self.core.request(request, Patience::Whole, deadline).await?, request) {
@@ -253,7 +255,7 @@ impl Client {
     /// Sends a request to one data server of the map, once; meant for tools.
     ///
     /// # Errors
-    /// When the server is not in the map, refuses the request, or does not answer within `timeout`.
+    /// If the server is not in the map, refuses the request, or does not answer within `timeout`.
     pub async fn ask_data(
         &self,
         node: NodeId,
@@ -271,7 +273,8 @@ impl Client {
         Ok(reply)
     }
 
-    /// Ends the session and closes all clones of this client. Data that files have not flushed is lost.
+    /// Ends the session and closes all clones of this client. Bytes that were written to open files but not
+    /// flushed are lost.
     pub async fn close(self) {
         self.core.end_write_back().await;
         self.core.set_closed();

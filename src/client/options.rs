@@ -28,7 +28,7 @@ pub struct ClientOptions {
     pub cred: Cred,
     /// Longest time of a call, including all attempts.
     pub call_timeout: Duration,
-    /// Longest time of `connect`.
+    /// Longest time that [`super::Client::connect`] may take.
     pub connect_timeout: Duration,
     /// How long the session lives without a keep-alive; the cluster clamps this value to its own limits. The
     /// locks of a dead client are released after this time; an election starts the time anew. A client that
@@ -42,17 +42,18 @@ pub struct ClientOptions {
     /// Maximum number of bytes of blocks in flight, in all uploads and downloads of this client. One block is
     /// always allowed.
     pub memory_max: usize,
-    /// Maximum number of dirty bytes of all files together; above this limit they are uploaded at once. (Each
-    /// file may hold up to 64 KiB in addition, because fewer bytes are not worth a block.)
+    /// Maximum number of dirty bytes of all files together. Above this limit, dirty bytes are uploaded
+    /// without delay. (Each file may hold up to 64 KiB in addition, because fewer bytes are not worth a
+    /// block.)
     pub dirty_max: usize,
     /// Maximum number of bytes that are read ahead for all sequential readers together. One block is always
     /// allowed.
     pub read_ahead_max: usize,
     /// Size in bytes of the cache for blocks that are read more than once; 0 turns it off.
     pub cache_max: usize,
-    /// Maximum number of blocks of one stream or file in flight at the same time. With eight, each fsync of a
-    /// data server covers several blocks, and a disk that writes 100 MB/s still needs less than half a second
-    /// for the queued blocks.
+    /// Maximum number of blocks of one stream or file in flight at the same time. Eight blocks are enough for
+    /// a data server to cover several of them with each fsync. Yet a disk that writes 100 MB/s needs less
+    /// than half a second for all eight.
     pub blocks_in_flight: usize,
 }
 

@@ -18,7 +18,8 @@ use crate::wire::rights::{RightsRequest, Trust};
 const RENEW_PERIOD: Duration = Duration::from_secs(2);
 
 impl Core {
-    /// Fails as a server would if this client's key does not meet `need`.
+    /// Checks that this client's key has the rights in `need`. If not, returns the error that a server would
+    /// give.
     pub(super) fn require(&self, need: Need) -> Result<(), ClientError> {
         let (attempts, after, applied) = (1, Duration::ZERO, Applied::No);
         self.tokens.check(need).map_err(|last| ClientError::Rpc {
@@ -90,7 +91,8 @@ pub(super) async fn renew(core: Arc<Core>, stop: StopSignal) {
         tokio::select! {
             // The client is closing, so it does not need renewed tokens any more.
             () = stop.stopped() => return,
-            // Only a debug line: the keep-alive worker already warns of servers that do not answer.
+            // Log a failure only at debug level: the keep-alive worker already warns of servers that do not
+            // answer.
             renewed = round => if let Err(error) = renewed {
                 tracing::debug!(%error, "tokens not renewed");
             },
@@ -102,7 +104,7 @@ impl Client {
     /// Renews the tokens of a confined key now. The client does so by itself every two seconds.
     ///
     /// # Errors
-    /// When no server answers.
+    /// If no server answers.
     pub async fn renew_tokens(&self) -> Result<(), ClientError> {
         self.core.renew_tokens().await
     }
@@ -110,7 +112,7 @@ impl Client {
     /// Revokes a key for good. Within a few seconds all servers refuse it and close its connections.
     ///
     /// # Errors
-    /// When this client's key is not an admin's, or the cluster works below format level 3.
+    /// If this client's key is not an admin's, or the cluster works below format level 3.
     pub async fn revoke_key(&self, serial: KeySerial) -> Result<(), ClientError> {
         self.change_rights(RightsRequest::Revoke(serial)).await
     }
@@ -118,7 +120,7 @@ impl Client {
     /// The revoked keys, in order.
     ///
     /// # Errors
-    /// When no server answers.
+    /// If no server answers.
     pub async fn revoked_keys(&self) -> Result<Vec<KeySerial>, ClientError> {
         Ok(self.trust().await?.revoked)
     }

@@ -22,7 +22,7 @@ impl Client {
     /// process. [`Client::connect`] takes options.
     ///
     /// # Errors
-    /// When an address is invalid; those of [`Client::connect`].
+    /// Those of [`Client::connect`]. Also fails if an address is invalid.
     pub async fn connect_to(servers: impl AsRef<str>) -> Result<Self, ClientError> {
         let servers = NodeAddress::parse_list(servers.as_ref()).map_err(invalid_input)?;
         Ok(Self::connect(&servers, ClientOptions::of_process()).await?.with_umask(runtime::umask()))
@@ -31,7 +31,7 @@ impl Client {
     /// Like [`Client::connect_to`], with the servers in the environment variable `POHMELFS_CLUSTER`.
     ///
     /// # Errors
-    /// When the variable is not set; those of [`Client::connect_to`].
+    /// Those of [`Client::connect_to`]. Also fails if the variable is not set.
     pub async fn from_env() -> Result<Self, ClientError> {
         let servers = std::env::var("POHMELFS_CLUSTER").ok().filter(|servers| !servers.is_empty());
         let advice = "no metadata servers: set POHMELFS_CLUSTER to HOST:PORT,HOST:PORT,...";
@@ -41,7 +41,7 @@ impl Client {
     /// The whole contents of a file.
     ///
     /// # Errors
-    /// Those of [`Client::get`]; when the system refuses the memory for the file.
+    /// Those of [`Client::get`]. Also fails if the memory for the contents cannot be allocated.
     pub async fn read(&self, path: impl AsRef<Path>) -> Result<Vec<u8>, ClientError> {
         let path = path.as_ref();
         let attr = self.stat(path).await?;
@@ -55,14 +55,15 @@ impl Client {
     /// The whole contents of a text file.
     ///
     /// # Errors
-    /// Those of [`Client::read`]; when the contents are not UTF-8.
+    /// Those of [`Client::read`]. Also fails if the contents are not UTF-8.
     pub async fn read_to_string(&self, path: impl AsRef<Path>) -> Result<String, ClientError> {
         let path = path.as_ref();
         let text = String::from_utf8(self.read(path).await?);
         text.map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e.utf8_error()).into()).at(path)
     }
 
-    /// Creates a file or replaces its contents. They are durable and visible on return.
+    /// Creates a file or replaces its contents. When the call returns, the new contents are durable and
+    /// visible.
     ///
     /// # Errors
     /// Those of [`Client::put`].
@@ -91,7 +92,7 @@ impl Client {
     /// move. A new file gets the permission bits of `from`, less the umask.
     ///
     /// # Errors
-    /// Those of [`Client::open`]; when both paths lead to the same file.
+    /// Those of [`Client::open`]. Also fails if both paths lead to the same file.
     pub async fn copy(&self, from: impl AsRef<Path>, to: impl AsRef<Path>) -> Result<u64, ClientError> {
         let (from, to) = (from.as_ref(), to.as_ref());
         let source = self.open(from, OpenOptions::reading()).await?;

@@ -1,9 +1,9 @@
 //! A cluster for tests: metadata servers that share one namespace in memory, data servers with blocks in
 //! memory, and faults on demand.
 //!
-//! Tests of `client`, `cli` and `mount` start one. Sockets (on the loopback interface) and namespace are the
-//! real ones; consensus and disks are missing. Holds: an update is applied at once and before its reply, even
-//! if the reply is lost.
+//! Tests of `client`, `cli` and `mount` start such a cluster. It uses real sockets (on the loopback
+//! interface) and the real namespace code, but has no consensus and no disks.
+//! Holds: an update is applied at once and before its reply, even if the reply is lost.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -36,27 +36,28 @@ const CLUSTER: ClusterId = ClusterId(7);
 /// The fault of a server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// It works.
+    /// The server works.
     #[default]
     None,
-    /// It accepts requests and never answers.
+    /// The server accepts requests and never answers.
     Silent,
-    /// It refuses requests without executing them.
+    /// The server refuses requests without executing them.
     Refuses,
-    /// It executes requests and then answers that it does not know the outcome.
+    /// The server executes requests and then answers that it does not know the outcome.
     Forgetful,
-    /// It answers this many milliseconds late.
+    /// The server answers this many milliseconds late.
     Late(u64),
-    /// It waits this many milliseconds before it executes an update. Other requests are not delayed.
+    /// The server waits this many milliseconds before it executes an update. Other requests are not delayed.
     Waits(u64),
-    /// Its blocks contain a wrong byte.
+    /// The data server returns blocks with a wrong byte.
     Corrupts,
-    /// Its blocks are missing.
+    /// The data server has lost its blocks.
     Loses,
     /// The server has no disk space. A metadata server then refuses every update that makes the namespace
     /// grow, and does not log the update. A data server refuses blocks.
     Full,
-    /// A metadata server denies the updates that a read-only key may not make, and does not log them.
+    /// A metadata server acts as if the client's key were read-only: it denies the updates that such a key
+    /// does not permit, and does not log them.
     Denies,
     /// The server lags behind. At the first request with `Reading::Beside` or `Reading::Stale`, it copies its
     /// state. It answers all such requests from that copy.
@@ -310,7 +311,7 @@ impl Handler for DataHandler {
 pub(crate) struct FakeServer {
     pub(crate) address: NodeAddress,
     fault: Arc<Mutex<Fault>>,
-    /// The blocks, if it is a data server.
+    /// The stored blocks, if this is a data server.
     pub(crate) blocks: Blocks,
     tasks: Tasks,
 }
@@ -327,8 +328,8 @@ impl FakeServer {
     }
 }
 
-/// Forwards bytes between two connections: from `far` to `near` 1 KiB per `pause`, in the other direction
-/// without a delay.
+/// Forwards bytes between two connections. Bytes from `far` to `near` are slowed down to 1 KiB per `pause`.
+/// Bytes in the other direction pass without a delay.
 async fn carry(near: TcpStream, far: TcpStream, pause: Duration) {
     let ((mut from_near, mut to_near), (mut from_far, mut to_far)) = (near.into_split(), far.into_split());
     let back = async {
@@ -364,8 +365,8 @@ async fn bind<H: Handler>(role: Role, node: NodeId, handler: H) -> (NodeAddress,
 }
 
 impl Fake {
-    /// Starts the servers. Each data server is in its own failure domain; groups have three members, or all
-    /// if there are fewer.
+    /// Starts the servers. Each data server is in its own failure domain. A group has three members, or all
+    /// data servers if there are fewer than three.
     pub(crate) async fn start(meta_count: u64, data_count: u64) -> Self {
         let world = Arc::new(World {
             view: Mutex::default(),

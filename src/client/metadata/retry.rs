@@ -2,8 +2,8 @@
 //!
 //! `connection` (updates and queries) calls [`exchange`] with a request that may be sent any number of times:
 //! a query changes nothing, and an update carries its request id.
-//! Holds: no attempt and no pause goes beyond the deadline; the outcome is `Maybe` exactly when an attempt
-//! may have taken effect.
+//! Holds: no attempt and no pause goes beyond the deadline. A failure says `Applied::Maybe` exactly when an
+//! attempt may have taken effect.
 //! Not here: what the answer means.
 
 use std::time::Duration;
@@ -19,15 +19,15 @@ use super::super::error::ClientError;
 use super::liveness::unless_silent;
 use super::servers::MetaServers;
 
-/// Timeout of an attempt in the first round, in which each server is asked once. It is long enough for a
-/// group commit on a busy disk, and for most elections. If the server is silent, `liveness` ends the attempt
-/// earlier.
+/// Timeout of an attempt in the first round, in which each server is asked once. It is long enough for most
+/// elections, and for a busy disk to fsync new entries of the raft log. If the server is silent, `liveness`
+/// ends the attempt earlier.
 pub(in crate::client) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Longest attempt in later rounds. Under overload, longer attempts help, whereas more attempts would
-/// multiply the load.
+/// Longest timeout of an attempt. The timeout doubles from round to round: an overloaded server needs more
+/// time, and more attempts would only multiply its load.
 const ATTEMPT_TIMEOUT_MAX: Duration = Duration::from_secs(8);
-/// Longest attempt of a request whose answer waits for an event. Without an event, the server answers after
-/// half of this time.
+/// Timeout of an attempt if the server holds back its answer until some event happens. If the event does not
+/// happen, the server answers after half of this time.
 const WAITING_TIMEOUT: Duration = Duration::from_secs(4);
 /// First pause, once all servers have been tried; doubled in each round.
 const BACKOFF: Duration = Duration::from_millis(10);
@@ -58,7 +58,7 @@ pub(in crate::client) struct Failure {
 }
 
 impl Failure {
-    /// True if the client's key may not make the request.
+    /// True if the request failed because the client's key does not permit it.
     pub(in crate::client) fn is_denial(&self) -> bool {
         self.last.denial().is_some()
     }
@@ -82,8 +82,8 @@ enum Step {
 /// `strangers` counts the latest attempts in a row that reached a server of another cluster or another
 /// service. `jitter` is a random number from 0 to 1023.
 fn next(error: &RpcError, attempts: u32, strangers: u32, server_count: u32, jitter: u32) -> Step {
-    // A server of another cluster or service at one address is no reason to give up: the other addresses may
-    // still be right.
+    // One address may lead to another cluster or another service. That is no reason to give up: the other
+    // addresses may still be right.
     let may_be_known_elsewhere = error.is_by_stranger() && strangers < server_count;
     if error.retry() == RetryClass::Never && !may_be_known_elsewhere {
         return Step::GiveUp;
@@ -114,7 +114,7 @@ pub(in crate::client) trait Watch {
     /// The request, encoded for this attempt.
     ///
     /// # Errors
-    /// When the request is too long.
+    /// If the request is too long.
     fn encode(&self) -> Result<Vec<u8>, codec::CodecError>;
     /// True for a request whose answer waits for an event.
     fn waits(&self) -> bool {
@@ -130,8 +130,8 @@ pub(in crate::client) trait Watch {
     fn not_applied(&mut self) {}
 }
 
-/// Asks until a server answers or `deadline` comes. `suspected` is called when a server is newly found to
-/// fail.
+/// Asks until a server answers or `deadline` comes. Calls `suspected` whenever a server fails that was not
+/// suspect before.
 ///
 /// # Errors
 /// [`Failure`] with the last error.
@@ -177,8 +177,8 @@ pub(in crate::client) async fn exchange(
                     if attempts < server_count {
                         unless_silent(servers, &server, &suspected, call).await
                     } else {
-                        // Later rounds do not probe the server, because under overload even a sign of life
-                        // takes long. These attempts may use their whole timeout.
+                        // After the first round, wait for the whole timeout, and do not check whether the
+                        // server is silent. An overloaded server would be slow to answer even that check.
                         call.await
                     }
                 };

@@ -1,8 +1,9 @@
 //! The metadata servers that a client knows, and the choice of the server for each attempt.
 //!
 //! `retry` calls [`MetaServers::pick`] before each attempt and reports the outcome.
-//! Holds: after a server failed, it gets no calls until a probe succeeds, unless all servers have failed. So
-//! a silent server delays only the calls that find it silent.
+//! Holds: a server that has failed is *suspect*, and gets no calls until a probe succeeds. So a silent server
+//! delays only the calls that were sent before its silence was noticed. If all servers are suspect, they all
+//! get calls.
 //! Not here: retries (`retry`), and the probe itself (`workers`).
 
 use std::sync::Arc;
@@ -21,14 +22,16 @@ use crate::wire::{Class, Hello, Role, RpcError};
 use super::super::options::{ClientOptions, Spread};
 use super::super::tokens::Tokens;
 
-/// Maximum number of requests in flight that ask one server for the end of its log.
+/// A client asks a server where its log ends with `MetaRequest::Accepted`. At most this many of these
+/// requests are in flight to one server.
 const ACCEPTED_ROUNDS_MAX: usize = 2;
 /// Longest wait for a server to say where its log ends. The server answers from memory, so this time is
 /// enough even for a busy server. It is also so short that a silent server hardly delays a reader.
 const ACCEPTED_PATIENCE: Duration = Duration::from_millis(200);
 
-/// One runtime's connections to one server. All tasks of the runtime share them. The thread that waits for an
-/// answer also reads the socket, so no other thread is woken.
+/// The connections from one async runtime to one server. All tasks of the runtime share them. Each runtime
+/// has its own connections, so that the thread that waits for an answer also reads the socket. Then no other
+/// thread has to be woken.
 struct Line {
     runtime: RuntimeId,
     channels: Vec<Channel>,
@@ -80,7 +83,7 @@ pub(in crate::client) struct MetaServer {
     hello: Mutex<Hello>,
     /// Connections of the runtime that the client was made in.
     home: Arc<Line>,
-    /// Connections of other runtimes that made calls.
+    /// Connections of each other runtime from which the client has been called.
     others: RwLock<Vec<Arc<Line>>>,
     /// Options of all connections.
     options: ChannelOptions,
@@ -176,7 +179,7 @@ impl MetaServer {
     /// shares a request that was sent before its own call began.
     ///
     /// # Errors
-    /// When the exchange fails, or when the server answers that it does not know where its log ends.
+    /// If the exchange fails, or if the server answers that it does not know where its log ends.
     pub(super) async fn accepted(self: &Arc<Self>) -> Result<LogEnd, RpcError> {
         let end = self.sign_of_life().await;
         if end.is_ok() {
@@ -185,8 +188,9 @@ impl MetaServer {
         end
     }
 
-    /// As [`MetaServer::accepted`], but a suspect server stays suspect: even a server that is cut off from
-    /// the others answers this request.
+    /// Like [`MetaServer::accepted`], but a suspect server stays suspect after it has answered. The answer
+    /// does not prove that the server works: even a server that is cut off from the others answers this
+    /// request.
     ///
     /// # Errors
     /// As [`MetaServer::accepted`].
@@ -305,7 +309,7 @@ impl MetaServers {
         }
     }
 
-    /// Notes that a call gave up after `so_long` because no server answered.
+    /// Notes that a call gave up because no server answered. `so_long` is the time that the call has spent.
     pub(super) fn tried_in_vain(&self, so_long: Duration) {
         if so_long * 2 > self.call_timeout && self.list.read().iter().all(|s| s.is_suspect()) {
             self.in_vain.store(true, Ordering::Relaxed);
@@ -333,8 +337,8 @@ impl MetaServers {
 
     /// The list position of the first server to ask in a call that changes nothing.
     ///
-    /// Shortly after an update this is the leader, which has applied the update. The other servers learn only
-    /// with the next log entry that the update is committed.
+    /// Shortly after an update, the leader is asked first, because it has already applied the update. The
+    /// other servers do not know that the update is committed until they get the next log entry.
     pub(super) fn start(&self) -> usize {
         let updated_lately = self.since_began() < self.updated.load(Ordering::Relaxed) + UPDATED_LATELY_MS;
         if updated_lately { self.start_of_update() } else { self.next_turn() }
@@ -447,8 +451,9 @@ impl MetaServers {
     }
 
     /// Adds the new servers of a map to the list, and removes servers that are no longer in the map. An
-    /// address from the options stays until its server is known to have left the cluster: the map may name
-    /// hosts that only the cluster's own network resolves.
+    /// address from the options stays until its server is known to have left the cluster. The client may
+    /// depend on that address, because the host names in the map may resolve only inside the cluster's own
+    /// network.
     pub(in crate::client) fn learn(&self, map: &ClusterMap) {
         let mut list = self.list.write();
         let mut hello = self.hello.lock().clone();
@@ -464,24 +469,25 @@ impl MetaServers {
         };
         let mut new: Vec<Arc<MetaServer>> =
             list.iter().filter(|s| self.given.contains(&s.address) && !is_gone(s)).cloned().collect();
-        // If a server is suspect and the map has another address for it, the server has most likely moved, so
-        // the map's address is added to the list. If the old address answers again, the next map or probe
+        // If a server is suspect and the map has another address for it, the server has most likely moved. So
+        // add the map's address to the list. If the old address answers again, the next call of this function
         // removes the added address.
         let known = |s: &Arc<MetaServer>, meta: &MetaNode| {
             s.address == meta.address || (!s.is_suspect() && s.node() == Some(meta.node))
         };
         let missing: Vec<_> = map.meta.values().filter(|meta| !new.iter().any(|s| known(s, meta))).collect();
         // A server at an address from the options may appear in the map under another address, and should not
-        // be listed twice. Only the node id shows whether the two are the same server. So for each such
-        // address whose node id is still unknown, leave out one server of the map for now. `workers` calls
-        // this function again later.
+        // be listed twice. Only the node id shows whether the two are the same server. But the client learns
+        // a node id only when it connects. So count the addresses from the options that may still turn out to
+        // be a server of the map, and leave out that many servers of the map for now. `workers` calls this
+        // function again later.
         let is_named = |s: &Arc<MetaServer>| map.has_meta_at(&s.address);
         let may_be = new.iter().filter(|s| s.node().is_none() && !s.is_suspect() && !is_named(s)).count();
         for meta in missing.into_iter().skip(may_be) {
             let kept = list.iter().find(|s| s.address == meta.address).cloned();
-            // The list may already have this node under another address. If the node is silent there, it may
-            // be dead. The new address then starts as suspect, so that a probe tests it before a call uses
-            // it.
+            // The list may already have this node under another address. If the node is silent at that
+            // address, the node may be dead. So the new address starts as suspect, and gets no calls until a
+            // probe succeeds.
             let is_silent = new.iter().any(|s| s.is_suspect() && s.node() == Some(meta.node));
             new.push(kept.unwrap_or_else(|| {
                 let server =

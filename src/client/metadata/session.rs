@@ -3,10 +3,10 @@
 //!
 //! `connection` sends every update through a [`Ticket`](super::ticket::Ticket), which takes its request id
 //! here.
-//! Holds: `lowest_unanswered` is exact. A request counts as unanswered until its answer was taken, or until
-//! it certainly had no effect. A dropped call of unknown outcome counts until the settling worker has an
-//! answer for its request id. Otherwise the cluster would forget a reply that a late resend still needs, and
-//! apply the update twice.
+//! Holds: `lowest_unanswered` is exact. A request counts as unanswered until the client has its answer, or
+//! knows that the request had no effect. If a call is dropped while its outcome is unknown, its request stays
+//! unanswered until the settling worker (in `workers`) has an answer for the request id. Otherwise the
+//! cluster would forget a reply that a late resend still needs, and apply the update twice.
 //! Not here: sending (`retry`), keep-alives (`workers`).
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
@@ -69,9 +69,10 @@ impl Window {
     }
 }
 
-/// How many inodes [`Denied`] remembers. It keeps the latest ones, which take 1 MiB. That is enough, because
-/// an open follows its lookup within moments. An inode that was denied longer ago is either gone, or is
-/// opened without a lookup, through an old descriptor (`O_PATH`).
+/// How many inodes [`Denied`] remembers; they take 1 MiB. The oldest inode is forgotten first. An entry
+/// matters only if a program opens the inode after the denial. The inode has no name by then, so the program
+/// must have looked it up earlier, and an open follows its lookup within moments. An inode that was denied
+/// longer ago is either gone, or is opened without a lookup, through an old descriptor (`O_PATH`).
 const DENIED_MAX: usize = 1 << 15;
 
 /// Inodes for which the session has told the cluster "I do not hold it". That answer is final.
@@ -101,12 +102,13 @@ struct Handles {
     denied: Denied,
     /// Number of handles by inode.
     held: HashMap<InodeId, u32>,
-    /// Creates in flight. The session holds the new inode from the start, but learns the inode's id only from
-    /// the answer.
+    /// The numbers of the create requests in flight; `next_making` numbers them in order. The session holds a
+    /// new inode from the start of its create, but learns the inode's id only from the answer.
     making: BTreeSet<u64>,
     next_making: u64,
-    /// Inodes that the cluster asked about while creates were on their way. The value is the number of the
-    /// first create that began after the question.
+    /// Orphans about which the cluster asked "do you hold it?" while create requests were in flight. Each
+    /// value is the number of the first create after the question. That create and later ones cannot have
+    /// made the orphan.
     asked: HashMap<InodeId, u64>,
 }
 
@@ -233,9 +235,9 @@ impl Session {
     /// flight may have made this very inode, and the session learns the inode's id only from the reply. So
     /// the answer stays "yes" while a create is in flight that began before the cluster first asked.
     pub(in crate::client) fn may_hold(&self, inode: InodeId) -> bool {
-        // Look at older sessions too: reading needs no live session, so the handle of a file that is only
-        // read stays in the session that opened it. If an older session has any create in flight, answer
-        // "yes"; such creates end soon.
+        // Look at older sessions too. Reading needs no live session. So if a program only reads a file, the
+        // handle stays in the session that opened the file. If an older session has any create in flight,
+        // answer "yes"; such creates end soon.
         let held_before = |handles: &Handles| handles.held.contains_key(&inode) || !handles.making.is_empty();
         if self.older().any(|session| held_before(&session.handles.lock())) {
             return true;
@@ -306,7 +308,7 @@ impl Session {
         }
     }
 
-    /// The length of the window: the lowest unanswered request and all later requests.
+    /// The length of the window: the number of requests from the lowest unanswered one to the newest.
     #[cfg(test)]
     pub(in crate::client) fn unanswered(&self) -> u64 {
         self.window.lock().len()
@@ -367,7 +369,7 @@ impl Drop for Handle {
     }
 }
 
-/// A create on its way.
+/// A guard that exists while a create request is in flight; see [`Session::making`].
 #[derive(Debug)]
 pub(in crate::client) struct Making {
     session: Arc<Session>,
@@ -443,8 +445,9 @@ mod tests {
         assert_eq!(lowest(&session), 3);
     }
 
-    /// No update begins until a given-up one is settled. Otherwise a follower could keep a given-up truncate,
-    /// and forward it to the next leader after the file was written anew.
+    /// A new update waits until every given-up update is settled. Otherwise a follower could still have a
+    /// given-up truncate, and forward it to the next leader after the client has written the file anew. The
+    /// truncate would then destroy the new bytes.
     #[test]
     fn no_update_begins_before_a_given_up_one_is_settled() {
         let session = Arc::new(Session::new(SessionId(7), Duration::from_secs(15), None));
@@ -508,7 +511,8 @@ mod tests {
         let late = session.hold(InodeId(3));
         assert!(late.is_late());
         assert!(!session.hold(InodeId(4)).is_late());
-        // The cluster does not ask a session about orphans that are older than the session.
+        // If an inode became an orphan before a session began, the cluster does not ask that session about
+        // it.
         let renewed = Arc::new(Session::new(SessionId(8), Duration::from_secs(15), Some(&session)));
         assert!(renewed.hold(InodeId(4)).is_late());
     }

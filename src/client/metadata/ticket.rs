@@ -1,10 +1,11 @@
 //! Updates on their way. Each has a request id, and every id gets an answer, however the call ends.
 //!
 //! `connection` sends every update through a [`Ticket`].
-//! Holds: a call that is dropped while its outcome is unknown counts as unanswered until the settling worker
-//! has an answer for its request id. Under that id the worker sends an update that changes nothing. It does
-//! not resend the original: nobody waits for it any more, and a caller that got an error may have started
-//! over. Only updates that release locks are resent unchanged.
+//! Holds: if a call is dropped while its outcome is unknown, its update is *given up*. The request id then
+//! counts as unanswered until the settling worker (in `workers`) has an answer for that id. To get the
+//! answer, the worker sends an update that changes nothing, under the same id. The worker does not resend the
+//! original update: nobody waits for it any more, and a caller that got an error may have started over. Only
+//! updates that release locks are resent unchanged.
 
 use std::sync::Arc;
 
@@ -31,12 +32,13 @@ enum Outcome {
     Answered,
 }
 
-/// The update that is sent in place of a given-up update, under the same request id. The answer proves that
-/// the given-up update either took effect earlier or never will.
+/// The update that is sent in place of a given-up update, under the same request id. The cluster applies only
+/// one update for each id. So once this replacement is answered, the given-up update has either taken effect
+/// already, or never will.
 fn instead_of(given_up: Update) -> Update {
     match given_up {
-        // These updates release locks, so they are sent again unchanged. A lock that stayed would block other
-        // lock owners.
+        // These updates release locks, so they are sent again unchanged. Otherwise the lock could stay in
+        // place, and block other lock owners.
         Update::Unlock(_) | Update::CancelLock(_) | Update::CloseSession => given_up,
         // Any other update is replaced by an empty change of the root's attributes. The root always exists,
         // every caller may send this change, and it leaves even the root's times alone.
@@ -58,7 +60,8 @@ pub(in crate::client) struct Ticket {
     /// The error with which a server refused the update. Set only after [`Ticket::is_refused_in_doubt`] has
     /// replaced the refused update by one that changes nothing.
     refusal: Option<FsError>,
-    /// The caller's update sets attributes of the root, so it gets the same reply as its replacement.
+    /// True if the caller's update sets attributes of the root. The replacement from `instead_of` does that
+    /// too, so a reply does not show which of the two updates was applied.
     sets_root: bool,
     /// Marks the cached records that the update touches, while the update is in flight.
     updating: Option<Updating>,
@@ -101,10 +104,11 @@ impl Ticket {
         }
     }
 
-    /// Call this when a server refuses the update, for lack of space or rights, without writing it to the
-    /// log. An earlier attempt may still be in the log. In that case this method puts an update without
-    /// effect under the same request id and returns true; [`Ticket::meaning`] then reads from the answer
-    /// which of the two updates the cluster applied. Returns false if no earlier attempt can be in the log.
+    /// Call this when a server refuses the update for lack of space or rights. That server has not written
+    /// the update to the log, but an earlier attempt may be there. If so, this method replaces the update by
+    /// one that changes nothing, keeps the request id, and returns true. The caller sends the ticket again,
+    /// and [`Ticket::meaning`] tells from the answer which of the two updates the cluster applied. Returns
+    /// false if no earlier attempt can be in the log, or if the update was already replaced.
     pub(in crate::client) fn is_refused_in_doubt(&mut self, why: FsError) -> bool {
         match &mut self.request {
             Some(MetaRequest::Update(request)) if self.in_doubt && self.refusal.is_none() => {
@@ -121,10 +125,11 @@ impl Ticket {
     /// answer does not tell whether the update took effect.
     pub(in crate::client) fn meaning(&self, result: UpdateResult) -> Option<UpdateResult> {
         match (result, self.refusal) {
-            // The original update was refused, and replaced by an empty change of the root (`instead_of`). A
-            // reply with the root's attributes answers that replacement, so the original has not taken
-            // effect. The exception is an original that sets attributes of the root: it gets the same reply,
-            // and a server may deny a later attempt although an earlier attempt is in the log.
+            // A server refused the original update, so the ticket sent an empty change of the root instead
+            // (`instead_of`). The reply has the root's attributes. So the cluster applied the replacement,
+            // and the original has not taken effect. But if the original also sets attributes of the root,
+            // the outcome stays unknown: the reply may belong to an earlier attempt of the original, which
+            // reached the log before the refusal.
             (Ok(UpdateReply::Attr(attr)), Some(why)) if attr.inode == ROOT_INODE => {
                 (!self.sets_root).then_some(Err(why))
             }
@@ -144,15 +149,14 @@ impl Ticket {
     pub(in crate::client) fn learn(&mut self, result: &UpdateResult, then: Option<RecordsReply>) {
         match (self.updating.take(), result, then) {
             (Some(updating), Ok(_), Some(brought)) => updating.done(brought),
-            // An error proves that nothing changed, unless an earlier attempt is in doubt and may have taken
-            // effect.
+            // The update failed, and no earlier attempt can have taken effect. So nothing has changed.
             (Some(updating), Err(_), _) if !self.in_doubt => updating.refused(),
             // Dropping `updating` forgets the touched records.
             _ => {}
         }
     }
 
-    /// True for a claim, which does no harm if it is sent again under another request id.
+    /// True if the update is a claim. A claim does no harm if it is sent again under another request id.
     pub(in crate::client) fn is_claim(&self) -> bool {
         matches!(&self.request, Some(MetaRequest::Update(UpdateRequest { update: Update::Claim { .. }, .. })))
     }
@@ -162,8 +166,8 @@ impl Ticket {
         self.outcome = Outcome::Answered;
     }
 
-    /// Whether an attempt before the latest one may have taken effect. If the latest attempt had no effect,
-    /// this is the answer for the whole update.
+    /// Whether an attempt before the latest one may have taken effect. If the caller knows that the latest
+    /// attempt had no effect, the returned value holds for the update as a whole.
     pub(in crate::client) const fn applied(&self) -> Applied {
         if self.in_doubt { Applied::Maybe } else { Applied::No }
     }
@@ -198,8 +202,8 @@ impl Watch for Ticket {
     }
 
     fn not_applied(&mut self) {
-        // Keep the doubt from earlier attempts: an update may need several exchanges, and each exchange knows
-        // only its own attempts.
+        // If an earlier attempt may have taken effect, the outcome stays unknown. The ticket must check this
+        // itself: an update may need several exchanges, and each exchange knows only its own attempts.
         if !self.in_doubt {
             self.outcome = Outcome::None;
         }

@@ -1,8 +1,8 @@
 //! The namespace by inode: one method for each query and update. The mount and `by_path` call these methods.
 //!
-//! Holds: each method sends one request (`readdir_page` one for each page; truncating a file with very many
-//! extents takes more). The type [`Name`] guarantees valid names; the cluster checks permissions, with the
-//! rights of [`Client::with_cred`].
+//! Holds: each call sends one request; `readdir_page` sends one for each page. Only truncating a file with
+//! very many extents takes more requests. The type [`Name`] guarantees valid names; the cluster checks
+//! permissions, with the rights of [`Client::with_cred`].
 //! Not here: paths (`by_path`), file data (`file`).
 
 use std::time::Duration;
@@ -78,12 +78,12 @@ impl Client {
         }
     }
 
-    /// Gives the cluster a name for people to read; an empty one removes it. Needs format level 2.
+    /// Gives the cluster a name for people to read. An empty `label` removes the name. Needs format level 2.
     ///
     /// # Errors
-    /// EPERM unless the caller is root; EINVAL for more than [`SetLabel::LEN_MAX`] bytes or control
-    /// characters; EOPNOTSUPP while the cluster works at an older format level. That error names the members
-    /// that keep the cluster at the older level.
+    /// EPERM if the caller is not root. EINVAL if `label` has control characters, or more than
+    /// [`SetLabel::LEN_MAX`] bytes. EOPNOTSUPP if the cluster works at an older format level; this error
+    /// names the members that keep the cluster at the older level.
     pub async fn set_label(&self, label: &str) -> Result<(), ClientError> {
         match self.change(Update::SetLabel(SetLabel { label: label.to_owned() })).await? {
             UpdateReply::Done => Ok(()),
@@ -91,7 +91,8 @@ impl Client {
         }
     }
 
-    /// The inode with this name, and the data servers to read it from or write it to.
+    /// Looks up `name` in `parent`. Returns the attributes of the inode, and the data servers to use for
+    /// reading or writing the file.
     ///
     /// # Errors
     /// [`ClientError::Fs`] with the errors of `stat(2)`.
@@ -102,15 +103,15 @@ impl Client {
     /// Attributes of an inode.
     ///
     /// # Errors
-    /// [`ClientError::Fs`]: ESTALE when it is gone.
+    /// [`ClientError::Fs`]: ESTALE if the inode is gone.
     pub async fn getattr(&self, inode: InodeId) -> Result<Attr, ClientError> {
         Ok(self.found(Query::GetAttr { inode }).await?.attr)
     }
 
-    /// Checks that the caller has this access, and returns the attributes.
+    /// Checks that the caller is permitted this `access` to the inode, and returns the inode's attributes.
     ///
     /// # Errors
-    /// [`ClientError::Fs`]: EACCES if not.
+    /// [`ClientError::Fs`]: EACCES if the access is not permitted.
     pub async fn access(&self, inode: InodeId, access: Access) -> Result<Attr, ClientError> {
         Ok(self.found(Query::Access { inode, access }).await?.attr)
     }
@@ -144,14 +145,14 @@ impl Client {
     /// clients own are skipped.
     ///
     /// # Errors
-    /// When no server answers, or the cluster works below format level 3.
+    /// If no server answers, or the cluster works below format level 3.
     pub async fn report_reads(&self, reads: Vec<crate::types::Accessed>) -> Result<(), ClientError> {
         self.core.owner.release(reads.iter().map(|read| read.inode));
         self.core.update(&self.cred, Update::Accessed(reads)).await.map(drop)
     }
 
-    /// Creates a node, and returns its attributes and true. If `exclusive` is false and the file exists,
-    /// returns the attributes of that file and false.
+    /// Creates a file, directory, symlink or special file. Returns its attributes, and a flag that is true if
+    /// the inode is new. If the file exists and `exclusive` is false, returns the attributes of that file.
     ///
     /// # Errors
     /// [`ClientError::Fs`] with the errors of `open(2)`, `mkdir(2)`, `mknod(2)` and `symlink(2)`.
@@ -275,7 +276,8 @@ impl Client {
         }
     }
 
-    /// Removes a name of anything but a directory. Returns the attributes of the inode that lost it.
+    /// Removes a name, which must not belong to a directory. Returns the attributes of the inode that had the
+    /// name.
     ///
     /// # Errors
     /// [`ClientError::Fs`] with the errors of `unlink(2)`.
@@ -402,7 +404,7 @@ impl Client {
     /// The totals of the filesystem.
     ///
     /// # Errors
-    /// When no server answers.
+    /// If no server answers.
     pub async fn statfs(&self) -> Result<FsTotals, ClientError> {
         match self.ask(Query::StatFs).await? {
             QueryReply::Totals(totals) => Ok(totals),
@@ -413,7 +415,7 @@ impl Client {
     /// About how many more files the metadata servers have room for; `None` if they do not say.
     ///
     /// # Errors
-    /// When no server answers.
+    /// If no server answers.
     pub async fn files_free(&self) -> Result<Option<u64>, ClientError> {
         let asked = self.core.request(&MetaRequest::FilesFree, Patience::Short, self.core.deadline()).await;
         match asked {
@@ -434,7 +436,7 @@ impl Client {
     /// costs less. A caller that continues from an earlier answer passes the index of that answer.
     ///
     /// # Errors
-    /// Those of [`Client::lookup`] for the first name.
+    /// Those of [`Client::lookup`], if the first name cannot be looked up.
     pub async fn steps_at(
         &self,
         start: InodeId,

@@ -20,8 +20,8 @@ use crate::types::{
 use super::super::error::At;
 use super::super::{Client, ClientError};
 
-/// Maximum number of pending steps while a path is resolved, including the steps from symlinks. This bounds
-/// loops of symlinks with long targets.
+/// Maximum number of steps (names and `..`) that remain to be followed while a path is resolved. Each symlink
+/// adds the steps of its target, so a loop of symlinks with long targets could pile up very many.
 const STEPS_MAX: usize = 64 << 10;
 
 /// Where a path leads.
@@ -67,10 +67,10 @@ fn steps(path: &[u8]) -> Result<(Vec<Step>, bool), ClientError> {
 }
 
 impl Client {
-    /// Resolves `path`. A symlink at its end is followed if `follow`.
+    /// Resolves `path`. A symlink at its end is followed if `follow` is true.
     ///
     /// # Errors
-    /// [`ClientError::Fs`] with the errors of `stat(2)`, and the path.
+    /// [`ClientError::Fs`] with the errors of `stat(2)`. The error names the path.
     pub async fn resolve(&self, path: impl AsRef<Path>, follow: bool) -> Result<Resolved, ClientError> {
         let path = path.as_ref();
         self.resolve_from(ROOT_INODE, path.as_os_str().as_bytes(), follow).await.at(path)
@@ -146,7 +146,8 @@ impl Client {
     /// The directory and the name at the end of `path`, whether or not the name exists.
     ///
     /// # Errors
-    /// [`ClientError::Fs`] for the path before the name; EINVAL for a path without a last name (`/`, `a/..`).
+    /// [`ClientError::Fs`] if the path before the last name cannot be resolved. EINVAL if the path does not
+    /// end in a name, such as `/` or `a/..`.
     pub async fn spot(&self, path: impl AsRef<Path>) -> Result<Spot, ClientError> {
         let path = path.as_ref();
         self.spot_of(path.as_os_str().as_bytes()).await.at(path)
@@ -185,7 +186,7 @@ impl Client {
         Ok(self.resolve(path, false).await?.found.attr)
     }
 
-    /// Changes attributes. A symlink at the end of the path is followed if `follow`.
+    /// Changes attributes. A symlink at the end of the path is followed if `follow` is true.
     ///
     /// # Errors
     /// Those of [`Client::setattr_at`].

@@ -23,7 +23,8 @@ const DIRS_IN_FLIGHT: usize = 16;
 /// A directory is emptied in steps, each of which removes many names in one update. This many steps are in
 /// flight for each directory.
 const STEPS_IN_FLIGHT: usize = 4;
-/// Unlinks in flight for one step. Names that the step's update did not remove get an unlink each.
+/// If the update of a step leaves some names, each of them is removed by an update of its own. This many of
+/// those updates are in flight for each step.
 const REMOVALS_IN_FLIGHT: usize = 16;
 
 /// The entries of a directory, fetched page by page.
@@ -41,7 +42,7 @@ impl DirStream {
     /// The next entry; `None` after the last.
     ///
     /// # Errors
-    /// Those of [`Client::readdir_page`]; the next call tries the page again.
+    /// Those of [`Client::readdir_page`]. After an error, the next call asks for the same page again.
     pub async fn next(&mut self) -> Result<Option<DirEntry>, ClientError> {
         while self.page.is_empty() && !self.end {
             let (entries, end) =
@@ -147,7 +148,7 @@ impl Client {
     /// something cannot be removed, it stays and the rest is removed. One update removes up to 256 names.
     ///
     /// # Errors
-    /// The first error.
+    /// If anything could not be removed. The first of the errors is returned.
     pub async fn remove_tree(&self, path: impl AsRef<Path>) -> Result<RemovedTree, ClientError> {
         self.remove_tree_with(path, || {}).await
     }
@@ -155,7 +156,7 @@ impl Client {
     /// Like [`Client::remove_tree`], but calls `on_removed` each time it has removed a name of the tree.
     ///
     /// # Errors
-    /// The first error.
+    /// If anything could not be removed. The first of the errors is returned.
     pub async fn remove_tree_with(
         &self,
         path: impl AsRef<Path>,
@@ -209,7 +210,8 @@ impl Client {
         }
     }
 
-    /// Removes everything in a directory except directories. Returns the directory and its subdirectories.
+    /// Removes all entries of `dir` except its subdirectories. Returns `dir` itself, its subdirectories, the
+    /// number of removed entries, and the first error.
     async fn empty_of_files(
         &self,
         dir: Doomed,
@@ -241,7 +243,7 @@ impl Client {
         }
     }
 
-    /// Removes any number of names, in steps.
+    /// Removes any number of names, in steps of up to [`Update::UNLINKS_MAX`] names.
     async fn remove_names(&self, unlinks: Vec<Unlink>, removal: &Removal<impl Fn()>) -> Outcome {
         let mut steps = stream::iter(unlinks)
             .chunks(Update::UNLINKS_MAX)
@@ -279,8 +281,8 @@ impl Client {
         outcome
     }
 
-    /// Tries to remove the names of `step` in one update. Returns how many of the names were removed, counted
-    /// from the first.
+    /// Tries to remove the names of `step` in one update. Returns the number of removed names; they are the
+    /// first names of `step`.
     async fn unlink_many(&self, step: &[Unlink], is_one_by_one: &AtomicBool) -> Result<usize, ClientError> {
         if step.len() == 1 || is_one_by_one.load(Ordering::Relaxed) {
             return Ok(0);

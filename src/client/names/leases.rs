@@ -4,8 +4,8 @@
 //! Programs that use the library ask for such a lease to cache an answer; the mount uses `client/records`
 //! instead. The leader is asked once. If the leader is unknown, does not answer or runs an older program, the
 //! query is sent without a lease, and the answer must not be cached.
-//! Holds: the lease is counted from before the question was sent, so it ends here before it ends at the
-//! leader (decision 0021, `meta::leases`).
+//! Holds: the client starts counting a lease's time before it sends the query. So the lease ends at the
+//! client before it ends at the leader (decision 0021, `meta::leases`).
 
 use std::time::Duration;
 
@@ -111,8 +111,8 @@ impl Client {
         }
     }
 
-    /// Like [`Client::steps_at`], without `since`. The names and the permission to search them stay true for
-    /// up to `span`, unless this client changes them.
+    /// Like [`Client::steps_at`], without `since`. For up to `span`, each name keeps its inode, and the
+    /// caller keeps the permission to look the name up. Only this client's own updates can change that.
     ///
     /// # Errors
     /// Those of [`Client::steps_at`].

@@ -42,8 +42,8 @@ struct Request {
 type Answer = Result<(), ClientError>;
 
 /// Sends an update that releases a lock or a place in the queue, and repeats it until a server has answered
-/// or the session is gone. If the function gave up during an outage, the lock would stay without an owner
-/// until the session ends.
+/// or the session is gone. The function must not give up during an outage: nobody else would release the lock
+/// before the session ends.
 async fn in_the_end(
     core: &Core,
     session: &Arc<Session>,
@@ -130,8 +130,9 @@ impl Request {
         }
     }
 
-    /// Releases a lock that was granted after its caller had gone. Keeps the ranges that the owner holds
-    /// through other requests, and waits while the owner is requesting the lock again.
+    /// Releases a lock that was granted after its caller had gone. Keeps the ranges that the lock owner holds
+    /// through other requests. If the lock owner is requesting the lock again, first waits for the end of
+    /// that request.
     async fn give_back(&self) {
         let Lock { inode, owner, .. } = self.lock;
         loop {
@@ -146,7 +147,8 @@ impl Request {
                 if let Err(error) = in_the_end(&self.core, &self.session, &self.cred, unlock).await {
                     tracing::debug!(%error, inode = inode.0, "cannot release an abandoned lock: it ends with its file or session");
                     if error.fs().is_some() {
-                        // Record the lock as held, so that it is released with the other locks of its owner.
+                        // The cluster refused the unlock. Record the lock as held, so that it is released
+                        // later, with the other locks of its owner.
                         self.asked.held();
                     }
                 }
@@ -219,14 +221,14 @@ impl Client {
     /// in the background, except for ranges that its owner has locked through other calls.
     ///
     /// # Errors
-    /// Those of `fcntl(2)` and `flock(2)`: EAGAIN when another owner holds a conflicting lock, EDEADLK,
-    /// ENOLCK.
+    /// Those of `fcntl(2)` and `flock(2)`: EDEADLK, ENOLCK, or EAGAIN if another owner holds a conflicting
+    /// lock.
     pub async fn lock(&self, lock: Lock) -> Result<(), ClientError> {
         self.lock_unless(lock, std::future::pending()).await
     }
 
-    /// Like [`Client::lock`], until `interrupted` is ready. Then the request leaves the queue, unless it was
-    /// granted meanwhile.
+    /// Like [`Client::lock`], but stops waiting when the future `interrupted` completes. The request then
+    /// leaves the queue. If the lock was granted meanwhile, the call succeeds.
     ///
     /// # Errors
     /// Those of [`Client::lock`]; EINTR when the wait was interrupted and the lock is not held.
@@ -253,8 +255,8 @@ impl Client {
             let mut waiter = Waiter::start(request);
             tokio::select! {
                 biased;
-                // If the interruption wins, this call of `answer` is dropped. The code below then waits for
-                // the same answer again.
+                // If `interrupted` completes first, this call of `answer` is dropped. The code below then
+                // waits for the same answer again.
                 answer = waiter.answer() => match answer {
                     // The lock, or the place in the queue, was lost with the session: request it again.
                     Err(ClientError::SessionExpired { .. }) => continue,
@@ -277,7 +279,7 @@ impl Client {
     /// this owner.
     ///
     /// # Errors
-    /// When no server answers.
+    /// If no server answers.
     pub async fn unlock(&self, unlock: Unlock) -> Result<(), ClientError> {
         match self.core.live_session() {
             Some(session) => self.release(session, unlock).await,
@@ -289,7 +291,7 @@ impl Client {
     /// description, has closed the file. Sends no update if the owner never locked the file.
     ///
     /// # Errors
-    /// When no server answers. The locks end with the session at the latest.
+    /// If no server answers. The locks end with the session at the latest.
     pub async fn release_owner(&self, inode: InodeId, owner: LockOwner) -> Result<(), ClientError> {
         self.unlock(Unlock { inode, owner, range: LockRange::WHOLE }).await
     }
@@ -387,8 +389,8 @@ mod tests {
         assert_eq!(client.getattr(inode).await.unwrap().size, 0);
     }
 
-    /// Bytes that were written under a lock are dropped if the lock is lost with its session: the next holder
-    /// may have written since.
+    /// If a session ends while it holds a lock, the client drops the unpublished bytes that were written
+    /// under that lock. The next holder of the lock may have written to the file since.
     #[tokio::test]
     async fn bytes_written_under_a_lock_are_lost_with_the_lock() {
         let fake = Fake::start(1, 3).await;

@@ -1,8 +1,8 @@
-//! How calls behave when inodes have owners: updates enter the log, queries recall grants, and syncs wait for
-//! the log.
+//! How calls behave when inodes have owners. An update of owned inodes enters this client's log. A query
+//! recalls the inodes that other clients own. A sync waits until the log is durable.
 //!
-//! Holds: an update that is not logged is sent only after all earlier steps are durable. A call may be
-//! dropped at every await, because the sender task does all work with the cluster.
+//! Holds: an update that bypasses the log is sent only after all earlier steps of the log are durable. A call
+//! may be dropped at every await, because the sender task does all work with the cluster.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -28,9 +28,9 @@ use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::needs::Need;
 use crate::wire::owners::{OwnerReply, OwnerRequest};
 
-/// A listing recalls those of its entries that other clients own, and is then repeated. This is the maximum
-/// number of such rounds. Without a limit, a listing would never end while other clients keep creating and
-/// taking new subdirectories.
+/// If other clients own entries of a directory that is being listed, the client recalls these entries and
+/// lists the directory again. It does so at most this many times. Without a limit, a listing would never end
+/// while other clients keep creating and taking new subdirectories.
 const LISTING_ROUNDS_MAX: usize = 3;
 
 impl Client {
@@ -48,7 +48,7 @@ impl Client {
     /// True if the configuration of the cluster asks mounts to write back, and the client's key allows it.
     ///
     /// # Errors
-    /// When no server answers.
+    /// If no server answers.
     pub async fn cluster_writes_back(&self) -> Result<bool, ClientError> {
         if self.core.require(Need::WholeWrite).is_err() {
             return Ok(false);
@@ -73,8 +73,11 @@ impl Client {
     /// directory that the caller syncs.
     ///
     /// # Errors
-    /// When no server answers. EIO, once, in each of these cases: changes were lost since `mark` was made; an
-    /// earlier loss on `inode` was not reported yet; this is the first sync of the client after a loss.
+    /// If no server answers. Also fails once with EIO in each of these cases:
+    ///
+    /// - Changes were lost since `mark` was made.
+    /// - Changes of `inode` were lost earlier, and no sync of `inode` has reported that yet.
+    /// - This is the client's first sync after a loss.
     pub async fn sync_changes(&self, inode: InodeId, mark: &SyncMark) -> Result<(), ClientError> {
         if !self.core.owner.is_on() {
             return Ok(());
@@ -83,7 +86,7 @@ impl Client {
         self.core.owner.state.write().losses.tell_sync(inode, mark)
     }
 
-    /// True if this client changes the inode without asking, in the write-back mode.
+    /// True if this client owns the inode (write-back mode), and so may change it without asking the cluster.
     #[must_use]
     pub fn owns(&self, inode: InodeId) -> bool {
         self.core.owner.has(inode)
@@ -122,8 +125,9 @@ impl Core {
         Some(result)
     }
 
-    /// Maximum number of bytes of a file that may wait in the log. They must fit into a block, and into a
-    /// request.
+    /// Maximum number of file bytes that one publish may put into the log; 0 while files are not packed. The
+    /// bytes must fit into a block. They must also fit into a request, because they travel inside the batch
+    /// if no block can be stored.
     fn packed_max(&self, state: &State) -> usize {
         let may_pack = state.log.has_room_to_pack() && state.habits.may_pack(runtime::now());
         if may_pack { BATCH_LEN_MAX.min(self.map().layout.block_len as usize) } else { 0 }
@@ -142,8 +146,8 @@ impl Core {
         policy.is_ok_and(|policy| policy.replica_count.is_none() && policy.durable_min.is_none())
     }
 
-    /// Does an update as an owner, if possible. Otherwise returns `None` once all earlier steps are durable;
-    /// the caller must then send the update to the cluster.
+    /// Does an update as an owner, if possible. Otherwise waits until all earlier steps are durable, and
+    /// returns `None`. The caller must then send the update to the cluster.
     pub(in crate::client) async fn update_as_owner(
         &self,
         session: &Session,
@@ -248,9 +252,9 @@ impl Core {
         Some(inodes)
     }
 
-    /// The next files of a directory that a program is emptying; `None` if the listing fails. Each call
-    /// continues where the last one ended. So the client soon owns all files, in whatever order the program
-    /// removes them.
+    /// Lists the next files to take in `dir`, which a program is emptying. Returns `None` if the listing
+    /// fails. Each call continues where the last one ended. So the client soon owns all files, in whatever
+    /// order the program removes them.
     async fn next_files_to_take(&self, dir: InodeId) -> Option<Vec<InodeId>> {
         let after = self.owner.state.read().habits.taken_up_to(dir);
         // Leave room for two more inodes in the request that takes these files: the directory, and the file
@@ -317,8 +321,8 @@ impl Core {
     }
 
     /// Like [`Core::query_published`], but the answer includes all changes that owners made before the call.
-    /// With `only_names`, only the inode that the query is about ([`Query::subject`]) is recalled, so the
-    /// answer may lack changes of other inodes.
+    /// If `only_names` is true, the call recalls just one inode: the one that the query is about
+    /// ([`Query::subject`]). The answer may then lack changes of other inodes.
     pub(in crate::client) async fn query_past_owners(
         &self,
         cred: &Cred,
@@ -330,8 +334,8 @@ impl Core {
         let mut is_flushed =
             !self.owner.is_on() || (since.is_none() && self.owner.state.read().log.is_empty());
         let is_listing = matches!(query, Query::List { .. } | Query::ReadDir { .. });
-        // Recall each inode only once. If the inode is taken again, the changes under the new grant began
-        // after this query, so the answer need not show them.
+        // Recall each inode only once. A client may take the inode again after the recall. But its new
+        // changes then come after the start of this query, so the answer need not show them.
         let (mut recalled, mut rounds) = (BTreeSet::new(), 0);
         loop {
             let mut answer = self.query_published(cred, query, since.take(), deadline).await?;

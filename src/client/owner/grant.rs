@@ -1,6 +1,7 @@
 //! One grant of this client: its records, its clock, and which of its inodes a kernel may have cached.
 //!
-//! Holds: each change of the records enters the log in the same call. [`Grant::end`] logs the last step.
+//! Holds: a method that changes the records also logs that change before it returns. [`Grant::end`] logs the
+//! last step.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -153,7 +154,7 @@ impl Grant {
         Some(result)
     }
 
-    /// Answers a query that needs only owned records.
+    /// Answers a query from the owned records. `None` if the query needs other records too.
     pub(in crate::client) fn answer(&self, cred: &Cred, query: &Query) -> Option<FsResult<QueryReply>> {
         let mut answer = self.records.answer(cred, query)?;
         if let (Ok(QueryReply::Extents { extents, .. }), Query::Extents { offset, len, .. }) =

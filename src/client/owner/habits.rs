@@ -1,7 +1,7 @@
 //! Guesses which inodes are worth taking: those that this client changes again and again, and that no other
 //! client has needed lately.
 //!
-//! Taking an inode costs a command and a read.
+//! Taking an inode has a cost: one command in the raft log, and one request for the inode's records.
 //! Holds: only speed depends on this file, not correctness. The caller passes the current time to the methods
 //! as `now`.
 
@@ -11,17 +11,18 @@ use std::time::Duration;
 use crate::runtime::Instant;
 use crate::types::{Cookie, InodeId, ROOT_INODE};
 
-/// The first changes of an inode in a row, up to this many, are sent to the cluster one by one. At the next
-/// change, the client takes the inode.
+/// When the client changes an inode several times in a row, it sends this many of the changes to the cluster
+/// one by one. At the next change, it takes the inode.
 const CHANGES_MIN: u32 = 3;
 /// Two changes count as "in a row" if the second follows the first within this time.
 const GAP_MAX: Duration = Duration::from_secs(1);
 /// After this many removals in a row, a program is probably removing a tree.
 const REMOVALS_MIN: u32 = 8;
-/// An inode that was given up is not taken again for this long, so that clients which take turns seldom wait
-/// for a recall.
+/// After the client has given an inode up, it does not take the inode again for this long. So if several
+/// clients change the same inode in turn, they seldom have to wait for a recall.
 const AVOIDED: Duration = Duration::from_secs(5);
-/// The client takes no inode for this long after a grant had to end.
+/// If a grant ends because of recalls, or because taking inodes failed, the client takes no inode for this
+/// long.
 const PAUSE: Duration = Duration::from_secs(1);
 /// If the client fails to store a shared block, it stops packing files for this long. Meanwhile each file is
 /// stored by itself, so the `close` of that file can report a failure.
@@ -80,12 +81,14 @@ impl Habits {
         is_removal && self.removals.add(1, now) > REMOVALS_MIN
     }
 
-    /// The entry of `dir` after which the client takes the next files; 0 means the start.
+    /// The cookie of the last entry of `dir` that the client has tried to take. The next files to take come
+    /// after that entry; 0 means the start of the directory.
     pub(super) fn taken_up_to(&self, dir: InodeId) -> Cookie {
         self.taken_up_to.get(&dir).copied().unwrap_or(Cookie(0))
     }
 
-    /// Notes the last entry of `dir` that the client tries to take. `None`: no entries follow.
+    /// Notes the last entry of `dir` that the client tries to take. `last` is `None` if the client has
+    /// reached the end of the directory.
     pub(super) fn takes_up_to(&mut self, dir: InodeId, last: Option<Cookie>) {
         if self.taken_up_to.len() >= INODES_MAX {
             self.taken_up_to.clear();
@@ -102,8 +105,9 @@ impl Habits {
 
     /// Notes that this client releases an inode for an update of its own. The client avoids the inode (does
     /// not take it for a while) only after the second release in a row. If one release were enough, the
-    /// client would avoid more and more inodes: renaming an avoided file releases its directory, and linking
-    /// a file into an avoided directory releases that file.
+    /// avoidance would spread. An update that needs an avoided inode releases all its other inodes, which
+    /// would then be avoided too. For example, renaming an avoided file releases its directory, and linking a
+    /// file into an avoided directory releases that file.
     pub(super) fn gave_up(&mut self, inode: InodeId, now: Instant) {
         let is_repeated = self.avoided_until.get(&inode).is_some_and(|until| now < *until + GAP_MAX);
         self.avoid_until(inode, if is_repeated { now + AVOIDED } else { now });

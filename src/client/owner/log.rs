@@ -11,8 +11,8 @@ use crate::types::{InodeId, Logged, OwnerUpdate};
 
 /// Steps are collected for this long before they are sent, unless a call waits for them.
 pub(super) const GATHER: Duration = Duration::from_millis(100);
-/// Further changes wait while a step in the log is older than this. So a crash loses at most the changes of
-/// this much time.
+/// Further changes wait while a step in the log is older than this. So the changes that a crash can lose were
+/// all made within this span of time.
 const AGE_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of bytes of steps in a batch: half of the longest request.
 pub(super) const BATCH_LEN_MAX: usize = 512 << 10;
@@ -31,10 +31,11 @@ pub(super) struct Entry {
     /// The inodes that the step changes or releases.
     pub(super) inodes: Vec<InodeId>,
     /// The indexes in `Packs` of the stand-ins (placeholders for a block) that the step publishes.
-    /// `packed_len` is the number of bytes behind these stand-ins.
+    /// `packed_len` is the number of file bytes that these stand-ins represent.
     pub(super) packed: Range<usize>,
     pub(super) packed_len: usize,
-    /// When the step was done. A release counts as done only when no kernel caches the inode any more.
+    /// When the step was done; the step is not sent before this moment. For a release, the moment may be in
+    /// the future: a release counts as done only when no kernel caches the inode any more.
     pub(super) at: Instant,
 }
 

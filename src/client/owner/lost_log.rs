@@ -6,7 +6,8 @@
 //! - the next change of a name;
 //! - the next sync;
 //! - the next sync through each descriptor that was open at the time of the loss;
-//! - for each inode that the log had changed: its next sync, and its next rename or link.
+//! - the next sync of each inode that the log had changed;
+//! - the next rename or link of each such inode, unless a sync of the inode has reported the loss before.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,8 +19,9 @@ use crate::types::InodeId;
 /// is emptied before the new inodes are added.
 const INODES_MAX: usize = 1 << 18;
 
-/// Belongs to an open file or directory. Counts the losses of written-back changes that its user already
-/// knows of. See [`Client::sync_changes`](crate::client::Client::sync_changes).
+/// Each open file or directory has such a mark. The mark counts the losses of written-back changes that need
+/// no report there: they came before the open, or a sync has reported them. See
+/// [`Client::sync_changes`](crate::client::Client::sync_changes).
 #[derive(Debug)]
 pub struct SyncMark(AtomicU64);
 
@@ -34,7 +36,8 @@ pub(super) struct Losses {
     count: u64,
     /// Inodes whose next sync fails.
     inodes: BTreeSet<InodeId>,
-    /// Inodes whose next rename or link fails. Otherwise an incomplete file would replace a good one.
+    /// Inodes whose next rename or link fails, because they may lack lost writes. Otherwise a program could
+    /// rename such an incomplete file over a good one.
     incomplete: BTreeSet<InodeId>,
     fails_sync: bool,
     fails_change: bool,
@@ -86,8 +89,8 @@ impl Losses {
         fail_if(self.is_any_since(mark) && self.inodes.contains(&inode))
     }
 
-    /// Call this before a change of a name. Fails once after a loss. `named` is the inode to which the change
-    /// gives a new name.
+    /// Call this before an update that changes a name. The first such call after a loss fails. `named` is the
+    /// inode to which the update gives a new name; the call also fails once if that inode is in `incomplete`.
     pub(super) fn tell_change(&mut self, named: Option<InodeId>) -> Result<(), ClientError> {
         let is_incomplete = named.is_some_and(|inode| self.incomplete.remove(&inode));
         fail_if(is_incomplete | std::mem::take(&mut self.fails_change))

@@ -7,8 +7,8 @@
 //! ```
 //!
 //! Holds: changes reach the cluster in the order in which they were done. Owned records are used only while
-//! the session is certainly alive. An inode leaves the records before its release enters the log. If the log
-//! is lost, programs get an error. (Decision 0031.)
+//! the session is certainly alive. The client removes an inode from its owned records before it logs the
+//! release of that inode. If the log is lost, programs get an error. (Decision 0031.)
 //!
 //! Reading order: `packs`, `log`, `grant`, `habits`, `lost_log`, this file, `calls`, `sender`.
 
@@ -52,9 +52,9 @@ pub struct WriteBackUse {
     pub recalled: u64,
     /// Changes that are not durable yet.
     pub unsent: u64,
-    /// Bytes of the changes that are not durable yet, with the contents of files.
+    /// Size in bytes of the changes that are not durable yet, including the file contents that they carry.
     pub unsent_len: u64,
-    /// Changes that may be lost.
+    /// Changes that the client dropped before the cluster had confirmed them. They may be lost.
     pub lost: u64,
 }
 
@@ -129,8 +129,7 @@ impl Ownership {
         self.is_on.load(Ordering::Relaxed)
     }
 
-    /// True if the write-back mode is on, and there is no unreported loss of changes that could fail the next
-    /// update.
+    /// True if the write-back mode is on, and the next update does not have to report a loss of changes.
     pub(super) fn has_no_loss(&self) -> bool {
         self.is_on() && !self.state.read().losses.may_fail_change()
     }
@@ -181,8 +180,8 @@ impl Ownership {
         true
     }
 
-    /// Ends the claims on owned files through the log, because the cluster may not know these claims yet.
-    /// Returns the other claims.
+    /// Ends each of `claims` that is on an owned file, by adding a step to the log. A direct request would
+    /// not do, because the cluster may not know such a claim yet. Returns the other claims.
     pub(super) fn end_claims(&self, mut claims: Vec<Claim>) -> Vec<Claim> {
         if let State { grant: Some(grant), log, .. } = &mut *self.state.write() {
             let is_owned =

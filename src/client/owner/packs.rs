@@ -1,7 +1,8 @@
 //! Contents of small files that wait to be stored in a shared block.
 //!
-//! The block does not exist yet when a file is closed. So the owner's extent names a *stand-in*: a block of
-//! session 0; no real session has this id. Holds: no stand-in leaves this client or reaches a reader.
+//! The block does not exist yet when a file is closed. So the owner's extent names a *stand-in*, a
+//! placeholder for that block. The block id of a stand-in has the session id 0, which no real session has.
+//! Holds: no stand-in leaves this client or reaches a reader.
 
 use bytes::Bytes;
 
@@ -12,7 +13,7 @@ use crate::types::{
 const STAND_IN: SessionId = SessionId(0);
 
 /// For each stand-in (placeholder for a block): where its bytes are, in memory or in a stored block. The
-/// index in the list is the index in the stand-in's block id.
+/// field `index` in a stand-in's block id is its position in this list.
 #[derive(Debug, Default)]
 pub(super) struct Packs(Vec<ExtentSource>);
 

@@ -30,8 +30,8 @@ use crate::wire::owners::{OwnerReply, OwnerRequest};
 use crate::{namespace, placement};
 
 /// A grant first reserves this many ids for new inodes. Each later reservation is four times the previous
-/// one, up to `ID_COUNT_MAX`. The first is small because unused ids may be lost: that would make ids grow
-/// fast, and 32-bit programs need small ids.
+/// one, up to `ID_COUNT_MAX`. The first reservation is small, because reserved ids that a grant does not use
+/// may be lost. So large reservations would make inode ids grow fast, and 32-bit programs need small ids.
 const ID_COUNT_MIN: u16 = 64;
 const ID_COUNT_MAX: u16 = 4096;
 /// Longest wait for data servers to store the block of a batch. It is short because other clients may be
@@ -39,7 +39,7 @@ const ID_COUNT_MAX: u16 = 4096;
 const UPLOAD_PATIENCE: Duration = Duration::from_secs(5);
 /// File contents are packed only if some group has this many free bytes, which is more than the log can hold.
 const ROOM_MIN: u64 = 64 << 20;
-/// Pause before a request that no server has accepted is sent again.
+/// If no server has accepted a request, it is sent again after this pause.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Sends the log until the stop signal.
@@ -60,7 +60,8 @@ pub(in crate::client) async fn serve(core: Arc<Core>, stop: StopSignal) {
 }
 
 impl Core {
-    /// Returns when a batch is due or a call wants inodes taken. Meanwhile ends a grant whose time is over.
+    /// Waits until a batch is due, or a call asks this task to take inodes. While waiting, ends the grant if
+    /// its session is gone or [`Grant::should_end`] says so.
     async fn next_work(&self) {
         loop {
             let next_look = {
@@ -139,9 +140,9 @@ impl Core {
         Ok(())
     }
 
-    /// Picks the steps of the next batch, and stores their file contents in a block. Returns both. If no
-    /// block can be stored, the contents travel inside the batch and stay in the metadata. They must not be
-    /// dropped, because `close` has already reported them as written.
+    /// Picks the steps of the next batch, and stores their file contents in a block. Returns the steps and
+    /// the block. If no block can be stored, the contents travel inside the batch and stay in the metadata.
+    /// The contents must not be dropped, because `close` has already reported them as written.
     async fn store_contents(&self, session: &Session) -> (Vec<Entry>, Option<BlockRef>) {
         let entries = self.owner.state.read().log.batch(Some(self.map().layout.block_len as usize));
         let packed: Vec<usize> = entries.iter().flat_map(|entry| entry.packed.clone()).collect();
@@ -248,8 +249,8 @@ impl Core {
         let Some(session) = self.live_session() else { return Ok(()) };
         let needs_ids = self.begin_grant(session);
         if needs_ids {
-            // The take below reserves new inode ids, which replace the old reservation. Send the log first,
-            // because its steps may still use ids from the old reservation.
+            // The `Take` update below reserves new inode ids, which replace the old reservation. Send the log
+            // first, because its steps may still use ids from the old reservation.
             self.send_log().await;
         }
         let (session, take, with_cluster) = {
@@ -276,8 +277,8 @@ impl Core {
             };
         let state = &mut *self.owner.state.write();
         let Some(grant) = state.grant.as_mut().filter(|grant| !grant.is_ending) else { return Ok(()) };
-        // Skip the inodes that appear in the log. A step that the cluster has not seen yet has released or
-        // removed them, so the cluster's records of them are outdated.
+        // Skip the inodes that appear in the log. This client has released or removed them, but has not sent
+        // those steps yet. So the cluster's records of these inodes are outdated.
         let logged = state.log.inodes();
         grant.records.learn(records, |inode| !logged.contains(&inode));
         if !namespace::level(&grant.records).is_ok_and(|(level, _)| level <= Level::NEWEST) {

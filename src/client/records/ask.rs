@@ -1,9 +1,9 @@
 //! Fetches records from the leader, and receives its recalls.
 //!
-//! Holds: a request for records goes to the leader once, with a short timeout. If there is no leader, or it
-//! gives no leases, any server is asked instead. While records are in use, one watch request is always open
-//! at the leader: its reply delivers recalls at once and extends the leases. An idle client lets its leases
-//! end, so that no update waits for it.
+//! Holds: a request for records goes to the leader once, with a short timeout. If there is no leader, or the
+//! leader gives no leases, the query goes to the cluster in the ordinary way. While records are in use, one
+//! watch request is always open at the leader: its reply delivers recalls at once and extends the leases. An
+//! idle client lets its leases end, so that no update waits for it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -38,8 +38,8 @@ const WATCH_PATIENCE: Duration = Duration::from_millis(300);
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 impl Core {
-    /// Answers a query from cached records, or from records fetched from the leader. `None`: ask any server
-    /// instead.
+    /// Answers a query from cached records, or from records fetched from the leader. If it returns `None`,
+    /// the caller must send the query to the cluster in the ordinary way.
     pub(in crate::client) async fn answer_by_records(
         &self,
         cred: &Cred,
@@ -75,8 +75,8 @@ impl Core {
             Local::Other => return None,
             Local::Ask(asked) => Box::pin(self.fetch_records(asked, cred, query)).await?,
         };
-        // Try the cache again: it now has the fetched records with a lease, unless other clients are changing
-        // them.
+        // Ask the cache again, because only an answer from leased records gets a time to live. The cache now
+        // has the fetched records, unless other clients are changing them.
         match self.answer_here(cred, query, true) {
             Local::Answer(reply, ttl) => Some((reply, ttl)),
             _ => Some((fetched, Duration::ZERO)),
@@ -149,7 +149,7 @@ impl Core {
     }
 }
 
-/// Carries out recalls, and keeps the leases while the records are used.
+/// Carries out recalls, and extends the leases for as long as the cached records are in use.
 pub(in crate::client) async fn watch(core: Arc<Core>, stop: StopSignal) {
     let mut used = 0;
     loop {
@@ -162,13 +162,14 @@ pub(in crate::client) async fn watch(core: Arc<Core>, stop: StopSignal) {
         let usage = core.records.usage();
         let prolongs = usage.answered + usage.asked > used;
         used = usage.answered + usage.asked;
-        // `wait` lasts until the kernel's cached copies of recalled records have expired. The next watch
-        // request may confirm the recall only after that moment, so round `wait` up.
+        // The client can confirm a recall only when the kernel's cached copy of the records has expired.
+        // `wait` is the time until then. Round it up, so that the next watch request can carry the
+        // confirmation.
         let wait_ms = u32::try_from(wait.min(WATCH_SPAN).as_millis()).unwrap_or(0) + 1;
         let request = MetaRequest::Watch { holder: asked.holder, wait_ms, prolongs };
         let told = tokio::select! {
             () = stop.stopped() => return,
-            // If an answer is lost, its recalls come again with the next one.
+            // If a reply is lost, the leader repeats its recalls in the next reply.
             told = ask(&core, &request) => told,
         };
         match told {

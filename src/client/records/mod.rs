@@ -7,9 +7,10 @@
 //!   own update ──> queries about the touched records go to the cluster, until the reply brings new records
 //! ```
 //!
-//! Holds: a lease ends here before it ends at the leader, because the client counts the lease's time from
-//! before the request was sent, and subtracts the possible clock drift. A record in a reply is not cached if
-//! it was recalled, or changed by this client, after the request was sent.
+//! Holds: a lease ends at the client before it ends at the leader. The client starts counting the lease's
+//! time before it sends the request, and subtracts the possible clock drift. While a request is in flight,
+//! the leader may recall a record, or this client may change it. The copy of that record in the reply is then
+//! not cached.
 //! Not here: the leader's side, which decides how long a lease lasts (`meta::recalls`). (Decision 0026.)
 
 mod ask;
@@ -40,10 +41,11 @@ const LEN_MAX: usize = 64 << 20;
 /// be cached. It does so for at most this many inodes. Beyond that, it treats all inodes as changed.
 const CHANGES_MAX: usize = 16_384;
 /// After the client has unlinked, renamed or taken this many inodes, it forgets its records and picks a new
-/// client id. This keeps the leader's table of leases small. No update ever recalls the lease on a removed
-/// inode, so the leader keeps such a lease for as long as the client id is in use.
+/// client id. The reason: no update ever recalls the lease on a removed inode, so the leader keeps such a
+/// lease for as long as the client id is in use. With a new id, the leader can drop the old leases, and its
+/// table stays small.
 const REMOVED_MAX: usize = 32_768;
-/// The maximum clock drift: the speeds of two clocks may differ by `1 / DRIFT`.
+/// The maximum clock drift: one clock may run faster than another by the fraction `1 / DRIFT`.
 const DRIFT: u32 = 64;
 
 /// The cached records, and the updates and recalls in flight that concern them.
@@ -63,7 +65,8 @@ struct State {
     /// The client's newest session. A cached record is not used for answers if another session has claimed
     /// its file.
     session: SessionId,
-    /// Epoch of the cluster map to which the records of groups belong.
+    /// Some cached records describe groups of data servers. This is the epoch of the cluster map from which
+    /// they come.
     epoch: Epoch,
     holder: Holder,
     /// When the leases end.
@@ -76,8 +79,8 @@ struct State {
     changed: HashMap<InodeId, u64>,
     /// By directory: the last event in which this client changed a name in it.
     renamed: HashMap<InodeId, u64>,
-    /// The number of an event (see `clock`). The reply to a request that was sent before that event is
-    /// treated as if every inode had changed meanwhile.
+    /// The number of an event (see `clock`). If a request was sent before that event, no record in its reply
+    /// is cached, as if every inode had changed meanwhile.
     all_changed: u64,
     own: OwnUpdates,
     /// See [`REMOVED_MAX`].
@@ -94,7 +97,7 @@ struct State {
 /// Statistics of a client's cached records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RecordUse {
-    /// Bytes of memory, roughly.
+    /// Approximate memory that the cached records take, in bytes.
     pub len: u64,
     /// Queries that were answered without the cluster.
     pub answered: u64,
@@ -284,7 +287,7 @@ impl KeptRecords {
         Local::Ask(asked)
     }
 
-    /// Caches the records of a reply as far as allowed, and answers the query from them.
+    /// Answers the query from the records in a reply, and caches those records that `State::keeps` allows.
     fn take(
         &self,
         owned: Option<&Owned>,
@@ -326,15 +329,15 @@ impl KeptRecords {
         self.state.write().session = session;
     }
 
-    /// Stops asking the leader for records for this long.
+    /// Stops asking the leader for records until `so_long` has passed.
     fn pause(&self, so_long: Duration) {
         self.state.write().pause = Some(runtime::now() + so_long);
     }
 
     /// Call this before an update of this client is sent. Until the update has ended, the cache answers no
     /// query about the records that the update touches. Returns `None` if there are no leases, or if the
-    /// cache cannot tell which records the update touches. The leader then treats this client like one
-    /// without a cache.
+    /// cache cannot tell which records the update touches. In that case the update is sent as a plain
+    /// request, as if this client had no cache.
     pub(super) fn updating(self: &Arc<Self>, update: &Update) -> Option<Updating> {
         let mut state = self.state.write();
         let is_leased = state.until.is_some_and(|until| runtime::now() < until);
@@ -372,7 +375,8 @@ impl KeptRecords {
         self.state.write().take_terms(asked, terms);
     }
 
-    /// Forgets the records of groups if they are older than the map of `epoch`: a group may have been split.
+    /// Forgets the cached records about groups if they come from a cluster map older than `epoch`. A group
+    /// may have been split since then.
     pub(super) fn follow_map(&self, epoch: Epoch) {
         self.state.write().follow_map(epoch);
     }

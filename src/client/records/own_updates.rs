@@ -32,7 +32,7 @@ impl Touching {
         }
         let mut touching = Self { inodes: touched.inodes.clone(), ..Self::default() };
         if matches!(update, Update::Accessed(_)) {
-            // The reply contains the new attributes anyway, so no query is needed.
+            // The reply to this update contains the new attributes anyway, so `then` needs no query.
             return Some(Self { only_attrs: true, ..touching });
         }
         for (dir, name) in touched.names {
@@ -43,7 +43,8 @@ impl Touching {
             touching.then.push(Query::Here { start: dir, names: vec![name] });
         }
         let others = touched.inodes.iter().map(|inode| Query::Here { start: *inode, names: Vec::new() });
-        // An owner's update needs no such queries: the owner fetches the records of the inodes that it takes.
+        // An owner's update needs none of the queries in `others`: when the owner takes inodes, it fetches
+        // their records with a separate request.
         touching.then.extend(others.filter(|_| !matches!(update, Update::Owner(_))));
         Some(touching)
     }

@@ -2,11 +2,14 @@
 //!
 //! A mount gives the kernel names and attributes with a short time to live, so that one system call does not
 //! ask for the same directory several times. To invalidate these answers early, the mount would need kernel
-//! locks that other calls hold. So a recall of such records is confirmed only when their time to live is
-//! over. For a while after that, the kernel must not cache any name or attribute from the directory of the
-//! recalled inode. Otherwise, when two clients take turns changing the directory, every update would wait for
-//! the cache of the other client's kernel to expire. The time to live is longer while nothing disturbs a
-//! reader ([`Calm`]).
+//! locks that other calls hold. So the client lets the answers expire instead: it confirms a recall only when
+//! their time to live is over.
+//!
+//! For a while after a recall, the kernel must not cache any name or attribute from the directory of the
+//! recalled inode. Otherwise, when two clients take turns changing the directory, every update would wait
+//! until the answers in the other client's kernel have expired.
+//!
+//! A client that only reads, and gets no recalls, gives the kernel a longer time to live ([`Calm`]).
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -23,8 +26,8 @@ const TTL_MAX: Duration = Duration::from_millis(100);
 pub(in crate::client) const SLACK: Duration = Duration::from_millis(15);
 /// The longest time for which a kernel may really keep an answer.
 pub(in crate::client) const KEPT_MAX: Duration = TTL_MAX.saturating_add(SLACK);
-/// Answers get the long time to live once this many answers have been given in a row. A recall, or a change
-/// that this client makes as an owner, restarts the count.
+/// After this many answers in a row, the time to live rises from [`TTL_MIN`] to [`TTL_MAX`]. A recall, or a
+/// change that this client makes as an owner, restarts the count.
 const CALM_AFTER: u32 = 256;
 /// After other clients have changed a directory, the kernel must not cache names or attributes from it for
 /// this long.
@@ -33,8 +36,9 @@ const QUIET: Duration = Duration::from_secs(5);
 /// until some earlier answers have expired.
 const INODES_MAX: usize = 1 << 16;
 
-/// Chooses the time to live of answers. A long time spares a reader most requests, but a recall has to wait
-/// until that time is over. So for [`QUIET`] after a recall, all answers get the short time.
+/// Chooses the time to live of answers. With a long time, the kernel seldom has to ask the mount. But a
+/// recall has to wait until that time is over. So after a recall, all answers get [`TTL_MIN`] until the time
+/// [`QUIET`] has passed.
 #[derive(Debug, Default)]
 pub(in crate::client) struct Calm {
     /// Answers since the last call of `changed` or `recalled`.
@@ -43,8 +47,8 @@ pub(in crate::client) struct Calm {
 }
 
 impl Calm {
-    /// Counts an answer that stays true until `valid`, unless it is recalled. Returns its time to live, or
-    /// `None` if a kernel must not keep it.
+    /// Counts an answer, and returns its time to live; `None` if a kernel must not keep the answer. `valid`
+    /// is the moment until which the answer stays true if no recall comes.
     pub(in crate::client) fn ttl(&mut self, valid: Instant, now: Instant) -> Option<Duration> {
         self.answer_count = self.answer_count.saturating_add(1);
         let is_calm = self.answer_count > CALM_AFTER && self.recalled.is_none_or(|at| now >= at + QUIET);
@@ -52,9 +56,9 @@ impl Calm {
         (left >= TTL_MIN).then(|| if is_calm { left.min(TTL_MAX) } else { TTL_MIN })
     }
 
-    /// Notes that this client has made a change as an owner. Answers then get the short time to live again.
-    /// The reason: a busy owner may soon have to release an inode for one of its own updates. That release
-    /// must wait until the kernel's cached copy of the inode has expired.
+    /// Notes that this client has made a change as an owner. Answers then get [`TTL_MIN`] again. The reason:
+    /// a busy owner may soon have to release an inode for one of its own updates. That release must wait
+    /// until the kernel's cached copy of the inode has expired.
     pub(in crate::client) const fn changed(&mut self) {
         self.answer_count = 0;
     }
@@ -71,8 +75,8 @@ pub(super) struct Shown {
     /// For each inode: until when a kernel may cache an answer about it, and the directory in which the inode
     /// was shown.
     until: HashMap<InodeId, (Instant, InodeId)>,
-    /// Directories and inodes that other clients have changed, each with the time until which the kernel must
-    /// not cache it.
+    /// Inodes that were recalled lately, and their directories. The kernel may cache answers about them again
+    /// only from the given moment on.
     quiet: HashMap<InodeId, Instant>,
     calm: Calm,
 }
@@ -114,8 +118,8 @@ impl Shown {
         self.until.get(&inode).is_some_and(|(until, _)| *until > now)
     }
 
-    /// Notes that the records of an inode were recalled. Returns the moment from which no kernel caches them;
-    /// `None` if no kernel caches them now.
+    /// Notes that the records of an inode were recalled. If a kernel may still cache answers about the inode,
+    /// returns the moment at which they expire.
     pub(super) fn recall(&mut self, inode: InodeId, now: Instant) -> Option<Instant> {
         self.calm.recalled(now);
         if self.quiet.len() >= INODES_MAX {
