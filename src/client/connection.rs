@@ -55,9 +55,9 @@ const UNSETTLED_PAUSE: Duration = Duration::from_millis(500);
 /// after the other, within minutes.
 const UNKNOWN_PAUSE: Duration = Duration::from_secs(10);
 
-/// A query that finds claims of other clients recalls them and is repeated, at most this many times. Each
-/// repeat may find new claimed files, even under the same names. Without a bound, listing a directory would
-/// never end while another client keeps filling it.
+/// If a query finds claims of other clients, this client recalls the claims and repeats the query, at most
+/// this many times. Each repeat may find new claimed files, even under the same names. Without a bound,
+/// listing a directory would never end while another client keeps filling it.
 const RECALL_ROUNDS_MAX: usize = 3;
 
 /// Shared state of a client.
@@ -70,9 +70,9 @@ pub(super) struct Core {
     pub(super) tokens: Arc<Tokens>,
     pub(super) data: DataServers,
     pub(super) policies: KnownPolicies,
-    /// Free units of [`super::blocks::budget`] for blocks in flight.
+    /// The unused part of the memory budget for blocks in flight (see [`super::blocks::budget`]).
     pub(super) budget: Arc<Semaphore>,
-    /// Free units of a second memory budget, for blocks that are read ahead.
+    /// The unused part of a second memory budget, for blocks that are read ahead.
     pub(super) ahead: Arc<Semaphore>,
     /// Cached sectors of blocks.
     pub(super) sectors: SectorCache,
@@ -263,8 +263,8 @@ impl Core {
         Ok(Box::pin(self.query_since(cred, query, None, deadline)).await?.0)
     }
 
-    /// As [`Core::query_until`], but accepts any answer that shows all updates up to the log index `since`.
-    /// Also returns the index up to which the answer shows all updates, if known.
+    /// As [`Core::query_until`], but the answer need only include the updates up to the log index `since`.
+    /// Also returns the log index that the answer has reached, if that index is known.
     ///
     /// # Errors
     /// As [`Core::query`].
@@ -392,8 +392,8 @@ impl Core {
         let began = runtime::now();
         let taken = runtime::timeout_at(deadline, Ticket::take(session, cred, update, &self.settle)).await;
         let Ok(mut ticket) = taken else {
-            // No ticket became free in time, because the earlier updates of the session have no answer
-            // either.
+            // The update got no request id in time, because earlier updates of the session still wait for
+            // their answers.
             let last = Box::new(RpcError::NoLeader);
             return Err(ClientError::Rpc { last, attempts: 0, after: began.elapsed(), applied: Applied::No });
         };
@@ -473,15 +473,16 @@ impl Core {
             };
             match result {
                 Err(FsError::TooManyInFlight) => {
-                    // The cluster does not remember this refusal under the request id, so the update can be
-                    // sent again.
+                    // The cluster does not store this refusal as the reply for the request id. So the update
+                    // can be sent again under the same id, and may then succeed.
                     ticket.not_applied();
                     if runtime::now() + NO_ROOM_PAUSE >= deadline {
                         let reason = FsError::TooManyInFlight.to_string();
                         return Err(put_off(reason, began, ticket.applied()));
                     }
-                    // Do not resend a claim under this request id: a claim may wait long, and an unanswered
-                    // id would hold up the whole session meanwhile.
+                    // Do not resend a claim under this request id; the caller asks again with a new id. A
+                    // claim may be deferred for a long time. An id that stayed unanswered for so long would
+                    // hold up the session's later updates.
                     if ticket.is_claim() {
                         return Err(FsError::TooManyInFlight.into());
                     }

@@ -68,9 +68,9 @@ pub enum ClientError {
         /// How long the call waited.
         after: Duration,
     },
-    /// A change of an open file had no answer in time, or the answer to a change of the root's attributes was
-    /// lost and the next attempt was denied. The change may have taken effect already; if it has not, it
-    /// never will.
+    /// The client has given up on a change. The change may have taken effect already; if it has not, it never
+    /// will. There are two causes. Either a change of an open file got no answer in time. Or the answer to a
+    /// change of the root directory's attributes was lost, and the next attempt was denied.
     #[error(
         "no metadata server answered within {after:.1?}: the change has taken effect or never will; check, and repeat it if needed, once `pohmelfs status` shows a leader"
     )]
@@ -106,7 +106,7 @@ pub enum ClientError {
         /// The error that occurred at this path.
         source: Box<ClientError>,
     },
-    /// A transfer failed after it had changed something.
+    /// A transfer failed partway, and some of its changes remain.
     #[error("{source}; {left}")]
     Partial {
         /// What was changed, and what to do about it.
@@ -201,7 +201,7 @@ impl ClientError {
         }
     }
 
-    /// True if the servers refuse this client's key, or the key may not make the call.
+    /// True if the servers refuse this client's key, or if the key lacks the right to make the call.
     #[must_use]
     pub fn is_about_key(&self) -> bool {
         match self {

@@ -3,8 +3,8 @@
 //! `extents` calls [`Core::read_block`]. Holds: the result has exactly the requested length. The server has
 //! verified the bytes; a whole block is also compared with the checksum of its extent. A silent server delays
 //! the read only by the *hedge delay*, the wait before a second replica is asked too. A server on a bad link
-//! delays the read only a little more. If the link is slow to all servers, the read takes as long as the link
-//! needs.
+//! delays the read only a little longer than a silent server does. If the link is slow to all servers, the
+//! read takes as long as the link needs.
 //! Not here: what to do when no replica can be read (`extents` checks whether the file has changed).
 
 use std::sync::Arc;
@@ -51,8 +51,8 @@ fn hedge_after(usual: Option<Duration>) -> Duration {
 }
 
 /// How long to wait before a second replica is asked while bytes are still arriving from the first. `usual`
-/// is the time that the second replica needs for the same length, so the wait is long if the link is slow to
-/// all servers. If `usual` is unknown, the link is assumed to be slow.
+/// is the time that the second replica usually needs for a read of this length. If the link to all servers is
+/// slow, `usual` is long, and so is the wait. If `usual` is unknown, the link is assumed to be slow.
 fn overtake_after(usual: Option<Duration>) -> Duration {
     usual.map_or(ATTEMPT_TIMEOUT, |usual| (usual * 4).max(HEDGE_MAX))
 }
@@ -95,7 +95,8 @@ impl Core {
     /// no other one works, the range is read in parts: each part may be intact on some server.
     ///
     /// # Errors
-    /// [`Unread`] when no replica returned the right bytes before `deadline` and none is still sending.
+    /// [`Unread`] if no replica returns the right bytes in time. The read waits beyond `deadline` while a
+    /// replica is still sending.
     pub(in crate::client) async fn read_block(
         &self,
         block: &BlockRef,
@@ -135,8 +136,8 @@ impl Core {
         let parts = block.cut(offset, len).map(|(offset, len)| self.read_block(block, offset, len, deadline));
         let bytes = Bytes::from(futures::future::try_join_all(parts).await?.concat());
         if len == block.len && Checksum::of(&bytes) != block.checksum {
-            // Some piece is wrong. Ask the members of the group, one after the other, for the whole block.
-            // Then an error can name the faulty server.
+            // One of the shards gave wrong bytes, but the checksum does not say which. Ask the members of the
+            // group, one after the other, for the whole block. Then an error can name the faulty server.
             return self.read_replica(block, offset, len, deadline).await;
         }
         Ok(bytes)
@@ -170,8 +171,8 @@ impl Core {
         let mut running = FuturesUnordered::new();
         let mut silent: Vec<Awaited> = Vec::new();
         // `pause` is the time until the next progress check, and `patience` is the time until the read fails.
-        // Each check subtracts one pause from `patience`, however much time has really passed. So a process
-        // that was suspended reads the answers that have arrived meanwhile, instead of timing out.
+        // Each check subtracts only `pause` from `patience`, even if much more time has passed. So when a
+        // suspended process resumes, it reads the answers that have arrived meanwhile, instead of timing out.
         let (mut pause, mut patience) = (Duration::ZERO, Duration::ZERO);
         // Time since the last replica was asked.
         let mut waited = Duration::ZERO;
@@ -305,7 +306,7 @@ mod tests {
         let fake = Fake::start(1, 3).await;
         let data = vec![7_u8; 60_000];
         fake.client().await.put(&data[..], "/f", PutOptions::default()).await.unwrap();
-        // The block takes seven seconds.
+        // With this delay, reading the block from the slow server would take seven seconds.
         fake.slow_down(1, Duration::from_millis(120)).await;
         let client = fake.client().await;
         let map = client.map();

@@ -151,7 +151,8 @@ impl Core {
         }
     }
 
-    /// Reads a piece of a plan, unless its block is gone because the file has changed there.
+    /// Reads a piece of a plan. Returns [`Planned::Changed`] if the piece's block is gone and that range of
+    /// the file has changed since the plan was made.
     ///
     /// # Errors
     /// Those of [`Core::read_piece`].
@@ -177,7 +178,7 @@ impl Core {
                 Err(unread) => unread,
             };
             // A slow transfer has broken off and used up the time, so renew the deadline for another attempt.
-            // Renew the deadline only once: a link that breaks during every block is useless.
+            // Renew the deadline only once, so that the call fails if the link breaks during every attempt.
             if unread.is_slow && !is_renewed {
                 is_renewed = true;
                 deadline = deadline.max(self.deadline());
@@ -223,9 +224,10 @@ impl Core {
         }
     }
 
-    /// Reads `len` bytes from `offset` on, fewer at the end of the file, and returns them with the attributes
-    /// at that moment. The read is planned in pages of extents. Within one page, all bytes show the file at
-    /// the same moment: if a block of the page is overwritten meanwhile, the whole page is read again.
+    /// Reads `len` bytes from `offset` on, fewer at the end of the file, and returns them with the file's
+    /// attributes at the time of the read. The extents of the range are fetched page by page. All bytes from
+    /// one page of extents show the file at the same moment: if a block of the page is gone after an
+    /// overwrite, the whole page is read again.
     ///
     /// # Errors
     /// Those of the query and of [`Core::read_piece`].
@@ -266,7 +268,7 @@ impl Core {
             }
             drop(reads);
             if let Some(block) = changed {
-                // The range was overwritten again and again, for as long as a call may take.
+                // Give up if the range was overwritten again and again until the deadline.
                 if runtime::now() >= deadline {
                     return Err(ClientError::BlockLost { block, tried: Vec::new() });
                 }
@@ -286,8 +288,8 @@ impl Core {
 pub(in crate::client) enum Planned {
     /// The bytes of the piece.
     Bytes(Bytes),
-    /// The block of the piece is gone. Holds the first page of a new plan for the piece's range, and the id
-    /// of the block that is gone.
+    /// The block of the piece is gone. The fields are the first page of a new plan for the piece's range, and
+    /// the id of the block that is gone.
     Changed(PlanPage, BlockId),
 }
 
@@ -372,7 +374,7 @@ impl Client {
     /// between them.
     ///
     /// # Errors
-    /// [`ClientError::Fs`] like those of `stat(2)`.
+    /// [`ClientError::Fs`], with the errors of `stat(2)`.
     pub async fn locate(&self, inode: InodeId) -> Result<(Attr, Vec<Located>), ClientError> {
         let mut located = Vec::new();
         let mut at = 0;

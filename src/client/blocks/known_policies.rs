@@ -14,7 +14,7 @@ use crate::types::{Epoch, InodeId, Policy, PolicyOf};
 /// How long the policy of one inode is valid. The time is short because a file may be moved to another
 /// directory while it is written.
 const TTL: Duration = Duration::from_secs(5);
-/// Maximum number of policies of single inodes.
+/// Maximum number of inodes whose policy the client remembers.
 const KEPT_MAX: usize = 4096;
 
 #[derive(Default)]

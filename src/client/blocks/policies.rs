@@ -79,7 +79,8 @@ impl Core {
 
     /// The length of a full block of `inode`.
     pub(in crate::client) async fn block_len_of(&self, inode: InodeId) -> usize {
-        // If the policy is unavailable, any length will do: the upload reports the error.
+        // If the policy is unavailable, any length will do: the upload needs the policy too, and will report
+        // the error.
         let policy = runtime::timeout(2 * REFRESH_MAX, self.policy_of(inode)).await;
         self.block_len(policy.ok().and_then(Result::ok).unwrap_or_default())
     }

@@ -35,9 +35,10 @@ pub(in crate::client) struct SectorCache {
 impl SectorCache {
     /// Keeps at most `len_max` bytes.
     pub(in crate::client) fn new(len_max: usize) -> Self {
-        // By default, `quick_cache` gives new entries only 3 % of the room. With so little room, a tree of
-        // small files would be evicted before its second reading, and would never displace the data that an
-        // earlier program has read.
+        // By default, `quick_cache` gives new entries only 3 % of the room; the rest is for entries that were
+        // used again. With only 3 %, the files of a directory tree would be evicted before a program reads
+        // them again. The cache would then keep an earlier program's data for good. So new entries get half
+        // the room.
         let options = OptionsBuilder::new()
             .estimated_items_capacity((len_max / SECTOR_LEN as usize).max(16))
             .weight_capacity(len_max as u64)

@@ -12,7 +12,8 @@ use crate::types::{NodeAddress, SECTOR_LEN};
 use crate::wire::message::DataRequest;
 use crate::wire::{Class, Hello};
 
-/// Maximum number of connections to one server. Further runtimes use the main connection.
+/// Maximum number of connections for short reads to one server. Each async runtime gets one; once the limit
+/// is reached, further runtimes use the main connection.
 const CHANNELS_MAX: usize = 16;
 
 /// The connections for short reads from one data server.

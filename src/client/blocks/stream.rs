@@ -2,7 +2,8 @@
 //!
 //! `file/put_and_get` calls them block by block, with buffers that are reused. Everything that implements
 //! tokio's `AsyncRead` or `AsyncWrite` works. For local files the command line has its own implementation,
-//! which reads into the block and writes from it: tokio's files need an extra copy and an extra buffer.
+//! because tokio's files need an extra copy and an extra buffer. That implementation uses the block's buffer
+//! directly.
 
 use std::future::Future;
 use std::io;

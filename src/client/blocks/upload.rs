@@ -32,8 +32,9 @@ const STRAGGLER_MIN: Duration = Duration::from_millis(250);
 /// How long an upload waits for the write rule to be met before it tries another group. The wait is longer if
 /// writes usually take long.
 const GROUP_TIMEOUT: Duration = Duration::from_secs(2);
-/// Longest wait for the write rule after the bytes have stopped moving on a slow link. The usual time of an
-/// upload is no guide there: it shows how slow the link is, not how long the servers need.
+/// On a slow link: the longest wait for the servers' answers after the bytes have stopped moving. This limit
+/// is not derived from the usual time of an upload, because that time shows how slow the link is, not how
+/// long the servers need.
 const STOPPED_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause after a failed attempt; each further failure doubles it, up to [`NO_GROUP_PAUSE`]. If a server
 /// refuses connections, an attempt fails at once and never yields to other tasks. Without the pause, such
@@ -78,14 +79,15 @@ struct Attempt {
     is_slow: bool,
 }
 
-/// How long to wait for members that have not answered, depending on whether the write rule is met and on the
-/// usual time of the slowest member.
+/// How long to wait for members that have not answered. `rule_met` says whether the write rule is met
+/// already. `usual` is the time that the slowest member usually needs.
 fn patience(rule_met: bool, usual: Option<Duration>) -> Duration {
     let adaptive = usual.unwrap_or_default() * 4;
     if rule_met { adaptive.max(STRAGGLER_MIN) } else { adaptive.max(GROUP_TIMEOUT) }
 }
 
-/// Pause before the next attempt: none after the first failure, because another group most likely works.
+/// The pause before the next attempt. There is no pause after the first failure, because the next attempt
+/// will most likely succeed in another group.
 fn pause_after(failed_count: u32) -> Duration {
     match failed_count {
         0 => Duration::ZERO,
@@ -93,8 +95,8 @@ fn pause_after(failed_count: u32) -> Duration {
     }
 }
 
-/// True if some group accepts blocks, but none has room for `len` bytes. The servers in `full` count as full
-/// whatever the map says.
+/// True if lack of space is the only obstacle: some group accepts blocks, but no group has room for `len`
+/// bytes. The servers in `full` count as full, whatever the map says.
 fn is_full(map: &ClusterMap, demand: Demand, len: u64, full: &[NodeId]) -> bool {
     choose_in(map, demand, len, 0, full).is_none() && choose_in(map, demand, 0, 0, &[]).is_some()
 }
@@ -104,9 +106,9 @@ impl Core {
     /// earlier attempts with the same bytes.
     ///
     /// # Errors
-    /// ENOSPC when groups accept blocks but none has room for this one; [`ClientError::NotDurable`] when no
-    /// group stored it before `deadline` and no bytes are moving over the network any more;
-    /// [`ClientError::SessionExpired`].
+    /// ENOSPC if groups accept blocks but none has room for this block. [`ClientError::NotDurable`] if no
+    /// group stores the block in time; the upload waits beyond `deadline` while bytes are still moving.
+    /// [`ClientError::SessionExpired`] if the session has ended.
     pub(in crate::client) async fn upload(
         &self,
         session: &Session,
@@ -158,12 +160,14 @@ impl Core {
                 }
                 last = attempt.last_error.unwrap_or(last);
                 // A slow transfer has broken off and used up the time, so renew the deadline for another
-                // attempt. Renew the deadline only once: a link that breaks during every block is useless.
+                // attempt. Renew the deadline only once, so that the call fails if the link breaks during
+                // every attempt.
                 if attempt.is_slow && !is_renewed {
                     is_renewed = true;
                     deadline = deadline.max(self.deadline());
                 }
-                // Other servers may have room by now, and the map of this client may be old.
+                // Some servers were full. Fetch a new map before failing with ENOSPC: other servers may have
+                // gained room that the old map does not show.
                 if !attempt.full.is_empty() {
                     full.extend(attempt.full);
                     let map = self.fetch_room(deadline).await.unwrap_or_else(|_| self.map());
@@ -278,20 +282,21 @@ async fn store(
             () = runtime::sleep_until(late), if !spare.is_empty() => continue,
             () = runtime::sleep_until(limit) => {
                 // On a slow link, a missing answer does not mean that the server has failed. Trying another
-                // group would not help: that copy would wait behind these bytes on the same link. So wait as
-                // long as bytes move. There is no fixed limit, because other blocks may have to be sent
-                // first.
+                // group would not help: the new upload would queue behind this one on the same link. So wait
+                // as long as bytes move. The wait has no fixed limit, because other blocks may be ahead of
+                // this block in the queue.
                 let coming = silent.iter_mut().map(|block| block.is_coming(pause)).filter(|comes| *comes).count();
                 let is_met = attempt.durable_count >= durable_min;
                 if !is_met && attempt.durable_count + coming >= durable_min {
                     attempt.is_slow |= silent.iter().any(Leaving::is_here);
-                    // The slower the link, the more of the block is still in network buffers after it has
-                    // left this machine.
+                    // Bytes that have left this machine may still wait in network buffers on the way. That
+                    // wait is longer on a slower link, so the pause grows with the time spent so far.
                     pause = pause.max(began.elapsed()).min(STOPPED_TIMEOUT);
                     limit = runtime::now() + pause;
                     continue;
                 }
-                // Returning drops the requests in `running`: their servers have had their time.
+                // The time is up for the silent servers. The `return` below drops their requests, which are
+                // in `running`.
                 for Leaving { server, .. } in &silent {
                     if let Some(failures) = server.refusals.failed("silent") {
                         tracing::warn!(block = %id, replica = server.node.0, step = "put", reason = "silent", failures, "replica did not answer in time");
@@ -363,8 +368,8 @@ mod tests {
         put().await.unwrap();
     }
 
-    /// A data server that says it has no room is believed, whatever the map says: the room in the map may be
-    /// spread over several directories, none of which has enough for a block.
+    /// If a data server says that it is full, the client believes the server and not the map. The free space
+    /// that the map shows may be spread over several directories, each too full for a block.
     #[tokio::test]
     async fn a_server_that_says_it_is_full_is_believed() {
         let fake = Fake::start(1, 3).await;

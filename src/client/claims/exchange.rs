@@ -71,8 +71,8 @@ impl Core {
         }
     }
 
-    /// Asks the leader which claims of this client are recalled. The request waits a moment at the leader if
-    /// there are none yet.
+    /// Asks the leader which claims of this client are recalled. If no claim is recalled yet, the leader
+    /// waits a moment before it answers.
     async fn recalled_claims(&self) -> Vec<Claim> {
         if let Some(session) = self.live_session() {
             match self.ask_about_claims(ClaimsRequest::Watch(session.id()), runtime::now() + PATIENCE).await {

@@ -63,7 +63,8 @@ struct Table {
 }
 
 impl Claims {
-    /// A new claim, before its update is sent. `None` while the cluster's format level is too low for claims.
+    /// Makes a new claim. The caller must still send the update that requests the claim. Returns `None` while
+    /// the cluster's format level is too low for claims.
     pub(super) fn begin(self: &Arc<Self>) -> Option<HeldClaim> {
         let mut table = self.table.lock();
         if table.paused_until.is_some_and(|until| runtime::now() < until) {

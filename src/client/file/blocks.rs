@@ -40,7 +40,8 @@ impl File {
 
     /// Starts the upload of up to one block of dirty bytes, which are pending from now on.
     pub(super) async fn start_upload(&self, state: &mut State) {
-        // Take the permit before the bytes: if the caller is dropped at the await, the bytes must stay dirty.
+        // Wait for the permit first, and only then take the bytes out of `dirty`. If the caller is dropped
+        // during the wait, the bytes must still be in `dirty`.
         let permit = budget::take(&self.core().budget, self.full_len()).await;
         if let Some(block) = state.dirty.take_block(self.full_len()) {
             let ids = BlockIds::default();
@@ -62,8 +63,8 @@ impl File {
         // Keep a short block in the cache, because programs often read the files that they have just written.
         // Full blocks are not kept, because a large file would displace everything else.
         let keeps = core.owner.is_on() && bytes.len() < self.full_len();
-        // Run the upload in the client's runtime: it may outlive the caller's thread, and it would slow down
-        // a thread that answers other calls.
+        // Run the upload in the client's runtime, not in the caller's. The upload may outlive the caller's
+        // thread, and would also delay the other calls that this thread answers.
         let _home = self.core().home.enter();
         runtime::spawn("client-upload", async move {
             let _permit = permit;
@@ -109,8 +110,8 @@ impl File {
         state.pending[index].finish(&self.core().failed).await
     }
 
-    /// Waits for all uploads. Failed uploads are all restarted first, so that they run in parallel: readers
-    /// of the file are blocked until this call ends.
+    /// Waits for all uploads. Failed uploads are all restarted first, so that they run in parallel. Speed
+    /// matters here, because readers of the file are blocked until this call ends.
     pub(super) async fn finish_uploads(&self, state: &mut State) -> Result<(), ClientError> {
         for index in 0..state.pending.len() {
             self.begin_again(state, index).await;
@@ -156,8 +157,8 @@ mod tests {
     use super::*;
     use crate::types::NodeId;
 
-    /// Further attempts to store a block reuse its id, so that a data server keeps one copy, however often it
-    /// is tried.
+    /// Further attempts to store a block reuse its id, so that a data server keeps only one copy of the
+    /// block.
     #[tokio::test]
     async fn a_block_that_is_tried_again_is_stored_once() {
         let fake = Fake::start(1, 3).await;
@@ -190,7 +191,8 @@ mod tests {
         assert_eq!((state.pending.len(), state.dirty.len()), (1, 4096));
     }
 
-    /// Idle files together keep at most `dirty_max` bytes of blocks that are already stored.
+    /// A file keeps copies of its stored but unpublished blocks in memory. The copies of all idle files
+    /// together are limited to `dirty_max` bytes.
     #[tokio::test]
     async fn idle_files_together_keep_no_more_than_may_be_dirty() {
         let fake = Fake::start(1, 3).await;

@@ -149,9 +149,9 @@ impl Client {
     }
 
     /// Creates a regular file and opens it in one update, even if the new file's mode would not permit the
-    /// open. Use this when the name probably does not exist. If the file exists, the call checks the file's
-    /// permissions, opens it, and truncates it if `options` say so; with `options.create_new` the call fails
-    /// instead.
+    /// open. Use this when the name probably does not exist. If the file does exist and `options.create_new`
+    /// is set, the call fails. Otherwise an existing file is opened as usual: the call checks its
+    /// permissions, and truncates it if `options` say so.
     ///
     /// # Errors
     /// Those of `open(2)` with `O_CREAT`.
@@ -179,14 +179,15 @@ impl Client {
         Ok(Opened { file, attr, created })
     }
 
-    /// Creates an inode and takes a handle on it. The inode counts as held from the start, so the cluster
-    /// cannot free it before the handle exists. The returned flag is false if the inode existed already.
+    /// Creates an inode and takes a handle on it. The session treats the new inode as open from the start, so
+    /// the cluster cannot free the inode before the handle exists. The returned flag is false if the inode
+    /// existed already.
     pub(super) async fn make_held(&self, make: Update) -> Result<(Attr, bool, Handle), ClientError> {
         let deadline = self.core.deadline();
         loop {
             let session = self.core.session(deadline).await?;
-            // While `making` lives, the session answers "yes" if the cluster asks whether it holds the new
-            // inode.
+            // While `making` lives, the session answers "yes" if the cluster asks whether this client has the
+            // new inode open.
             let making = session.making();
             match self.core.update_in(&session, &self.cred, make.clone(), deadline).await {
                 Ok(UpdateReply::Made { attr, created }) => {
@@ -357,8 +358,9 @@ mod tests {
         let held = one.open_at(ROOT_INODE, &name("a"), OpenOptions::writing()).await.unwrap();
         two.unlink_at(ROOT_INODE, name("a")).await.unwrap();
         assert!(one.open_inode(held.attr.inode, OpenOptions::reading()).await.is_ok());
-        // The file was unlinked between lookup and open. The open still succeeds. It fails only after the
-        // session of `two` has told the cluster "I do not hold this file", which `may_hold` does below.
+        // The file was unlinked between lookup and open. The open still succeeds. Opens begin to fail only
+        // when the session of `two` has answered "I do not hold this file". The call of `may_hold` below
+        // makes the session give that answer.
         assert!(two.open_inode(held.attr.inode, OpenOptions::reading()).await.is_ok());
         assert!(!two.core.live_session().unwrap().may_hold(held.attr.inode));
         let stale = two.open_inode(held.attr.inode, OpenOptions::reading()).await.unwrap_err();

@@ -17,7 +17,7 @@ impl File {
         self.set_attr(SetAttr { size: Some(size), ..SetAttr::default() }).await
     }
 
-    /// Flushes, then changes attributes. A handle that is open for writing may change the size.
+    /// Flushes, then changes attributes. To change the size, this file must be open for writing.
     ///
     /// # Errors
     /// Those of [`File::flush`] and [`crate::client::Client::setattr_at`].
@@ -61,8 +61,8 @@ impl File {
             _ => None,
         };
         let flushed = self.flush_locked(&mut state).await;
-        // A truncate frees space, so it must work on a full cluster. It therefore goes on if the flush failed
-        // for lack of space: the bytes that it cuts off need not be stored first.
+        // A truncate frees space, so it must work on a full cluster. A truncate therefore goes ahead even if
+        // the flush failed for lack of space. The bytes that the truncate cuts off need not be stored first.
         let kept_from = cut_to.filter(|_| matches!(&flushed, Err(e) if e.fs() == Some(FsError::NoSpace)));
         if kept_from.is_none() {
             flushed?;

@@ -28,8 +28,8 @@ use crate::wire::Applied;
 const TURN: Duration = Duration::from_millis(50);
 /// A writer is busy while its writes follow each other within this time.
 const BUSY_GAP: Duration = Duration::from_millis(2);
-/// A claim counts as wasted if it is recalled after at most this many writes, because the claim itself costs
-/// two commands.
+/// A claim counts as wasted if it is recalled after at most this many writes. Taking and ending the claim
+/// costs two commands, so publishing each write by itself would have cost no more.
 const WASTED_WRITES_MAX: u64 = 2;
 /// If a claim was recalled too soon to pay off ([`WASTED_WRITES_MAX`]), this many small writes are then
 /// published one by one, without a claim.
@@ -105,8 +105,8 @@ impl File {
         Ok(())
     }
 
-    /// Publishes a small write as an update of its own. The bytes are never dirty, so this client does not
-    /// see them earlier than others do.
+    /// Publishes a small write as an update of its own. The bytes bypass the write buffer, so readers on this
+    /// client see them no earlier than other clients do.
     ///
     /// The update is sent by the calling task, not by a spawned one. So if the caller is dropped, the session
     /// gives the update up. A spawned task would go on sending the update, which could then overwrite later
@@ -132,17 +132,17 @@ impl File {
         state.version = Some(attr.version);
         self.saw(&attr);
         // If this write was slow, it probably waited while a busy client kept its claim for a `TURN`. To get
-        // an equally long turn, this client needs a claim too. So after a slow write, leave
-        // `unclaimed_writes` at 0 (it was taken above): the next write then claims the file.
+        // an equally long turn, this client needs a claim too. So after a slow write, `unclaimed_writes`
+        // stays at 0, where `mem::take` left it above. The next write then claims the file.
         if began.elapsed() < TURN / 2 {
             state.unclaimed_writes = left - 1;
         }
         Ok(())
     }
 
-    /// Waits until the client knows whether its session lives. A process that was suspended may have lost its
-    /// session and its connections. If it sent a publish right away, the outcome would be unknown, and the
-    /// client could not repeat that publish in a new session.
+    /// Waits until the client knows whether its session is still alive. A process that was suspended may have
+    /// lost its session and its connections. A publish that is sent right away would then get no answer. With
+    /// its outcome unknown, the publish could not be repeated in a new session.
     async fn wait_while_session_is_in_doubt(&self) {
         let (session, began) = (self.session(), runtime::now());
         while !session.is_gone() && !session.surely_lives() && began.elapsed() < DOUBT_MAX {

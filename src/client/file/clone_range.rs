@@ -15,8 +15,8 @@ impl File {
     /// ones stay in effect.
     ///
     /// # Errors
-    /// Those of [`File::flush`]; [`FsError::Invalid`] when this file is not open for writing or `from` not
-    /// for reading, when the range goes beyond the end of `from`, or when both ranges overlap in the same
+    /// Those of [`File::flush`]. [`FsError::Invalid`] if this file is not open for writing, if `from` is not
+    /// open for reading, if the range goes beyond the end of `from`, or if the two ranges overlap in the same
     /// file.
     pub async fn clone_range(
         &self,

@@ -25,8 +25,8 @@ use super::{File, SIZE_MAX, Told};
 
 /// The length of the first read after a seek: one sector, because a data server reads that much anyway.
 const READ_MIN: usize = SECTOR_LEN as usize;
-/// Maximum number of bytes of one read or write. The cursor holds them in addition to the client's bounded
-/// memory.
+/// Maximum number of bytes of one read or write. The cursor keeps these bytes in memory, and they do not
+/// count against the client's memory limits.
 const PART_MAX: usize = 1 << 20;
 
 /// An open file with a position: `AsyncRead`, `AsyncBufRead`, `AsyncWrite` and `AsyncSeek` of tokio.
@@ -40,8 +40,9 @@ const PART_MAX: usize = 1 << 20;
 /// clients have published.
 pub struct FileCursor {
     file: File,
-    /// Which losses of written bytes were already reported when the cursor was made. Each flush works on a
-    /// copy of this record, so a later loss is reported by every flush, not only by the first.
+    /// Says which losses of written bytes were already reported when the cursor was made. A flush changes
+    /// only a copy of this value. So every flush reports a later loss, not only the first flush after the
+    /// loss.
     told: Told,
     reader: Arc<Reader>,
     position: u64,
@@ -98,8 +99,8 @@ impl File {
         FileCursor {
             reader: Arc::new(Reader::new(self.clone())),
             told: self.told(),
-            // Tie the file to its current locks: the cursor retries a failed write, and the retry must not
-            // succeed after a lock was lost.
+            // Make all writes fail once a lock on the file is lost. The cursor retries a failed write, and
+            // the retry must not succeed without the lock.
             file: self.on_lock(self.1.or_else(|| Some(self.locks_lost()))),
             position: 0,
             buffered: VecDeque::new(),
@@ -130,7 +131,8 @@ impl FileCursor {
         self.flush().await
     }
 
-    /// The rest of the file as a `Stream` of pieces, without a copy. It ends after an error.
+    /// Returns the rest of the file as a `Stream` of pieces, without copying the bytes. The stream ends after
+    /// the first error.
     #[must_use]
     pub fn into_stream(self) -> BoxStream<'static, io::Result<Bytes>> {
         let pieces = stream::try_unfold(self, |mut cursor| async move {
@@ -263,9 +265,9 @@ impl AsyncWrite for FileCursor {
             return Poll::Ready(Err(ClientError::from(FsError::TooBig).into()));
         }
         self.accepted = Some((self.position, Bytes::copy_from_slice(&data[..len])));
-        // An error from `poll_write` must mean that nothing was written. But the file may take a part of the
-        // bytes and then fail. So ignore the error here: the next call tries the write again and reports a
-        // failure.
+        // An error from `poll_write` must mean that nothing was written. But the `File` may write some of the
+        // bytes and then fail. So ignore the error here. The bytes stay in `accepted`; the next call tries
+        // the write again, and returns the error if that fails too.
         drop(self.poll_accepted(cx));
         self.move_to(end);
         Poll::Ready(Ok(len))
@@ -287,7 +289,8 @@ impl AsyncSeek for FileCursor {
         if self.seek.is_some() {
             return Err(io::Error::other("another seek is in progress: call poll_complete first"));
         }
-        // `stream_position` seeks by 0 only to learn the position, so that seek keeps the buffer.
+        // Ignore a seek by 0, which would needlessly empty the buffer. `stream_position` makes such a seek
+        // only to learn the position.
         self.seek = Some(seek).filter(|seek| *seek != SeekFrom::Current(0));
         Ok(())
     }

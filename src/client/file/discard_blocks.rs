@@ -15,7 +15,7 @@ use super::File;
 use super::unpublished::PUBLISH_EXTENTS_MAX;
 
 impl File {
-    /// Frees the space of blocks that nothing refers to or ever will.
+    /// Frees the space of `blocks`. They were stored, but will never be published.
     pub(super) async fn give_back(&self, blocks: Vec<BlockRef>) {
         if blocks.is_empty() {
             return;
@@ -55,9 +55,9 @@ impl File {
                 Publish { inode: unnamed.inode(), extents, grow_to: None, append: false, mtime: None };
             unnamed.update(&mut state, Update::Publish(publish), 0).await?;
         }
-        // Each publish starts at offset 0, so it frees the earlier blocks that it overwrites. The truncate
-        // frees the remaining blocks. The file itself is deleted when the cluster learns that no client holds
-        // it.
+        // Each publish above started at offset 0, so it overwrote blocks of earlier publishes and thereby
+        // freed them. This truncate frees the remaining blocks. The file itself is deleted when the cluster
+        // learns that no client has it open.
         let set = SetAttr { size: Some(0), ..SetAttr::default() };
         let cut = Update::SetAttrs(SetAttrs { inode: unnamed.inode(), set, by_handle: true });
         unnamed.update(&mut state, cut, 0).await?;

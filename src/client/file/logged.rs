@@ -31,8 +31,8 @@ impl File {
     }
 
     /// Hands the dirty bytes to the owner's log, which packs them into one block with those of other files.
-    /// Does nothing if the bytes fit inline, if the owner may not pack them, or if earlier writes are
-    /// pending.
+    /// Does nothing if the bytes fit inline, if the owner is not allowed to pack them, or if earlier writes
+    /// are pending.
     pub(super) async fn pack_dirty(&self, state: &mut State) {
         if state.pending.is_empty() && self.may_pack(state.dirty.len()).await {
             let pieces = state.dirty.pieces(0, u64::MAX);

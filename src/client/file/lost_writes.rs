@@ -3,8 +3,8 @@
 //! Bytes that cannot be stored are kept and tried again. But blocks that were uploaded and not published are
 //! lost with their session, long after `write(2)` has returned.
 //! Holds: each opener gets the error once, from its own `fsync`. A close returns the error too, but does not
-//! count as a report: it may be the close of a child process that inherited the descriptor, and nobody checks
-//! that result. A loss that has not been reported to any opener is also reported to later openers, because
+//! count as a report. The close may come from a child process that inherited the descriptor and ignores the
+//! result. A loss that has not been reported to any opener is also reported to later openers, because
 //! databases write through one descriptor and sync through another. (The page cache of Linux does the same.)
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -33,8 +33,8 @@ impl Losses {
         self.last = Some(session);
     }
 
-    /// Records a loss of bytes. `is_told` says that an opener already got an error for these bytes earlier,
-    /// when they could not be stored.
+    /// Records a loss of bytes. `is_told` is true if an opener knows of the problem already: an earlier
+    /// attempt to store these bytes failed, and the opener got that error.
     fn add_told(&mut self, session: SessionId, is_told: bool) {
         let all_told = self.told == self.count;
         self.add(session);
@@ -85,8 +85,9 @@ impl File {
         self.0.losses.lock().locks
     }
 
-    /// The same file, for a caller that took a lock when [`File::locks_lost`] returned `lost`. If a lock is
-    /// lost after that, changes through the returned file fail. Pass `None` for a caller without a lock.
+    /// Returns a clone of this file for a caller that holds a lock. `lost` is the value that
+    /// [`File::locks_lost`] had when the caller took the lock. If a lock is lost after that, changes through
+    /// the clone fail. Pass `None` for a caller without a lock.
     #[must_use]
     pub fn on_lock(&self, lost: Option<u64>) -> Self {
         Self(self.0.clone(), lost)
@@ -124,8 +125,8 @@ impl File {
         Told { count: AtomicU64::new(losses.told), before: losses.count, mark: self.0.client.sync_mark() }
     }
 
-    /// Like [`File::sync`]. Also reports lost bytes, once to each opener. A loss from before the open is
-    /// reported only if no opener has got its error yet.
+    /// Like [`File::sync`]. Also reports lost bytes, once to each opener. An opener also learns of a loss
+    /// that happened before it opened the file, unless that loss had already been reported by then.
     ///
     /// # Errors
     /// Those of [`File::flush`]; [`ClientError::SessionExpired`] for lost bytes.
@@ -134,8 +135,8 @@ impl File {
         self.0.client.sync_changes(self.inode(), &told.mark).await
     }
 
-    /// Like [`File::flush_and_report`], but reports only losses that happened after this opener's open. It
-    /// does not mark a loss as reported, so the next call returns the same error again.
+    /// Like [`File::flush_and_report`], but reports only losses that happened after this opener opened the
+    /// file. This call does not mark a loss as reported, so the next call returns the same error again.
     ///
     /// # Errors
     /// Those of [`File::flush_and_report`].
@@ -144,8 +145,9 @@ impl File {
         self.core().remind_of_loss(self.inode(), &told.mark)
     }
 
-    /// Drops the unpublished writes and frees the space of their blocks, unless `is_closed` returns false
-    /// because the file was opened again. The next opener gets an error for the loss.
+    /// Drops the unpublished writes of a closed file and frees the space of their blocks. The next opener
+    /// gets an error for the loss, unless a sync has already failed for these writes. Does nothing if
+    /// `is_closed` returns false, which means that the file was opened again.
     pub async fn give_up(&self, is_closed: impl Fn() -> bool) {
         let blocks = {
             let mut state = self.0.state.lock().await;
@@ -156,8 +158,8 @@ impl File {
             }
             let blocks = state.unpublished_blocks();
             if let Some(mut outstanding) = state.outstanding.take() {
-                // The update in flight must end before anything else is sent, or it could overwrite what the
-                // next opener writes.
+                // The update in flight must end before anything else is sent. Otherwise that update could
+                // overwrite what the next opener writes.
                 if let Some(Ok(_)) = outstanding.task.cancel().await {
                     state.pending.drain(..outstanding.pending_count);
                 }
@@ -224,8 +226,8 @@ mod tests {
     use super::super::super::{ClientOptions, PutOptions};
     use super::*;
 
-    /// A loss is reported to each opener by its own `fsync`. A close does not count: it may be that of a
-    /// child process that inherited the descriptor.
+    /// A loss is reported to each opener by its own `fsync`. An error from a close does not count as a
+    /// report: the close may come from a child process that inherited the descriptor.
     #[tokio::test]
     async fn a_loss_is_reported_to_each_opener_by_its_own_fsync() {
         let fake = Fake::start(1, 3).await;

@@ -1,4 +1,4 @@
-//! An open file: reads see its own writes at once, and writes are collected into blocks.
+//! An open file. Writes are collected into blocks, and reads through the same file see them at once.
 //!
 //! [`Client::open`] makes one. A write passes through three stages; a read prefers the newest bytes:
 //!
@@ -7,9 +7,9 @@
 //!                                 a full block, or flush              flush, close, truncate
 //! ```
 //!
-//! Holds: nothing is published before all of it is durable; after a failed flush the file is unchanged, and
-//! the bytes are kept for the next flush as long as the file exists; publishes keep the order of the writes,
-//! and none takes effect twice.
+//! Holds: a flush publishes bytes only after all their blocks are durable. After a failed flush the file is
+//! unchanged, and the bytes are kept for the next flush as long as the file exists. Publishes keep the order
+//! of the writes, and none takes effect twice.
 //! Not here: writes that other clients see before a flush (`claimed`).
 //!
 //! Reading order: `write_buffer`, `unpublished`, `overlay`, this file, `blocks`, `changes`; `by_inode` (open
@@ -69,8 +69,9 @@ const SIZE_MAX: u64 = i64::MAX as u64;
 /// read returns its last result, so that a file which is updated all the time stays readable.
 pub(super) const LAYER_ROUNDS_MAX: u32 = 16;
 
-/// A file with fewer dirty bytes than this is not uploaded early, however many bytes other files hold:
-/// storing such a small block costs more than keeping the bytes in memory.
+/// While all files together have too many dirty bytes, a file uploads its bytes before they fill a block. But
+/// the file must have at least this many dirty bytes: storing a smaller block costs more than keeping the
+/// bytes in memory.
 const EARLY_LEN_MIN: usize = 64 << 10;
 
 /// The attributes in the reply to most updates of a file.
@@ -91,7 +92,8 @@ struct Inner {
     /// True if the file has several openers and outlives the session in which it was opened. The openers
     /// learn of losses later, when they flush.
     shared: bool,
-    /// The length of a full block, as the file's policy gave it when a write last fetched the policy.
+    /// The length of a full block under the file's policy. A write updates this value when it fetches the
+    /// policy.
     block_len: AtomicUsize,
     state: Mutex<State>,
     overlay: Lock<Overlay>,
@@ -205,9 +207,9 @@ impl File {
         self.0.inode
     }
 
-    /// True if the open may have come too late to keep an orphan alive. The cluster may already have
-    /// concluded that this client does not hold the inode. If the inode is an orphan, it may then be freed at
-    /// any moment.
+    /// True if this open may have come too late to protect the inode. The cluster frees an orphan once no
+    /// client has it open. The cluster may already have concluded that this client does not have the inode
+    /// open. So if the inode is an orphan, it may be freed at any moment.
     #[must_use]
     pub fn is_late(&self) -> bool {
         self.0.late
@@ -239,8 +241,8 @@ impl File {
         Ok(attr)
     }
 
-    /// Records the version from `attr`, which the cluster returned. If the answer to a later update is lost
-    /// with its session, this version tells whether the update took effect.
+    /// Records the version from `attr`, which the cluster returned. If the session ends before a later update
+    /// is answered, the client uses this version to find out whether that update took effect.
     pub fn saw(&self, attr: &Attr) {
         OwnChanges::saw(&mut self.0.own_changes.lock(), attr.version);
         // If the state is locked, a write or flush is running, and that call learns the version by itself.
@@ -255,8 +257,8 @@ impl File {
         *self.0.overlay.lock()
     }
 
-    /// Returns the number of updates sent so far, the end of the last unpublished write, and the unpublished
-    /// writes within `from..to` (see [`State::layers`]).
+    /// Returns the number of updates sent so far, the offset at which the unpublished bytes end, and the
+    /// unpublished writes within `from..to` (see [`State::layers`]).
     ///
     /// The caller then reads the published contents and lays these writes over them. The result is right only
     /// if the number of sent updates is still the same. If a truncate or a later write was sent meanwhile,
@@ -307,7 +309,7 @@ impl File {
             let bytes = match piece.source {
                 Source::Here(bytes) => bytes,
                 // The block is durable but not published. No file refers to it yet, so no overwrite or
-                // truncate can have freed it.
+                // truncate can have freed the block. A failed read therefore means that the block is lost.
                 Source::Block(block, block_offset) => {
                     let want = u32::try_from(piece.len).unwrap_or(u32::MAX);
                     let read = self.core().read_block(&block, block_offset, want, deadline).await;
@@ -331,8 +333,8 @@ impl File {
         self.alive(state).await
     }
 
-    /// Makes sure that the file has a live session. Fails if the last session ended while it held file locks
-    /// on this file. A caller that held one of these locks gets the error on every later call too.
+    /// Makes sure that the file has a live session. Fails if the previous session held locks on this file
+    /// when it ended. A caller that held one of these locks gets the error on every later call too.
     ///
     /// Call this right before each change. An earlier check is not enough: a file lock may be lost while the
     /// caller flushes or waits for the mutex of the state.
@@ -346,7 +348,8 @@ impl File {
         }
         let core = self.core();
         let new = core.session(core.deadline()).await?;
-        // An update in flight may have been applied before the session ended.
+        // Wait for the outcome of an update in flight before counting any bytes as lost. That update may have
+        // published them before the session ended.
         self.settle_earlier(state).await?;
         *self.0.handle.lock() = new.hold(self.inode());
         let had_locks = session.has_lockers(self.inode());
@@ -541,8 +544,9 @@ impl File {
         attr_of(self.send(state, update, pending_count).await?)
     }
 
-    /// Makes sure that the session is live, then sends an update that publishes nothing. The session may
-    /// still turn out to be over. If the update had no effect, it is then sent again in the next session.
+    /// Makes sure that the session is live, then sends an update that publishes no pending writes. The answer
+    /// may still show that the session has ended. In that case the update is sent again in a new session, if
+    /// [`File::may_begin_anew`] allows it.
     async fn send_alive(&self, state: &mut State, update: Update) -> Result<UpdateReply, ClientError> {
         self.alive(state).await?;
         match self.send(state, update.clone(), 0).await {
@@ -554,8 +558,8 @@ impl File {
         }
     }
 
-    /// True if the update that failed with `error` may be sent again in a new session: the file is shared,
-    /// its session was over, and the update had no effect.
+    /// True if the update that failed with `error` may be sent again in a new session. That requires a file
+    /// with several openers (`shared`), and an update that had no effect because its session had ended.
     fn may_begin_anew(&self, error: &ClientError) -> bool {
         self.0.shared && matches!(error, ClientError::SessionExpired { applied: Applied::No, .. })
     }
@@ -602,10 +606,10 @@ impl File {
             Err(_) if pending_count > 0 => {
                 return Err(ClientError::Unsettled { after: began.elapsed() });
             }
-            // The deadline has passed for an update that publishes no pending writes, such as an append or a
-            // truncate. The caller gets an error, so the update must not take effect after later updates.
-            // Cancelling the task drops the `Ticket` of the update, and the session settles that ticket
-            // before it sends the next update.
+            // The deadline has passed. This update is not a publish of pending writes, but for example an
+            // append or a truncate. The caller gets an error, so the update must not take effect after later
+            // updates. Cancelling the task drops the `Ticket` of the update, and the session settles that
+            // ticket before it sends the next update.
             Err(_) => match outstanding.task.cancel().await {
                 None => {
                     state.outstanding = None;
@@ -654,10 +658,10 @@ impl File {
         &self.0.client.cred
     }
 
-    /// Flushes and releases the handle. Other clones stay usable.
+    /// Flushes, then drops this clone. Other clones stay usable; the last one releases the handle.
     ///
     /// # Errors
-    /// Those of [`File::flush`]; what could not be flushed is lost with the last clone.
+    /// Those of [`File::flush`]. Bytes that could not be flushed are lost when the last clone is dropped.
     pub async fn close(self) -> Result<(), ClientError> {
         self.flush().await
     }

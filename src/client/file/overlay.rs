@@ -73,9 +73,9 @@ impl Overlay {
     pub fn apply(&self, attr: &mut Attr) {
         let Some(at) = self.written_at else { return };
         // Count unpublished bytes as used, because programs that copy sparse files treat a file without used
-        // bytes as one hole. A write over published bytes adds no used bytes, but the overlay cannot tell
-        // such writes from others. So `used` grows at most by the holes of the file plus the part after its
-        // published end.
+        // bytes as one hole. A write over published bytes should add nothing to `used`, but the overlay
+        // cannot recognize such a write. So every write counts, up to a limit: the length of the file's
+        // holes, plus the length by which the writes extend the file.
         let holes = attr.size.saturating_sub(attr.used);
         let room = holes.saturating_add(self.end.saturating_sub(attr.size));
         attr.used = attr.used.saturating_add(self.len.min(room));
@@ -120,7 +120,8 @@ mod tests {
         (attr.size, attr.used)
     }
 
-    /// Unpublished bytes count as used: `tar --sparse` archives a file without used bytes as zeros.
+    /// Unpublished bytes count in `Attr::used`. If `used` were 0, `tar --sparse` would take the file for one
+    /// hole and archive only zeros.
     #[test]
     fn unpublished_bytes_count_as_used() {
         let mut overlay = Overlay::default();

@@ -10,8 +10,8 @@ use crate::types::Version;
 
 use super::File;
 
-/// An unbroken run of versions that were all made by writes through one file: the version before the first
-/// write, and the version after the last.
+/// A range of consecutive versions that all came from writes through one open file. `first` is the version
+/// before the first of these writes, and `last` is the version after the last one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct OwnChanges {
     first: Version,
@@ -49,8 +49,9 @@ impl File {
     /// True if all changes from version `since` to version `now` are writes made through this file.
     #[must_use]
     pub fn has_changed_alone(&self, since: Version, now: Version) -> bool {
-        // If written-back changes were lost, versions prove nothing. The cluster never saw the lost changes,
-        // so it uses their version numbers again, possibly for changes of other clients.
+        // If this client has lost changes that it made in write-back mode, versions prove nothing. The
+        // cluster never saw the lost changes, so it uses their version numbers again, possibly for changes of
+        // other clients.
         !self.core().has_lost_since(&self.0.opened_mark)
             && (since == now || self.0.own_changes.lock().is_some_and(|own| own.covers(since, now)))
     }

@@ -93,8 +93,8 @@ impl Client {
         self.replace(target, contents, options).await.at(path)
     }
 
-    /// Like [`Client::put`], for a name in a directory; for copying trees. A small new file takes one
-    /// command.
+    /// Like [`Client::put`], but takes a parent directory and a name instead of a path. This is useful for
+    /// copying directory trees. Storing a small new file needs only one command.
     ///
     /// # Errors
     /// Those of [`Client::put`].
@@ -110,7 +110,8 @@ impl Client {
         self.replace(Target::New(spot), contents, options).await
     }
 
-    /// Checks in advance for errors that would otherwise fail the put at its end, after gigabytes were sent.
+    /// Finds and checks the target before any bytes are sent. Without this check, a put could send gigabytes
+    /// and only then fail.
     async fn put_target(&self, path: &Path, options: PutOptions) -> Result<Target, ClientError> {
         match self.stat(path).await {
             Ok(_) if options.exclusive => Err(ClientError::from(FsError::Exists).at(path)),

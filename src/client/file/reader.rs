@@ -46,10 +46,10 @@ const DISORDER: u64 = 4 << 20;
 const SMALL_MAX: u64 = 128 << 10;
 /// Random reads of up to this many bytes may fetch pages instead of sectors.
 const BY_PAGES_MAX: u64 = 16 << 10;
-/// Maximum number of extents per query of a plan.
+/// Maximum number of extents that one query asks for when a read is planned.
 const AHEAD_EXTENTS: u32 = 64;
-/// After this time without a read, a reader's read-ahead data is dropped, because its memory is limited and
-/// other readers need it.
+/// After this time without a read, a reader's read-ahead data is dropped. All readers share a limited amount
+/// of memory for such data.
 const IDLE_MIN: Duration = Duration::from_secs(5);
 
 /// A part of a block that is fetched ahead of the reader.
@@ -98,7 +98,7 @@ impl Ahead {
         while self.chunks.front().is_some_and(|c| c.end <= kept_from) {
             self.chunks.pop_front();
         }
-        // Drop the parts that the reader has passed, except those that a late read may still need.
+        // Drop the parts that the reader has passed, except those that an out-of-order read may still need.
         self.chunks.retain(|c| c.end > offset.min(kept_from + DISORDER / 4));
         if self.in_order < 2 {
             return end;
@@ -216,7 +216,7 @@ impl Reader {
             let bytes = match piece.source {
                 Source::Here(bytes) => bytes,
                 // The block is durable but not published. No file refers to it yet, so no overwrite or
-                // truncate can have freed it.
+                // truncate can have freed the block. A failed read therefore means that the block is lost.
                 Source::Block(block, block_offset) => {
                     let core = self.file.core();
                     let read = core.read_block(&block, block_offset, part(piece.len), core.deadline()).await;
@@ -230,8 +230,8 @@ impl Reader {
         Ok(vec![out.freeze()])
     }
 
-    /// The published bytes of `offset..end`, and the size of the file. The read is planned in pages of
-    /// extents. Within one page, all bytes show the file at the same moment.
+    /// The published bytes of `offset..end`, and the size of the file. The extents of the range are fetched
+    /// page by page. All bytes from one page of extents show the file at the same moment.
     async fn published(&self, offset: u64, end: u64) -> Result<(u64, Vec<Bytes>), ClientError> {
         let plan_to = self.ahead.lock().note(offset, end, self.file.block_len());
         let deadline = self.file.core().deadline();
@@ -253,8 +253,9 @@ impl Reader {
         }
     }
 
-    /// The unit, a sector or a page, in which a read of `len` bytes fetches from a file of `size` bytes.
-    /// Whole sectors pay off if the reader is sequential, or if the cache will soon have the whole file.
+    /// Chooses whether a read fetches whole sectors or only pages, and returns the length of that unit.
+    /// `size` is the size of the file, and `len` is the length of the read. Whole sectors pay off if the
+    /// reader is sequential, or if the cache will soon have the whole file.
     fn unit(&self, size: u64, len: u64) -> u32 {
         let fits = index(size) <= self.file.core().options.cache_max;
         if fits || len > BY_PAGES_MAX || self.ahead.lock().in_order > 0 { SECTOR_LEN } else { PAGE_LEN }
@@ -296,8 +297,8 @@ impl Reader {
         Ok((size, pieces))
     }
 
-    /// The bytes of all pieces. The inner error names a block that is gone because its range of the file has
-    /// changed.
+    /// Fetches the bytes of all pieces. `Ok(Err(block))` means that the file has changed meanwhile, and
+    /// `block` is no longer part of it.
     async fn fetch_all(
         &self,
         pieces: Vec<Piece>,
@@ -391,7 +392,7 @@ impl Reader {
             for (slot, i) in found.iter_mut().zip(first..).take(b + 1).skip(a) {
                 let at = (i * unit - start) as usize;
                 let part = bytes.slice(at..bytes.len().min(at + unit as usize));
-                // A slice would keep the whole buffer in memory.
+                // Copy the bytes: a slice in the cache would keep the whole buffer in memory.
                 let kept = Bytes::copy_from_slice(&part);
                 core.sectors.put((block.id, unit, i), kept.clone());
                 *slot = Some(kept);

@@ -11,8 +11,8 @@ use super::File;
 
 impl File {
     /// Flushes with `mtime` as the modification time and returns the attributes. Returns `None` if there were
-    /// no writes to publish or the writes were lost; the caller must then set the time itself. Call this only
-    /// on behalf of root, because it does not check who owns the file.
+    /// no writes to publish or the writes were lost; the caller must then set the time itself. This function
+    /// does not check who owns the file, so call it only on behalf of root.
     ///
     /// # Errors
     /// Those of [`File::flush`]. The bytes are kept for the next flush. That flush also sets `mtime`, unless
@@ -70,7 +70,8 @@ mod tests {
         client.close().await;
     }
 
-    /// A publish that an earlier flush had sent does not count as setting the time.
+    /// An earlier flush has already sent the publish, without the new time. So `flush_stamped` must report
+    /// that the time is not set yet.
     #[tokio::test]
     async fn an_earlier_publish_does_not_count_as_setting_the_time() {
         let fake = Fake::start(1, 0).await;

@@ -32,7 +32,8 @@ impl Client {
     }
 
     /// True if the file is longer than `size`. Each step checks this before it sets the size. Another client
-    /// may have truncated and rewritten the file meanwhile; setting the size could then make the file longer.
+    /// may have truncated and rewritten the file meanwhile. If the file is now shorter than `size`, the step
+    /// would make it longer.
     pub(super) async fn is_longer(&self, inode: InodeId, size: u64) -> Result<bool, ClientError> {
         Ok(self.getattr(inode).await?.size > size)
     }
@@ -52,8 +53,8 @@ impl Client {
                 }
                 Ok(other) => return Err(ClientError::Protocol(format!("{other:?} to Cuts"))),
                 Err(error) => {
-                    // An older server does not know this query. Other errors will come back from the truncate
-                    // itself.
+                    // Go on without steps. The server may be too old to know this query. If the error has
+                    // another cause, the truncate itself will report it.
                     tracing::debug!(%error, inode = inode.0, "cannot plan steps: the file is truncated in one step");
                     return Ok(Vec::new());
                 }

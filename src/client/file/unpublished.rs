@@ -55,7 +55,8 @@ pub(in crate::client) struct State {
     pub(super) dirty: Dirty,
     /// The dirty bytes that are already counted in the client's total.
     pub(super) counted: usize,
-    /// The rights for the next publish: those of the last writer who was not root, if there was one.
+    /// The rights with which the next publish is sent. These are the rights of the last writer, except that
+    /// root never replaces another user here.
     pub(super) writer: Option<Cred>,
     /// The modification time that the next publish sets. `None`: the time of the command.
     pub(super) mtime: Option<Timestamp>,
@@ -151,8 +152,8 @@ impl State {
         lost
     }
 
-    /// The end of the last unpublished write, and the parts of all unpublished writes that lie within
-    /// `from..to`, oldest first.
+    /// Returns the offset at which the file's unpublished bytes end. Also returns the unpublished pieces
+    /// within `from..to`, oldest first.
     pub(super) fn layers(&self, from: u64, to: u64) -> (u64, Vec<Piece>) {
         let mut pieces = Vec::new();
         for pending in &self.pending {
@@ -221,7 +222,7 @@ impl Pending {
         }
     }
 
-    /// True while the bytes are in memory and belong in a block that is not durable yet.
+    /// True if the bytes still have to be stored as a block: their upload is running or has failed.
     pub(super) const fn is_to_be_stored(&self) -> bool {
         matches!(self.state, PendingState::Uploading(..) | PendingState::Failed(_))
     }

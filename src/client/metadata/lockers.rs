@@ -145,8 +145,9 @@ impl Asked {
         });
     }
 
-    /// Notes that the request waits in the cluster's queue. When the cluster queues a request for an
-    /// exclusive `flock`, it releases the owner's shared `flock`.
+    /// Notes that the request waits in the cluster's queue. For a `flock`, also notes that the old lock is
+    /// gone: the cluster releases an owner's shared `flock` when it queues that owner's request for an
+    /// exclusive one.
     pub(in crate::client) fn queued(&self) {
         if self.whose.1.kind == LockKind::Flock {
             self.given_up();
@@ -158,10 +159,10 @@ impl Asked {
         self.locker(|locker| locker.requests.insert(self.number, None));
     }
 
-    /// For a lock that was granted after its caller had stopped waiting: returns the ranges to release.
-    /// Ranges that the owner holds through another request are left out. Returns `None` while a new request
-    /// of the owner overlaps this lock, because the lock on those bytes will belong to the new request. Call
-    /// this only while holding the guard from [`Asked::turn`].
+    /// Returns the ranges to release if this lock was granted after its caller had stopped waiting. The
+    /// result leaves out ranges that the owner holds through another request. Returns `None` while a new
+    /// request of the owner overlaps this lock, because the lock on those bytes will belong to the new
+    /// request. Call this only while holding the guard from [`Asked::turn`].
     pub(in crate::client) fn stray(&self) -> Option<Vec<LockRange>> {
         self.locker(|locker| {
             let is_asked_for = locker.requests.values().flatten().any(|range| range.overlaps(self.range));
@@ -169,8 +170,8 @@ impl Asked {
         })
     }
 
-    /// Notes that the range was unlocked. Locks that were granted since the last [`Asked::turn`] began still
-    /// count as held: the cluster may have granted them after the unlock.
+    /// Notes that the range was unlocked. A lock still counts as held if it was granted since [`Asked::turn`]
+    /// last returned. The cluster may have granted such a lock after the unlock.
     pub(in crate::client) fn given_up(&self) {
         self.locker(|locker| {
             locker.held.remove(self.range);

@@ -32,8 +32,8 @@ use super::liveness::unless_silent;
 use super::retry::{ATTEMPT_TIMEOUT, blames_server};
 use super::servers::{LogEnd, Majority, MetaServer, MetaServers};
 
-/// After a failed majority read, the next `PAUSE` queries try none; each further failure doubles that number,
-/// up to `PAUSE_MAX`.
+/// After a failed majority read, the next `PAUSE` queries skip the majority read. Each further failure
+/// doubles that number, up to `PAUSE_MAX`.
 const PAUSE: u32 = 4;
 const PAUSE_MAX: u32 = 64;
 
@@ -98,13 +98,14 @@ pub(in crate::client) struct Tried {
 pub(in crate::client) struct MajorityReads {
     /// How many of the next queries will skip the majority read.
     skipped: AtomicU32,
-    /// The number to which the last failure set `skipped`; 0 after a success.
+    /// The full length of the latest pause, in queries. `skipped` counts down from this number after a
+    /// failure. A success sets this field to 0.
     pause: AtomicU32,
 }
 
 impl MajorityReads {
-    /// Tries a majority read, if a majority is known and no recent failure pauses such reads. A question with
-    /// `since` goes to one server, without witnesses.
+    /// Tries a majority read. Does nothing if the client knows no majority, or if majority reads are paused
+    /// after a recent failure. A question with `since` goes to one server, without witnesses.
     pub(in crate::client) async fn ask(
         &self,
         servers: &MetaServers,
@@ -122,7 +123,8 @@ impl MajorityReads {
             let names = majority.witnesses.iter().map(|(node, _)| *node).collect();
             (majority, Reading::Beside(names))
         };
-        // If the request is too long to encode, give up here: the exact query that follows reports the error.
+        // If the request is too long to encode, give up here. The caller then sends the query to one server,
+        // and that attempt reports the error.
         let Ok(meta) = codec::encode(&question.request(reading)) else {
             return Tried::default();
         };
