@@ -132,7 +132,7 @@ async fn calls_may_come_from_any_runtime() {
         };
         tokio::task::spawn_blocking(elsewhere).await.unwrap();
     }
-    // Each server has connections from at most two runtimes: this one, and that of the last round.
+    // At most two runtimes have connections to each server: the test's runtime and the last round's runtime.
     assert!(client.core.servers.list().iter().all(|server| server.line_count() <= 2));
     client.stat("/2").await.unwrap();
 }
@@ -329,7 +329,7 @@ async fn a_call_without_an_answer_ends_at_its_deadline() {
 }
 
 /// With random refusals, lost replies, late replies, duplicates and dropped calls, every acknowledged append
-/// is in the file exactly once, and every other at most once. `SEED` repeats a run.
+/// is in the file exactly once, and every other append at most once. Set `SEED` to repeat a run.
 #[tokio::test]
 async fn an_update_takes_effect_exactly_once() {
     let seed = std::env::var("SEED").ok().and_then(|s| s.parse().ok()).unwrap_or_else(runtime::random_u64);
@@ -430,8 +430,8 @@ async fn a_block_goes_elsewhere_when_a_member_refuses_and_never_below_the_write_
     check(client.locate(client.stat("/b").await.unwrap().inode).await.unwrap().1);
 }
 
-/// The client avoids a data server that failed a moment ago. But if another member of the group is silent,
-/// the client still stores the block on the avoided server, which works again.
+/// The client normally avoids a data server that failed a moment ago. Here that server works again, and
+/// another member of the group is silent. So the client stores the block on the avoided server after all.
 #[tokio::test]
 async fn an_avoided_member_replaces_a_silent_one() {
     let fake = Fake::start(1, 3).await;
@@ -493,7 +493,8 @@ async fn a_block_lost_everywhere_is_named_with_its_servers() {
     assert!(text.contains("block 1:1") && text.contains("node 102 at 127.0.0.1:"), "{text}");
 }
 
-/// A missing block does not fail a read if the file was overwritten after the read fetched its extents.
+/// A read has fetched the extents of a file. Then the file is overwritten, and the old block is deleted. The
+/// read still succeeds.
 #[tokio::test]
 async fn a_read_succeeds_if_its_block_was_replaced_meanwhile() {
     let fake = Fake::start(1, 3).await;

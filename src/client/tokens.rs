@@ -150,7 +150,8 @@ impl Tokens {
         }
     }
 
-    /// Drops expired and surplus tokens. Returns the tokens of files that are due for renewal.
+    /// Drops expired and surplus tokens. Returns the file tokens that need renewal because an older signing
+    /// key signed them.
     pub(super) fn tidy(&self, is_open: impl Fn(InodeId) -> bool) -> Vec<Token> {
         let Kept { told, arrivals, generation, .. } = &mut *self.kept.lock();
         let oldest = if told.len() > KEPT_MAX { *arrivals - KEPT_MAX / 2 } else { 0 };

@@ -236,7 +236,8 @@ async fn follow_leader(core: Arc<Core>, stop: StopSignal) {
 }
 
 /// Probes failed servers until they answer, so that no call has to test them. At the start, this worker also
-/// contacts servers that got no call yet, to learn their node ids (`servers::majority`).
+/// contacts the servers that no call has gone to yet, because a majority read needs their node ids
+/// (`servers::majority`).
 async fn probe(core: Arc<Core>, stop: StopSignal) {
     let mut pause = Duration::ZERO;
     loop {

@@ -129,8 +129,8 @@ pub(super) async fn pass(core: &Core) -> Result<Pass, RpcError> {
         let map = core.map();
         let mut wanted = lacking_of(core, map.clone(), blocks).await;
         wanted.retain(|block| part(&map, core.node, block) != Part::Leaves);
-        // Do not count a block that is moving to this server or away from it: other servers hold its
-        // replicas, so the cluster lacks no replica.
+        // A block that is moving to this server or away from it does not count as lacking: other servers hold
+        // its replicas.
         let counts = |block: &BlockRef| u64::from(part(&map, core.node, block) == Part::Keeps);
         lacking += wanted.iter().map(counts).sum::<u64>();
         core.catch_up.found(wanted.len() as u64);
@@ -176,7 +176,8 @@ pub(super) async fn pass(core: &Core) -> Result<Pass, RpcError> {
     }
 }
 
-/// Returns the `blocks` for which this server lacks a good replica or, for a coded block, its own shard.
+/// Returns those of `blocks` for which this server lacks a good replica. For a coded block, it checks the
+/// shard that this server should keep.
 async fn lacking_of(core: &Core, map: Arc<ClusterMap>, blocks: Vec<BlockRef>) -> Vec<BlockRef> {
     let compare = move |store: &BlockStore| {
         let is_good = |share: BlockRef| replica_state(store, &share, false) == ReplicaState::Good;
@@ -269,8 +270,8 @@ async fn fetch_shard(core: &Core, block: BlockRef, shard: BlockRef) -> Result<()
     }
 }
 
-/// Charges `len` fetched bytes to the rate limit. Returns the moment from which the limit allows these bytes
-/// and all earlier ones.
+/// Charges `len` fetched bytes to the rate limit. Returns the moment when these bytes and all earlier ones
+/// would have arrived if they came exactly at that rate.
 fn book(core: &Core, len: u32) -> runtime::Instant {
     let mut due = core.fetches_due.lock();
     *due = runtime::now().max(*due) + core.time_for(len);
@@ -279,8 +280,8 @@ fn book(core: &Core, len: u32) -> runtime::Instant {
 
 /// Stores a block that was fetched.
 async fn store(core: &Core, block: BlockRef, data: Bytes, from: &str) -> Result<(), String> {
-    // This enforces the rate limit. Only `FETCHES_MAX` fetches run at a time, and this fetch does not end
-    // before `due`, the moment when the limit allows its bytes.
+    // Enforce the rate limit: this fetch does not end before `due`, the moment when the limit allows its
+    // bytes. That delays later fetches, because only `FETCHES_MAX` fetches run at a time.
     let due = book(core, block.len);
     let stored = core.with_store("catch-up", move |store| match store.put(block.id, block.checksum, &data) {
         Err(StoreError::Conflict { .. }) => {

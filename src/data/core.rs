@@ -29,7 +29,8 @@ use crate::wire::{Class, Hello, Role, RpcError};
 /// Number of store calls that the background workers may make at a time, in addition to the calls for
 /// requests.
 const WORKERS: usize = 32;
-/// At most this many threads wait for the store: half of the runtime's threads for blocking calls.
+/// At most this many threads run store calls at a time. That is half of the threads that the runtime has for
+/// blocking calls.
 const THREADS_MAX: usize = 256;
 
 /// At most this many coded blocks are put together from their shards at a time: each takes up to about 20 MiB
@@ -80,7 +81,8 @@ pub(super) struct Core {
     pub looked_for: Mutex<Option<BlockId>>,
     pub fetched: AtomicU64,
     pub whole: Mutex<Whole>,
-    /// Other data servers that do not answer at their addresses (`troubles`).
+    /// One trouble for each other data server that does not answer at its address. The module `troubles`
+    /// fills this list.
     pub uncallable: Mutex<Vec<Trouble>>,
     pub started: Instant,
     pub rates: Mutex<Rates>,
@@ -115,7 +117,7 @@ impl Standing {
     }
 }
 
-/// Whether this server holds all blocks that it should.
+/// What the catch-up passes have found out: whether this server holds all blocks that belong on it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Whole {
     /// How often the server was away. If this number grows during a catch-up pass, the result of that pass is
@@ -256,7 +258,8 @@ impl Core {
         let moved = old.groups.values().filter(|g| g.members.contains(&self.node)).filter(has_moved);
         let (stays, left): (Vec<&Group>, Vec<&Group>) = moved.partition(|g| now.contains(&g.group));
         // Start a hand-over also if this server's state has changed, because the server may have been away.
-        // Meanwhile its groups may have been split, and the new groups may have moved to other servers.
+        // During that absence its groups may have been split, and the new groups may have moved to other
+        // servers.
         let state = |map: &ClusterMap| map.data.get(&self.node).map(|own| (own.state, own.since));
         // If the members of a coded group have changed, this server may now be the keeper of a different
         // shard. Then it has to hand over its old shard, although it stays in the group.
@@ -302,8 +305,8 @@ impl Core {
         Duration::from_millis(self.config.timers.request_ms)
     }
 
-    /// Closes the connections to other data servers. On those connections this server introduced itself with
-    /// its former cluster, or with none.
+    /// Closes the connections to other data servers. The hello on those connections is out of date: it named
+    /// this server's former cluster, or no cluster.
     pub(super) fn forget_peers(&self) {
         self.peers.lock().clear();
     }
@@ -332,7 +335,8 @@ pub(super) fn rpc_error(error: StoreError, address: &NodeAddress) -> RpcError {
     match error {
         StoreError::NotFound(block) => RpcError::BlockNotFound { block },
         StoreError::BlockCorrupt { block, .. } => RpcError::BlockCorrupt { block },
-        // Temporary: one directory is silent, the rest of this server works.
+        // Answer `TooMany`, because the failure is temporary: one directory is silent, but the rest of this
+        // server works.
         StoreError::Silent { .. } => RpcError::TooMany { peer: address.clone(), reason },
         StoreError::BadChecksum { .. } => RpcError::BadFrame { peer: address.clone(), reason },
         StoreError::NoSpace { .. } | StoreError::TooManyBlocks(_) => RpcError::NoSpace,

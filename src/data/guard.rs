@@ -30,7 +30,7 @@ pub(super) struct Guard {
     /// This server's own key.
     own: Option<Key>,
     trust: RwLock<Option<Arc<Trust>>>,
-    /// When the last question began. Locked during a question.
+    /// When this server last began to ask the metadata servers. A task holds this lock while it asks.
     asked: tokio::sync::Mutex<Option<Instant>>,
 }
 
@@ -50,7 +50,8 @@ impl Guard {
         Need::of_role(from.role).check(key)?;
         Need::of_data(request).check(key)?;
         // While a cluster is changing over to keys, this server still allows keyless clients, and the
-        // metadata servers may not issue tokens yet. During that time, only a confined key needs a token.
+        // metadata servers might not be issuing tokens yet. During that time, only a confined key needs a
+        // token.
         let is_open = !key.is_confined() && self.own.as_ref().is_some_and(Key::allows_keyless);
         if key.role == KeyRole::Server || is_open || *request == DataRequest::Status {
             return Ok(());
@@ -90,7 +91,7 @@ impl Guard {
                     own.set_revoked(trust.revoked.iter().copied().collect());
                 }
             }
-            // `membership` warns of metadata servers that do not answer.
+            // No warning here: `membership` already warns if the metadata servers do not answer.
             Err(error) => tracing::debug!(%error, "cannot ask the metadata servers for revoked keys"),
         }
     }
@@ -120,7 +121,8 @@ fn judge(trust: &Trust, key: &KeyInfo, request: &DataRequest, token: Option<&Tok
     let scope = || scope().map(|token| token.scope);
     let lacking = match request {
         _ if key.role != KeyRole::Client => None,
-        // Below format level 3 there are no tokens.
+        // Generation 0 means that the cluster has no signing key yet, and so issues no tokens. That is always
+        // so below format level 3.
         DataRequest::Put { .. } if trust.generation == 0 && !key.is_confined() => None,
         DataRequest::Put { id, .. } => (scope() != Some(Scope::Session(id.session))).then_some(*id),
         // This key may read every file, so a token would protect nothing.

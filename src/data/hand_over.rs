@@ -4,12 +4,12 @@
 //! list the stored blocks -> ask where they belong -> mark -> each stayer reads its replica -> delete
 //! ```
 //!
-//! Holds: if blocks have N replicas, this server deletes its replica of a block in use only after N other
-//! servers have each read their own replica to the last byte. Before it asks them, it marks its replica, and
-//! from then on reports that replica as missing. So two servers never rely on each other's replica, however
-//! old their maps are (decision 0027). An unpublished block stays, unless this server is drained: then the
-//! block is copied to other servers first. A shard is deleted in the same way, after the shard's keeper has
-//! read its own copy.
+//! Holds: if a block is in use and should have N replicas, this server deletes its replica only after N other
+//! servers have each read their own replica to the last byte. Before this server asks them, it marks its
+//! replica, and from then on reports that replica as missing. So two servers never rely on each other's
+//! replica, however old their maps are (decision 0027). An unpublished block normally stays. If this server
+//! is being drained, it copies such a block to other servers and then deletes its own replica. A shard is
+//! deleted in the same way, after the shard's keeper has read its own copy.
 //! Not here: copying to stayers. A stayer fetches a block when it is asked for a replica that it lacks.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -144,8 +144,8 @@ impl Pass<'_> {
         core.marked.lock().extend(blocks.iter().map(|block| block.id));
         let mut proven = blocks.to_vec();
         // Each stayer is asked three times, and reads its replicas only the second time. The first question
-        // drops the blocks that a stayer still lacks, so that no stayer reads them in vain. The third
-        // question finds replicas that could be read, but lie in a directory that has failed.
+        // rules out the blocks that some stayer still lacks, so that the other stayers do not read them in
+        // vain. The third question rules out replicas that are readable but lie in a failed directory.
         for deep in [false, true, false] {
             if proven.is_empty() {
                 break;
@@ -185,8 +185,8 @@ async fn good_on(
     }
 }
 
-/// Stores an unpublished block on as many other servers as a block has replicas, and returns these servers.
-/// Servers that already have the block come first; the put mends their replicas if necessary.
+/// Copies an unpublished block to `replica_count` other servers, and returns these servers. Prefers servers
+/// that already have the block. They get a put too, which repairs their replica if it is damaged.
 async fn lodge(core: &Core, block: BlockRef) -> Result<Vec<NodeId>, String> {
     let map = core.map();
     let wanted = usize::from(map.layout.replica_count);

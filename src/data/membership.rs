@@ -21,7 +21,8 @@ use crate::wire::RpcError;
 use crate::wire::message::{MetaReply, MetaRequest, Reading};
 
 /// Longest pause between two attempts to register: when a cluster comes back, its data servers join within
-/// this time. Also the pause between two checks whether the id of this server is free again.
+/// this time. If another server has taken this server's id, `take_back` checks this often whether that server
+/// is down.
 const REGISTER_PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// Why a registration or a heartbeat failed.
@@ -154,8 +155,8 @@ async fn register(core: &Core) -> Result<(), Problem> {
     }
 }
 
-/// Waits until the other server with this server's id is down, then registers again. Meanwhile tells the
-/// cluster that two servers have one id.
+/// Called after another data server has registered under this server's id. Waits until that server is down,
+/// then registers again. While it waits, it tells the cluster that two servers have one id.
 async fn take_back(core: &Core) {
     let two = MetaRequest::Replaced { node: core.node, address: core.address.clone() };
     loop {
@@ -163,8 +164,8 @@ async fn take_back(core: &Core) {
             tracing::debug!(%error, "cannot tell the cluster that two data servers have one id");
         }
         runtime::sleep(REGISTER_PAUSE_MAX).await;
-        // Only a fresh map shows that the other data server is down. If no metadata server answers, keep
-        // waiting.
+        // The map's entry for this server's id now describes the other data server. Believe its state only if
+        // the map is fresh: if no metadata server answers, keep waiting.
         let is_answered = fetch_map(core, core.map().epoch).await.is_ok();
         let is_down = core.map().data.get(&core.node).is_some_and(|own| own.state == NodeState::Down);
         // If the registration fails, check the other server again: it may be back by then.
@@ -226,8 +227,9 @@ async fn heartbeat(core: &Core) -> Result<(), Problem> {
         fetch_map(core, core.map().epoch).await?;
     }
     // The map is at least as new as this server's registration, so a different address in the map means that
-    // another server has registered later. If two servers reported under one id, each would hide what the
-    // other lacks.
+    // another server has registered later. This server must then stop its heartbeats. The leader cannot tell
+    // two servers with one id apart, so the reports of one server would hide from the leader that the other
+    // server lacks blocks.
     let own = core.map().data.get(&core.node).map(|own| own.address.clone());
     if let Some(address) = own.filter(|address| *address != core.address) {
         return Err(Problem::Replaced { node: core.node, address });

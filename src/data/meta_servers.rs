@@ -4,8 +4,9 @@
 //! `membership` and the workers call [`MetaChannels::ask`]. Holds: each attempt has a timeout; a server that
 //! failed is asked last; addresses from the cluster map are added to the configured ones, and a configured
 //! address is dropped once its server was removed from the cluster. This data server turns to another cluster
-//! only when no server of its own cluster answers, and then it only asks to be admitted.
-//! Not here: what is asked and how often. Every request sent here may be sent twice.
+//! only when no server of its own cluster answers, and the only request that it sends there is a
+//! registration.
+//! Not here: what is asked and how often. A request may reach the metadata servers twice.
 
 use std::time::Duration;
 
@@ -68,9 +69,9 @@ impl MetaChannels {
         }
     }
 
-    /// Adds the servers of `map`, and drops those that were removed from the cluster. The list may contain
-    /// one server twice, under two addresses. Clients must avoid that, because they count majorities; so they
-    /// have stricter rules (`client/metadata/servers`).
+    /// Updates the list of metadata servers: adds those of `map`, and drops those that were removed from the
+    /// cluster. It does no harm here if one server is listed twice, under two addresses. A client has
+    /// stricter rules (`client/metadata/servers`), because it must not count a server twice in a majority.
     pub(super) fn learn(&self, map: &ClusterMap) {
         let mut state = self.state.lock();
         let State { hello, given, channels } = &mut *state;
@@ -94,7 +95,8 @@ impl MetaChannels {
     /// server once; the caller must pause before another round.
     ///
     /// # Errors
-    /// The last server's error. An error that any other server would repeat is returned at once.
+    /// If no server answers, returns the error of one of them. If a server gives an error that all others
+    /// would give too, returns that error without asking the others.
     pub(super) async fn ask(&self, request: &MetaRequest) -> Result<(MetaReply, NodeAddress), RpcError> {
         self.ask_within(request, ATTEMPT_TIMEOUT).await
     }
@@ -111,10 +113,10 @@ impl MetaChannels {
         self.round(request, timeout).await.map_err(|failed| failed.error)
     }
 
-    /// Registers this server, a member of `cluster`. If no server of that cluster answers and the known
-    /// addresses lead to another cluster, asks the other cluster to admit this server. `formerly` lists the
-    /// clusters that this server belonged to earlier. The other cluster agrees if it was restored from a dump
-    /// of `cluster` or of one of those. This server never returns to a cluster in `formerly`.
+    /// Registers this server, which belongs to `cluster` now and belonged to the clusters in `formerly`
+    /// earlier. If no server of `cluster` answers and the known addresses lead to another cluster, asks the
+    /// other cluster to admit this server. The other cluster agrees if it was restored from a dump of
+    /// `cluster`, or of a cluster in `formerly`. This server never returns to a cluster in `formerly`.
     ///
     /// # Errors
     /// As [`MetaChannels::ask`].
@@ -150,8 +152,9 @@ impl MetaChannels {
     ) -> Result<(MetaReply, NodeAddress), Failed> {
         let channels = self.state.lock().channels.clone();
         let mut last = RpcError::NoLeader;
-        // `foreign` collects the servers of other clusters. `own` is the error of a server that may belong to
-        // this data server's own cluster. If there is such an error, the other clusters are ignored.
+        // `foreign` collects the servers of other clusters. `own` is the error of a metadata server that
+        // might belong to this data server's cluster. If `own` is set, that cluster may still exist, so the
+        // caller is not told of the other clusters.
         let (mut foreign, mut own) = (Vec::new(), None);
         for channel in channels {
             let error = match call(&channel, request, timeout).await {
@@ -170,7 +173,7 @@ impl MetaChannels {
             if error.retry() == RetryClass::Never && !error.is_by_stranger() {
                 return Err(Failed { error, strangers: Vec::new() });
             }
-            // An error about a wrong cluster, service or key is more useful than "unreachable", so keep it.
+            // Do not let "unreachable" overwrite a more useful error about a wrong cluster, service or key.
             if !last.is_by_stranger() || !matches!(error, RpcError::Unreachable { .. }) {
                 last = error;
             }
@@ -193,8 +196,8 @@ impl MetaChannels {
 /// A round in which no server gave an answer.
 struct Failed {
     error: RpcError,
-    /// Servers of other clusters, with their cluster ids. Empty if a server that failed may belong to this
-    /// data server's own cluster.
+    /// Servers of other clusters, with their cluster ids. Empty if one of the errors might have come from a
+    /// server of this data server's own cluster.
     strangers: Vec<(NodeAddress, ClusterId)>,
 }
 

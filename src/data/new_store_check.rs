@@ -1,5 +1,5 @@
 //! Tells whether an empty store is a new disk, or only the mount point of a disk that is not mounted. This
-//! matters if the cluster has already placed blocks on this server's id.
+//! matters if the cluster already expects blocks on a server with this id.
 //!
 //! `membership` runs this check before it registers a store that belongs to no cluster yet. After a power
 //! cut, several members of a group may start without their disks. If they were admitted, new blocks would be
@@ -22,10 +22,11 @@ use crate::wire::message::{BLOCKS_MAX, DataReply, DataRequest, MetaReply, MetaRe
 
 /// Blocks that the metadata server scans for one page.
 const PAGE: u32 = 1024;
-/// One attempt asks other servers for at most this many pages of blocks. The next attempt does not start over
-/// but continues with the following pages, because the first blocks may be lost for good.
+/// One attempt searches other servers for the blocks of at most this many pages. The next attempt continues
+/// with the following pages. If it started over, and the first blocks were lost for good, no attempt would
+/// ever find a block.
 const PAGES: usize = 16;
-/// Maximum number of coded blocks of one page whose shards are searched for.
+/// In each page, the check searches for the shards of at most this many coded blocks.
 const CODED_MAX: usize = 8;
 /// Timeout for fetching one page, and for the answer of another data server.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
@@ -33,7 +34,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// True if the empty store may be treated as a new disk. The cluster map must be known.
 ///
 /// # Errors
-/// No metadata server answers.
+/// If no metadata server answers.
 pub(super) async fn is_new(core: &Core) -> Result<bool, RpcError> {
     let map = core.map();
     if !map.data.contains_key(&core.node) {
@@ -105,9 +106,9 @@ fn is_old_member(map: &ClusterMap, group: &Group, node: NodeId) -> bool {
     leavers.contains(&node) || stayers.iter().rev().skip(leavers.len()).any(|stayer| *stayer == node)
 }
 
-/// True if `member` has any of `blocks`. In this attempt, a server that does not answer counts as having
-/// none. The function asks for a list of the member's blocks and does not try to read them. A read of a
-/// missing block would make the member search all other servers.
+/// True if `member` has any of `blocks`. False if the member does not answer. The function asks for a list of
+/// the member's blocks instead of reading the blocks, because a read of a missing block would make the member
+/// search all other servers.
 async fn has_any(core: &Core, member: &DataNode, after: Option<BlockId>, blocks: &[BlockRef]) -> bool {
     let limit = u32::try_from(BLOCKS_MAX).unwrap_or(u32::MAX);
     let Ok(meta) = codec::encode(&DataRequest::List { after, limit }) else { return false };

@@ -36,8 +36,8 @@ const UNLINK_PAUSE: Duration = Duration::from_millis(2);
 const QUEUE_PERIOD: Duration = Duration::from_secs(30);
 /// Shortest time between two looks at the queue.
 const HINT_PAUSE: Duration = Duration::from_secs(1);
-/// The pause after a pass that deleted nothing. During the pause, the answer to a heartbeat may say that the
-/// queue has blocks. That does not end the pause, because those blocks are waiting for another server.
+/// The pause after a pass that deleted nothing. The pause goes on even if the answer to a heartbeat says that
+/// the queue has blocks: those blocks stay in the queue until another server has deleted its replicas.
 const IDLE_PAUSE: Duration = Duration::from_secs(15);
 /// Time between two sweeps. It can be long: a sweep seldom finds garbage, and garbage costs only space.
 const SWEEP_PERIOD: Duration = Duration::from_secs(600);
@@ -148,8 +148,9 @@ async fn delete_queued(
     (gone, shard_count + count)
 }
 
-/// Tells the leader how many blocks are kept for the grace period after a restore, and asks whether a grace
-/// period runs. None: no grace runs, or the metadata servers' program is too old to know of grace periods.
+/// Tells the leader how many blocks are kept for the grace period after a restore, and asks whether that
+/// period is still running. Returns `None` if no grace period is running, or if the metadata servers run an
+/// older release without grace periods.
 async fn grace(core: &Core) -> Result<Option<Grace>, RpcError> {
     let kept = *core.kept.lock();
     match core.meta.ask(&MetaRequest::Grace { node: core.node, kept }).await {

@@ -17,7 +17,8 @@ use crate::wire::RpcError;
 use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::upkeep::Report;
 
-/// The pause after a refused report. A refusal means that the metadata servers are too old to know reports.
+/// The pause after a refused report. A refusal means that the metadata servers run an older release, which
+/// does not understand reports.
 const REFUSED_PAUSE: Duration = Duration::from_secs(5);
 
 /// Runs this task until the server stops.
@@ -34,7 +35,7 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
                     core.workers().iter().for_each(|worker| worker.assume_unpaused());
                     runtime::sleep(REFUSED_PAUSE).await;
                 }
-                // Heartbeats fail for the same reason, and `membership` warns of that failure.
+                // No warning here: heartbeats fail for the same reason, and `membership` warns of that.
                 Err(error) => tracing::debug!(%error, "the leader did not get the report"),
             }
         }
@@ -49,8 +50,9 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
 
 async fn send(core: &Core) -> Result<(), RpcError> {
     let map = core.map();
-    // Read the map before `puts`. A put does the opposite: it first adds itself to `puts`, and then reads the
-    // map. So a put that is not counted yet will see that the server is closed, and will be refused.
+    // The order matters: the map was read above, and the counter `puts` is read now. A put does the opposite:
+    // it first increments `puts`, and then reads the map. So if this map says that the server takes no new
+    // blocks, a put that is not counted yet will see the same, and will be refused.
     let is_closed = core.is_closed(&map) && core.puts.load(SeqCst) == 0;
     let (capacity, usage) = core.with_store("report", |store| (store.capacity(), store.usage())).await;
     let copy_count = u64::from(spread(&core.config).copy_count().max(1));
@@ -70,8 +72,8 @@ async fn send(core: &Core) -> Result<(), RpcError> {
     let kept_garbage = core.reclaim.is_paused();
     core.workers().iter().for_each(|worker| worker.obey(&duties.paused));
     if kept_garbage && !core.reclaim.is_paused() {
-        // `reclaim` was resumed. The reclaim queue does not list the garbage of groups that this server has
-        // left. `hand_over` deletes that garbage, so wake that worker too.
+        // The job `reclaim` was resumed, so garbage may be deleted again. Wake `hand_over` too: it deletes
+        // the garbage of groups that this server has left, which the reclaim queue does not list.
         core.hand_over.call();
     }
     let begun = core.whole.lock().begun;

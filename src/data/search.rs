@@ -2,8 +2,8 @@
 //!
 //! The map can mislead in three cases: the block was uploaded under an older map, its reader has an older
 //! map, or an older map was restored from a dump. `catch_up` searches in order to fetch a block, `service` to
-//! answer a client, and `hand_over` to count replicas. Holds: a search causes no further search, because only
-//! requests of clients are relayed.
+//! answer a client, and `hand_over` to count replicas. Holds: a search causes no further search. A server
+//! that lacks a requested block searches for it only if the request came from a client.
 
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ pub(super) fn bad_answer(server: &DataNode, answer: &impl std::fmt::Debug) -> Rp
     RpcError::BadFrame { peer: server.address.clone(), reason: format!("unexpected answer {answer:?}") }
 }
 
-/// `len` bytes of the block from `offset`, which `server` has verified.
+/// Reads `len` bytes of the block from `server`, starting at `offset`. That server verifies the bytes.
 pub(super) async fn get(
     core: &Core,
     server: &DataNode,
@@ -78,7 +78,7 @@ pub(super) fn ask_around(
 /// Reads a range of the block from any of `servers` that has it. None: no server has good bytes.
 ///
 /// # Errors
-/// A server that may have the block did not answer.
+/// If no server supplied the bytes, and a server that might have the block did not answer.
 pub(super) async fn find(
     core: &Core,
     servers: Vec<DataNode>,
@@ -102,11 +102,12 @@ pub(super) async fn find(
     outcome
 }
 
-/// Reads a range of a block from other servers, for a client that asked this server for a block that it
-/// lacks. None: no server has the block.
+/// Reads a range of a block from other servers. Used when a client asks for a block that this server lacks.
+/// Returns `None` if no server has the block.
 ///
 /// # Errors
-/// A server that may have the block did not answer. The client should ask again.
+/// If no server supplied the bytes, and a server that might have the block did not answer. The client should
+/// then ask again.
 pub(super) async fn relay(
     core: &Core,
     block: BlockRef,

@@ -1,7 +1,8 @@
 //! [`DataServer`] starts and stops all parts of a data server, in order.
 //!
-//! Called by `cli` and by tests. Start: the store, the socket, then registration and workers, which do not
-//! delay the start. The process may be killed at any point without losing an acknowledged write.
+//! Called by `cli` and by tests. The server first opens the store, and then the socket. Registration and
+//! workers follow in the background, so they do not delay the start. The process may be killed at any point
+//! without losing an acknowledged write.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -52,7 +53,7 @@ impl DataServer {
     /// blocks it has, whether or not a metadata server can be reached.
     ///
     /// # Errors
-    /// The directories or the address cannot be used; the text names them and says what to do.
+    /// If the directories or the address cannot be used. The message names them and says what to do.
     pub async fn start(config: DataConfig) -> Result<Self, StartError> {
         Self::start_on(Arc::new(RealDisk), config).await
     }
@@ -137,7 +138,8 @@ impl DataServer {
             rate_max: config.limits.requests_per_second,
             frame_limit,
             unix_socket: config.unix_socket,
-            // Only a put carries bytes, and the store verifies their checksum sector by sector.
+            // The network layer need not verify payloads: only a put carries one, and the store verifies its
+            // checksum.
             payload_verified_by_handler: true,
             key: key.clone(),
             ..Limits::default()
@@ -239,13 +241,14 @@ impl DataServer {
         self.wait_for("registration", |c| c.standing.lock().registered_with.clone()).await;
     }
 
-    /// Waits until the server is registered, has had a heartbeat answered, and has caught up.
+    /// Waits until the server is registered, has got an answer to a heartbeat, and has caught up.
     pub(super) async fn settled(&self) {
         let settled = |c: &Core| c.standing.lock().state.is_some() && c.catch_up.is_idle();
         self.wait_for("rest", |c| settled(c).then_some(())).await;
     }
 
-    /// Waits for a problem that contains `text`: on a slow machine, others may come first.
+    /// Waits until the server reports a problem whose message contains `text`. On a slow machine, the server
+    /// may report other problems first.
     pub(super) async fn problem(&self, text: &str) -> String {
         let problem = |c: &Core| c.standing.lock().problem.clone().filter(|problem| problem.contains(text));
         self.wait_for(text, problem).await

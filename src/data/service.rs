@@ -1,9 +1,9 @@
 //! Answers requests: puts, reads, questions about blocks.
 //!
 //! `net` calls [`Entrance`] for each request. Holds: bytes are verified before they are sent. A reader names
-//! the length and checksum of the block, and never gets another block under the same id. A put is answered
-//! when it is durable; the store alone verifies its bytes. A request holds at most one block (4 MiB) in
-//! memory, and `net` limits the number of requests in flight.
+//! the length and checksum of the block, so it never gets a different block that has the same id. A put is
+//! answered when it is durable; the store alone verifies its bytes. A request holds at most one block (4 MiB)
+//! in memory, and `net` limits the number of requests in flight.
 //! Not here: deleting. No request can delete a block; `reclaim` asks the metadata servers which ones may go.
 
 use std::sync::atomic::Ordering::SeqCst;
@@ -27,7 +27,8 @@ const REQUEST_META_MAX: u32 = 256 << 10;
 /// two calls.
 const DEEP_BATCH: usize = 8;
 
-/// Maximum number of bytes of `meta` and of payload in a request, by its kind.
+/// Returns two limits for a request of this `kind`, in bytes: one for the encoded message, one for the
+/// payload.
 pub(super) fn frame_limit(kind: u16) -> (u32, u32) {
     match kind {
         kind::DATA => (REQUEST_META_MAX, BLOCK_LEN_MAX),
@@ -117,9 +118,9 @@ async fn answer(
             let get = move |store: &BlockStore| {
                 let was_known = store.is_corrupt(block.id);
                 let bytes = read(store, block, offset, end);
-                // Wake the catch-up worker from this thread: if the disk is slow, the reader may have
-                // cancelled the request by now. Damage that was known before needs no call: either the worker
-                // is fetching that block, or no server has it.
+                // Wake the catch-up worker here, in the store's thread. The code after the `await` may never
+                // run, because the reader may cancel the request if the disk is slow. Do not wake the worker
+                // for known damage: either it is already fetching that block, or no server has the block.
                 if !was_known && matches!(bytes, Err(StoreError::BlockCorrupt { .. })) {
                     called.catch_up.call();
                 }
@@ -177,8 +178,8 @@ async fn verify(core: &Core, blocks: Vec<BlockRef>, deep: bool) -> Result<Vec<Re
     if blocks.len() > BLOCKS_MAX {
         return Err(RpcError::Refused { reason: format!("more than {BLOCKS_MAX} blocks in one request") });
     }
-    // A caller that knows nothing of shards asks each member of a group about the whole block. So replace
-    // each coded block by the shard that this server keeps.
+    // A caller that knows nothing of shards asks about a coded block as a whole, but this server keeps only
+    // one shard of it. So check that shard instead.
     let map = core.map();
     let blocks: Vec<_> =
         blocks.into_iter().map(|block| map.share(block, core.node).unwrap_or(block)).collect();
@@ -212,8 +213,8 @@ pub(super) fn look(store: &BlockStore, blocks: &[BlockRef], deep: bool) -> (Vec<
         // Missing blocks are fetched as well as damaged ones: a writer may have left out this server without
         // anybody noticing.
         let lacks = replica_state(store, block, false) != ReplicaState::Good;
-        // If the damage was known before, fetch the block only if this server has room for it. Another
-        // attempt is worthwhile, because some server may have a good replica by now.
+        // Damage that was known before is worth another fetch, because some server may have a good replica by
+        // now. But try again only if this server has room for the block.
         to_fetch = to_fetch || (lacks && (!was_known || store.has_place(block.id, block.len)));
         state
     };

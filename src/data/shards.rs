@@ -61,7 +61,8 @@ pub(super) async fn read(core: &Core, block: BlockRef, offset: u32, len: u32) ->
 /// Computes the bytes of `shard` from the other shards of `block`.
 pub(super) async fn rebuild(core: &Core, block: BlockRef, shard: BlockRef) -> Result<Bytes, RpcError> {
     let bytes = match read(core, block, 0, block.len).await {
-        // Too many shards are damaged, but seldom in the same place: try each sector by itself.
+        // Too many shards are damaged to read the block in one go. But shards are seldom damaged in the same
+        // place, so try each sector by itself.
         Err(RpcError::BlockCorrupt { .. }) => {
             let mut sectors = Vec::new();
             for (start, len) in block.cut(0, block.len) {
@@ -94,8 +95,8 @@ fn internal(error: impl std::fmt::Display) -> RpcError {
     RpcError::Internal { reason: format!("erasure coding failed: {error}") }
 }
 
-/// Reads the same `range` of the `wanted` data shards, and perhaps of others. The result is keyed by shard
-/// number.
+/// Returns the bytes in `range` of each `wanted` data shard, keyed by shard number. The result may contain
+/// other shards too.
 async fn gather(
     core: &Core,
     block: BlockRef,
@@ -110,8 +111,9 @@ async fn gather(
     {
         return Ok([(wanted.start, bytes)].into());
     }
-    // If the reader would have to wait for a permit, and more than half of the requests allowed in flight are
-    // taken, refuse the reader. Other servers need the other half to ask this server for its shards.
+    // This server handles only `limits.in_flight` requests at a time, and readers that wait for a permit
+    // count among them. Other servers need half of that limit to ask this server for its shards. So if more
+    // than half is in use, refuse a reader that would have to wait.
     if core.gathers.available_permits() == 0
         && 2 * core.server.in_flight() > core.config.limits.in_flight as usize
     {
@@ -153,9 +155,9 @@ async fn gather(
     Ok(known)
 }
 
-/// The error for the reader after one more shard has failed. Damage takes precedence, because the reader then
-/// tries smaller ranges. Any other failure, such as a silent server, takes precedence over a missing shard,
-/// because the reader then asks again.
+/// Chooses the error for the reader after one more shard has failed. Damage ranks highest, because that error
+/// makes the reader try smaller ranges. A missing shard ranks lowest. Any other failure, such as a silent
+/// server, ranks in between, and makes the reader ask again.
 fn worse(core: &Core, block: BlockRef, so_far: RpcError, error: &RpcError) -> RpcError {
     match (&so_far, error) {
         (RpcError::BlockCorrupt { .. }, _) | (_, RpcError::BlockNotFound { .. }) => so_far,

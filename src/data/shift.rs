@@ -22,7 +22,8 @@ const PAUSE: Duration = Duration::from_secs(2);
 /// While no block can move, the pause doubles up to this limit.
 const PAUSE_MAX: Duration = Duration::from_secs(64);
 
-/// Carries out an order for the directory at `path`, and tells how far its drain is.
+/// Carries out an operator's order for the directory at `path`. Returns the progress of that directory's
+/// drain.
 pub(super) async fn order(
     core: &Core,
     path: String,

@@ -37,8 +37,8 @@ async fn an_append_that_was_given_up_does_not_take_effect_later() {
     assert_eq!(contents(&client, "/f").await, "line;");
 }
 
-/// Once the late answer to a publish has arrived, the open file stops counting the published writes in its
-/// size. It reports the size that the cluster has, even if another client has truncated the file.
+/// The size that an open file reports includes its unpublished writes. Once the late answer to their publish
+/// has arrived, the file reports the cluster's size again, and so shows a truncate by another client.
 #[tokio::test]
 async fn after_a_late_answer_the_size_comes_from_the_cluster_again() {
     let fake = Fake::start(1, 0).await;
@@ -135,8 +135,8 @@ async fn an_update_of_unknown_outcome_is_not_repeated_in_the_next_session() {
     *fake.world.dice.lock() = None;
 }
 
-/// A client that only reads opens a new session too, because the cluster must be able to ask which files it
-/// holds.
+/// When its session expires, even a client that only reads opens a new session. The cluster must be able to
+/// ask the client which files it has open.
 #[tokio::test]
 async fn a_client_that_only_reads_opens_a_new_session_for_its_files() {
     let fake = Fake::start(1, 0).await;
@@ -160,8 +160,8 @@ async fn a_client_that_only_reads_opens_a_new_session_for_its_files() {
     assert_eq!(*fake.world.told.lock(), [(file.inode(), true)]);
 }
 
-/// After a lock is lost, no change through its file takes effect: it could overwrite what the next holder of
-/// the lock has written.
+/// After a lock is lost, no change that relies on the lock takes effect. Such a change could overwrite what
+/// the next holder of the lock has written.
 #[tokio::test]
 async fn nothing_is_changed_after_the_lock_was_lost() {
     let fake = Fake::start(1, 0).await;
@@ -179,7 +179,8 @@ async fn nothing_is_changed_after_the_lock_was_lost() {
     let lost = locked().await;
     lost.write_at(0, "lost".into()).await.unwrap();
     fake.expire_sessions();
-    // A flush through `file`, not through `lost`, is the first call to notice that the session is over.
+    // Let the client notice that the session is over. Use `file` for that, so that `lost` sees no error
+    // before the checks below.
     while file.flush().await.is_err() {}
 
     let is_refused = |done: Result<(), ClientError>| matches!(done, Err(ClientError::SessionExpired { .. }));
@@ -240,8 +241,8 @@ async fn a_refusal_without_disk_space_says_nothing_about_an_earlier_attempt() {
     client.rmdir("/made").await.unwrap();
 }
 
-/// A change of the root's attributes that took effect is not reported as denied, even if its answer was lost
-/// and the next attempt was denied.
+/// A change of the root's attributes takes effect, its answer is lost, and the next attempt is denied. The
+/// client must not report this change as denied.
 #[tokio::test]
 async fn a_change_of_the_root_that_took_effect_is_not_reported_as_denied() {
     let fake = Fake::start(1, 0).await;

@@ -136,7 +136,8 @@ async fn every_flush_of_a_cursor_reports_bytes_that_were_lost_with_the_session()
     let file = client.share(client.stat("/f").await.unwrap().inode).await.unwrap();
     let mut cursor = file.clone().into_cursor();
     cursor.write_all(&pattern(300_000, 0)).await.unwrap();
-    // This waits until the file has taken the write, and has stored its first blocks.
+    // Asking for the position waits until the cursor has passed the write on to the file. By then the first
+    // blocks are stored.
     cursor.stream_position().await.unwrap();
     fake.expire_sessions();
     file.flush().await.unwrap();

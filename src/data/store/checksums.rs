@@ -1,8 +1,8 @@
 //! The checksums of a block at three sizes: pages, sectors and the whole.
 //!
-//! The checksum of a sector can be computed from the checksums of its pages, and that of the block from its
-//! sectors. So a put reads its bytes only once, and a read can verify the page checksums against the sector
-//! checksum.
+//! The checksum of a sector can be computed from the checksums of its pages, and the checksum of the block
+//! from the checksums of its sectors. So a put reads its bytes only once, and a read can verify the page
+//! checksums against the sector checksum.
 
 use std::sync::LazyLock;
 
@@ -33,8 +33,9 @@ pub(super) fn of_whole(sectors: &[u32], len: usize) -> Checksum {
 }
 
 /// A CRC is linear: the checksum of two parts is the first part's checksum, shifted by the length of the
-/// second, XOR the second part's checksum. This table looks up the shift for one fixed length, byte by byte.
-/// Without the table, the shift for each sector would take as long to compute as the checksum itself.
+/// second, XOR the second part's checksum. This table has the precomputed results of that shift for one fixed
+/// length, with one lookup for each byte of the checksum. Without the table, the shift for each sector would
+/// take as long to compute as the checksum itself.
 struct Shift([[u32; 256]; 4]);
 
 impl Shift {

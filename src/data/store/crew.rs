@@ -1,11 +1,11 @@
 //! The threads of one directory, so that no other thread ever waits for its filesystem.
 //!
-//! `directory` and `open` run all work that touches the disk on these threads. Holds: a caller waits for a
-//! call no longer than the call's time limit, and is then told that the directory is [`Silent`]. From then on
-//! no call begins, until every hanging call has returned and [`Crew::resume`] was called. So a dead disk, or
-//! a mount whose program has stopped, blocks only a few threads of its directory. All other work goes on. A
-//! thread that hangs cannot be freed, because the system lets no thread out of such a call (decision 0024).
-//! If the disk has no threads (in a simulation), the caller does the work itself.
+//! `directory` and `open` run all work that touches the disk on these threads. Holds: each call has a time
+//! limit. If a call takes longer, its caller stops waiting and is told that the directory is [`Silent`]. From
+//! then on no call begins until every hanging call has returned and [`Crew::resume`] was called. So a dead
+//! disk, or a mount whose program has stopped, blocks only a few threads of its directory. All other work
+//! goes on. A thread that hangs cannot be freed, because the system lets no thread out of such a call
+//! (decision 0024). If the disk has no threads (in a simulation), the caller does the work itself.
 //! Not here: the work itself, and what happens to the blocks of a silent directory.
 
 use std::collections::VecDeque;
@@ -135,7 +135,7 @@ impl<T: Send> Job for Call<T> {
     }
 
     fn run(&self) {
-        // None: the call was given up before its turn came.
+        // The work is gone if the call was given up before its turn came.
         let Some(work) = self.work.lock().take() else { return };
         self.set_result(Ok(catch_unwind(AssertUnwindSafe(work))));
     }
@@ -146,7 +146,8 @@ impl<T: Send> Job for Call<T> {
     }
 }
 
-/// A call that has begun. A thread waits for it with [`Crew::wait`], a task awaits it.
+/// A call that has begun. To get its result, a thread calls [`Crew::wait`], and an async task awaits the
+/// ticket.
 pub(super) struct Ticket<T>(Begun<T>);
 
 enum Begun<T> {

@@ -45,10 +45,10 @@ use crate::types::{PAGE_LEN, SECTOR_LEN};
 const SYNC_FOLDER: &str = "fsync of the folder";
 /// Why a silent directory is not used.
 pub(super) const NO_ANSWER: &str = "does not answer: check its disk, or the program that serves its mount";
-/// How long a reader of a whole block waits for the previous reader. If blocks are read in parallel, they all
-/// arrive at once, and the disk is idle while they are checked and sent. If they are read in turn, one block
-/// is sent while the next is read. The wait is limited: a disk that needs longer than this for one block is
-/// the bottleneck anyway, or works better with several requests at a time.
+/// Readers of whole blocks take turns; this is the longest wait for a turn. If blocks are read in parallel,
+/// they all arrive at once, and the disk is idle while they are checked and sent. If they are read in turn,
+/// one block is sent while the next is read. Turns do not help a disk that needs longer than this for one
+/// block. Such a disk is the bottleneck anyway, or works better with several requests at a time.
 const TURN_PATIENCE: Duration = Duration::from_millis(10);
 /// The timeout for a filesystem to report its space. A filesystem answers from memory, or asks the program
 /// that serves its mount.
@@ -74,9 +74,10 @@ pub(super) struct Directory {
     crew: Crew,
     reserve_bytes: u64,
     condition: Mutex<Condition>,
-    /// True once the index knows that copies in this directory no longer count.
+    /// True once the store has marked the copies in this directory as bad in its index.
     distrusted: AtomicBool,
-    /// Bytes of all writes begun here. `put` picks the directory where this is lowest relative to free space.
+    /// Bytes of all writes that were begun in this directory. `put` picks the directory with the lowest ratio
+    /// of this number to free space.
     given_bytes: AtomicU64,
     taken: Mutex<Taken>,
     /// The lock of the directory, unless its watchdog holds it.
@@ -87,7 +88,7 @@ pub(super) struct Directory {
 #[derive(Debug)]
 struct Condition {
     state: DirectoryState,
-    /// Why it is not healthy.
+    /// Why the directory is not healthy.
     reason: Option<String>,
     since: Instant,
     /// `again_at` is the time of the next attempt to use the directory; `again` is the pause between
@@ -140,8 +141,8 @@ struct FolderState {
     /// How many of these renames are durable.
     synced: u64,
     running: bool,
-    /// The errno of an fsync that failed. Whether the renames before that fsync are durable is unknown for
-    /// ever: a later fsync does not tell.
+    /// The errno of an fsync that failed. The renames before that fsync may be lost, even if a later fsync
+    /// succeeds.
     failed: Option<i32>,
 }
 
@@ -294,8 +295,8 @@ impl Directory {
         self.condition.lock().state == DirectoryState::Healthy && !self.crew.is_silent()
     }
 
-    /// True while copies in this directory count. After it falls silent they count for a while longer,
-    /// because most silent directories answer again.
+    /// True while the store relies on the copies in this directory. If the directory falls silent, the store
+    /// relies on them for a while longer, because most silent directories answer again.
     pub(super) fn is_trusted(&self) -> bool {
         let condition = self.condition.lock();
         match condition.state {
@@ -305,7 +306,7 @@ impl Directory {
         }
     }
 
-    /// Returns true only once: at the first call after the copies in this directory have stopped counting.
+    /// Returns true only once: at the first call after [`Directory::is_trusted`] has become false.
     pub(super) fn is_newly_failed(&self) -> bool {
         !self.is_trusted() && !self.distrusted.swap(true, Relaxed)
     }
@@ -364,7 +365,8 @@ impl Directory {
     }
 
     /// Takes the directory out of use after an error, except in three cases: the disk is full, this process
-    /// is out of handles, or the directory is silent, which is noted elsewhere.
+    /// has run out of a resource such as file descriptors, or the directory is silent. A silence is noted
+    /// elsewhere.
     pub(super) fn note_error(&self, what: &str, error: &io::Error) {
         if !is_full(error) && !is_ours(error) && !is_silence(error) {
             self.condemn(what, error);
@@ -403,8 +405,8 @@ impl Directory {
         } else {
             AGAIN_MIN
         };
-        // A silent directory may be tried again at once: its watchdog, or the return of its hanging calls,
-        // tells when it answers again.
+        // A silent directory needs no pause before the next try. The store can see when it answers again: the
+        // watchdog reports that, or the hanging calls return.
         condition.again_at = if state == DirectoryState::Silent { now } else { now + condition.again };
         (condition.state, condition.reason, condition.since) = (state, Some(reason), now);
         true
@@ -522,8 +524,8 @@ impl Directory {
         self.crew.begin(BLOCK_PATIENCE, move || files.read(&block, start, end, way))
     }
 
-    /// Bytes `start..end` of a block, after verifying them. A whole block is also verified against the
-    /// checksum of the block. `start < end <= block.len`.
+    /// Reads and verifies bytes `start..end` of a block. If the range is the whole block, also verifies the
+    /// block's checksum. The caller must ensure `start < end <= block.len`.
     pub(super) fn read(
         &self,
         block: &StoredBlock,
@@ -578,8 +580,9 @@ impl Directory {
         matches!(self.crew.run(BLOCK_PATIENCE, read), Ok(Ok(true)))
     }
 
-    /// Lists all blocks of the directory, removes leftovers, and makes the listed names durable: a rename
-    /// that an earlier process did not sync is visible now, but a power cut could still undo it.
+    /// Lists all blocks of the directory, removes leftovers, and makes the listed names durable. The last
+    /// step is needed because an earlier process may have renamed a file without syncing its folder. A power
+    /// cut could still undo such a rename.
     pub(super) fn scan(&self) -> io::Result<Vec<StoredBlock>> {
         let mut blocks = Vec::new();
         for index in 0..FANOUT_COUNT {
@@ -649,7 +652,7 @@ impl Files {
         let (from, to) = (first * SECTOR_LEN, end.next_multiple_of(SECTOR_LEN).min(block.len));
         let len = (to - from) as usize;
         let (head, sectors) = if first == 0 {
-            // Head and data are next to each other in the file: one read.
+            // Head and data are next to each other in the file, so one read gets both.
             let turn = if way == Way::Direct { self.turn.try_lock_for(TURN_PATIENCE) } else { None };
             let bytes = read_bytes(&*file, 0, HEAD_LEN + len, way).map_err(fault)?;
             drop(turn);

@@ -21,7 +21,7 @@ pub enum CopyFault {
     Checksum,
     /// The file ends too early.
     Short,
-    /// The disk refused to read it.
+    /// The disk failed to read the file.
     Io,
     /// The copy is whole, but its directory takes no more writes, and no other directory here could take the
     /// block over. The block counts as damaged on this server.
@@ -143,7 +143,7 @@ pub enum StoreError {
     Directory {
         /// Which directory.
         dir: PathBuf,
-        /// What is wrong with it, and what to do.
+        /// What is wrong with the directory, and what to do.
         problem: String,
     },
     /// The configured directories or the number of copies are not valid.

@@ -54,7 +54,7 @@ pub(super) const BLOCKS: &str = "blocks";
 pub(super) const TEMP_SUFFIX: &str = ".tmp";
 /// Folders in [`BLOCKS`].
 pub(super) const FANOUT_COUNT: usize = 1 << u8::BITS;
-/// Consecutive blocks of one session that share a folder.
+/// This many consecutive blocks of one session share a folder.
 const FANOUT_RUN: u64 = 1024;
 
 /// Length of the head of a block's file, in bytes; the data follows.
@@ -221,7 +221,8 @@ pub(super) fn reseal(bytes: &[u8]) -> ([u8; HEAD_LEN], StoredBlock) {
     let u64_at = |at: usize| u64::from(u32_at(at)) | u64::from(u32_at(at + 4)) << 32;
     let block = StoredBlock {
         id: BlockId { session: SessionId(u64_at(16)), index: u64_at(24) },
-        // The store takes the length from the name of the file, which allows only these values.
+        // Clamp the length as the store would see it: the store takes the length from the file name, and
+        // `parse_name` accepts only this range.
         len: u32_at(12).clamp(1, BLOCK_LEN_MAX),
         checksum: Checksum(u32_at(32)),
     };

@@ -61,15 +61,17 @@ pub(super) struct Record {
     pub directory: u128,
     /// All directories of the store, including this one, in the order in which they joined.
     pub members: Vec<Member>,
-    /// Earlier clusters, the newest last: the state of each was restored into the next. A directory that
-    /// still names one of them belongs to the same server. Either the directory was away when the server
-    /// moved, or the machine stopped before the id of the new cluster was written into the directory.
+    /// Earlier clusters, the newest last: the state of each was restored into the next. If another directory
+    /// still names one of them as its cluster, that directory belongs to this server but has missed a move.
+    /// Either it was away when the server moved, or the machine stopped before the id of the new cluster was
+    /// written into it.
     #[serde(skip)]
     pub formerly: Vec<ClusterId>,
 }
 
 impl Record {
-    /// Returns the record as it is after a move to the cluster `to`, which was restored from the current one.
+    /// Returns this record, changed for a move to the cluster `to`. That cluster was restored from a dump of
+    /// the record's present cluster.
     pub(super) fn moved(&self, to: ClusterId) -> Self {
         let mut formerly = self.formerly.clone();
         formerly.extend(self.cluster);
@@ -78,7 +80,7 @@ impl Record {
         Self { cluster: Some(to), formerly, ..self.clone() }
     }
 
-    /// The bytes of the whole file; none if it would be too long.
+    /// Returns the bytes of the whole identity file, or `None` if the file would be too long.
     pub(super) fn encode(&self) -> Option<Vec<u8>> {
         if self.formerly.is_empty() {
             return seal(VERSION, &codec::encode(self).ok()?);
@@ -87,9 +89,10 @@ impl Record {
     }
 }
 
-/// The record that has moved furthest: the one that has left the clusters of the most other records. A
-/// directory still names an old cluster if the server could not write to it during a move. The length of
-/// `formerly` only breaks a tie, because that length stops growing at [`LIVES_MAX`].
+/// Returns the record that has followed the server's moves between clusters furthest. Records can differ: a
+/// directory still names an old cluster if the server could not write to that directory during a move. Record
+/// A is ahead of record B if A's `formerly` contains B's cluster. The record that is ahead of the most others
+/// wins. The length of `formerly` only breaks a tie, because that length stops growing at [`LIVES_MAX`].
 pub(super) fn furthest<'r>(records: impl Iterator<Item = &'r Record> + Clone) -> Option<&'r Record> {
     let clusters = records.clone().filter_map(|record| record.cluster);
     records.max_by_key(|record| {
@@ -101,7 +104,7 @@ pub(super) fn furthest<'r>(records: impl Iterator<Item = &'r Record> + Clone) ->
 /// The identity of `dir`; `None` if it has none.
 ///
 /// # Errors
-/// The file cannot be read, is damaged, or was written by a later version.
+/// If the file cannot be read, is damaged, or was written by a later version.
 pub(super) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Record>, StoreError> {
     let path = dir.join(FILE);
     let bytes = match disk.open(&path).and_then(|file| file.read_at(0, LEN_MAX + 1)) {
@@ -147,7 +150,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Record, String> {
     Ok(Record { formerly, ..record })
 }
 
-/// An identity file around the encoded record `body`; none if it would be too long.
+/// Builds an identity file from the encoded record `body`. Returns `None` if the file would be too long.
 pub(super) fn seal(version: u32, body: &[u8]) -> Option<Vec<u8>> {
     let record_len = u32::try_from(body.len()).ok().filter(|_| body.len() + RECORD_AT + 4 <= LEN_MAX)?;
     let mut bytes = Vec::with_capacity(RECORD_AT + body.len() + 4);
@@ -162,7 +165,7 @@ pub(super) fn seal(version: u32, body: &[u8]) -> Option<Vec<u8>> {
 /// Writes the identity of `dir`, durably.
 ///
 /// # Errors
-/// The disk failed. Either the old identity or the new one is there.
+/// If the disk fails. The directory then has either the old identity or the new one.
 pub(super) fn write(disk: &dyn Disk, dir: &Path, record: &Record) -> Result<(), StoreError> {
     let io_error = |what, path: &Path| {
         let path = path.to_owned();
@@ -216,7 +219,8 @@ mod tests {
         }
     }
 
-    /// A directory that missed a move never decides, however often the server has moved before.
+    /// `furthest` never picks the record of a directory that missed the server's move to another cluster.
+    /// This holds however often the server has moved before.
     #[test]
     fn the_furthest_record_is_found_after_any_number_of_moves() {
         let new = Record {

@@ -105,7 +105,7 @@ pub struct StoreConfig {
     /// If true, data directories are created at paths that do not exist or are empty. If false, such paths
     /// are refused: an empty directory is often the mount point of a disk that is not mounted.
     pub create: bool,
-    /// Gives up directories of the store that are missing, because they are lost for good.
+    /// If true, missing directories of the store are treated as lost for good, and the store forgets them.
     pub forget_missing: bool,
     /// The maximum number of blocks in the store. This bounds the memory of the index, which takes
     /// [`INDEX_BYTES_PER_BLOCK`] bytes for each block.
@@ -163,7 +163,7 @@ pub struct StoredBlock {
 pub enum Put {
     /// The block is durable now.
     Stored,
-    /// The block was durable already: a resend.
+    /// The block was durable already: the writer has sent it a second time.
     AlreadyStored,
 }
 
@@ -202,7 +202,8 @@ pub struct BlockStore {
     changing: Mutex<()>,
     /// The directories that are being drained or are retired, as a [`DirectorySet`].
     leaving: AtomicU16,
-    /// For each leaving directory that is replaced, the directory that gets its blocks.
+    /// Maps a leaving directory to its successor, if it has one. The successor is the directory that gets the
+    /// blocks.
     successors: Mutex<BTreeMap<usize, usize>>,
     /// The directories whose blocks are in the index. Any other directory may hold blocks that the index does
     /// not know.
@@ -295,8 +296,8 @@ impl BlockStore {
         }
         let block_count = store.index.lock().len();
         if store.is_crowded(block_count) {
-            // Parallel puts may exceed the bound by a few blocks, and so may blocks that a crash brought
-            // back: the store serves them all the same.
+            // The store can hold more than `block_count_max` blocks: parallel puts may add a few too many,
+            // and a crash may bring deleted blocks back. The store still opens, and serves all its blocks.
             tracing::warn!(
                 blocks = block_count,
                 bound = store.config.block_count_max,
@@ -316,7 +317,8 @@ impl BlockStore {
             if known.block(block.id) == block {
                 (entry.copies, entry.bad) = (known.copies | bit, known.bad & !bit);
             } else {
-                // Two files have the same block id. The file whose head agrees with its name is the block.
+                // Two files have the same block id, but differ in length or checksum. Use the file whose head
+                // agrees with its file name.
                 tracing::error!(block = %block.id, dir = %directory.path.display(),
                     "two files with different lengths or checksums carry the same block id");
                 let known_is_whole =
@@ -365,7 +367,7 @@ impl BlockStore {
     /// Durably writes the cluster id from the registration into the directories. Later calls change nothing.
     ///
     /// # Errors
-    /// The directories belong to another cluster, or no directory could be written.
+    /// If the directories belong to another cluster, or if no directory could be written.
     pub fn adopt(&self, cluster: ClusterId) -> Result<(), StoreError> {
         self.change_records(|record, directory| match record.cluster {
             Some(theirs) if theirs == cluster => Ok(None),
@@ -380,11 +382,12 @@ impl BlockStore {
         })
     }
 
-    /// Durably moves the directories to `cluster`, which was restored from a dump of their present cluster.
-    /// If this move is interrupted, the next open or another call completes it.
+    /// Durably records that the directories now belong to `cluster`, which was restored from a dump of their
+    /// present cluster. If this is interrupted, it is completed when the store is next opened, or when
+    /// `move_to` is called again.
     ///
     /// # Errors
-    /// The directories have left `cluster` earlier, or no directory could be written.
+    /// If the directories have left `cluster` earlier, or if no directory could be written.
     pub fn move_to(&self, cluster: ClusterId) -> Result<(), StoreError> {
         self.change_records(|record, directory| {
             if record.formerly.contains(&cluster) {
@@ -399,8 +402,9 @@ impl BlockStore {
         })
     }
 
-    /// Writes the identities that `change` returns. Succeeds if at least one directory was written or needed
-    /// no change. A directory with a disk error is taken out of use.
+    /// Passes the identity of each directory to `change`, and writes the new identity if `change` returns
+    /// one. Succeeds if at least one directory was written or needed no change. A directory with a disk error
+    /// is taken out of use.
     fn change_records(
         &self,
         change: impl Fn(&Record, &Directory) -> Result<Option<Record>, StoreError>,
@@ -441,7 +445,7 @@ impl BlockStore {
     /// Length and checksum of a block, from the index.
     ///
     /// # Errors
-    /// [`StoreError::NotFound`].
+    /// [`StoreError::NotFound`] if the block is not stored here.
     pub fn stat(&self, id: BlockId) -> Result<StoredBlock, StoreError> {
         self.index.lock().get(id).map(|entry| entry.block(id)).ok_or(StoreError::NotFound(id))
     }
@@ -452,9 +456,9 @@ impl BlockStore {
         self.index.lock().len() as u64
     }
 
-    /// Marks the blocks of each directory that has failed since the last call as needing a copy elsewhere.
-    /// They are still served from that directory while it can be read. Returns true if any directory has
-    /// failed since the last call.
+    /// Looks for directories that have failed since the last call, and returns true if there are any. Marks
+    /// the copies in them as bad, so that their blocks get new copies elsewhere. The marked copies are still
+    /// served as long as they can be read.
     pub fn distrust_failed(&self) -> bool {
         let mut any = false;
         for (number, directory) in self.directories.iter().enumerate().filter(|(_, d)| d.is_newly_failed()) {

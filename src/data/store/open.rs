@@ -260,7 +260,7 @@ fn folders_are_empty(disk: &dyn Disk, blocks: &Path) -> bool {
     disk.list(blocks).is_ok_and(|folders| folders.iter().all(|folder| is_empty(Path::new(&folder.name))))
 }
 
-/// Locks a directory. The inner error means that the disk does not answer or takes no writes.
+/// Locks a directory. Returns `Ok(Err(reason))` if the disk does not answer or takes no writes.
 pub(super) fn lock(directory: &Directory) -> Result<Result<(), String>, StoreError> {
     let error = match directory.lock() {
         Ok(()) => return Ok(Ok(())),

@@ -13,13 +13,14 @@ use super::format::{HEAD_LEN, Head, page_table_len};
 use crate::runtime::disk::DiskFile;
 use crate::types::{PAGE_LEN, SECTOR_LEN};
 
-/// The maximum length of a read by pages. A longer read saves too little to pay for reading the table.
+/// Reads up to this length fetch single pages instead of whole sectors. For a longer read, the saving would
+/// not pay for reading the page table.
 const READ_LEN_MAX: u32 = SECTOR_LEN / 2;
 /// Bytes of the page table for one sector.
 const ROW_LEN: usize = 4 * SECTOR_PAGES;
 
-/// True if the page table of the file cannot be read, or does not match the verified `head`. A file of the
-/// first release has zeros or nothing in place of the table, which does not count as damage.
+/// True if the page table of the file cannot be read, or does not match the verified `head`. A file that the
+/// first release wrote has zeros or nothing in place of the table. That does not count as damage.
 pub(super) fn is_table_damaged(file: &dyn DiskFile, head: &Head) -> bool {
     let len = page_table_len(head.block.len as usize);
     let Ok(table) = file.read_at(HEAD_LEN as u64 + u64::from(head.block.len), len) else { return true };
@@ -33,8 +34,8 @@ fn verified(rows: &[u8], sectors: &[u32]) -> Option<Vec<u32>> {
     add_up.then_some(sums)
 }
 
-/// Bytes `start..end` of a block. `None`: the caller reads whole sectors, which also finds and reports any
-/// fault of the file.
+/// Bytes `start..end` of a block. Returns `None` if they cannot be read by pages. The caller then reads whole
+/// sectors, and that read finds and reports any fault of the file.
 pub(super) fn read(file: &dyn DiskFile, block: &StoredBlock, start: u32, end: u32) -> Option<(Head, Bytes)> {
     let sectors = (start / SECTOR_LEN) as usize..end.div_ceil(SECTOR_LEN) as usize;
     if end - start > READ_LEN_MAX || sectors.end * ROW_LEN > page_table_len(block.len as usize) {

@@ -128,10 +128,10 @@ impl BlockStore {
         if copies == 0 { Err(failure.unwrap_or(StoreError::NoDirectory)) } else { Ok(copies) }
     }
 
-    /// Returns the healthy directories with room for a block, best first. The best directory has been given
-    /// the fewest bytes in proportion to its room. So all directories fill evenly, and a slightly emptier one
-    /// does not take every write. A directory with a slow call comes last, because it may be about to fall
-    /// silent.
+    /// Returns the healthy directories with room for a block, best first. The best directory is the one with
+    /// the lowest ratio of bytes written so far to room left. So all directories fill evenly, and a slightly
+    /// emptier one does not take every write. A directory with a slow call comes last, because it may be
+    /// about to fall silent.
     fn candidates(&self, len: u32, except: DirectorySet, failure: &mut Option<StoreError>) -> Vec<usize> {
         let need = file_len(len as usize);
         let mut ranked: Vec<(bool, u128, usize)> = Vec::new();
@@ -157,7 +157,7 @@ impl BlockStore {
     /// the caller deletes it again.
     ///
     /// # Errors
-    /// A directory refused. Even then the block is no longer served.
+    /// If a directory fails to delete its copy. Even then the block is no longer served.
     pub fn delete(&self, id: BlockId) -> Result<bool, StoreError> {
         let _guard = self.busy.enter(id);
         let Some(entry) = self.index.lock().remove(id) else { return Ok(false) };

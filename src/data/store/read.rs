@@ -31,8 +31,8 @@ impl BlockStore {
     /// Bytes `range` of a block. Reads and verifies the sectors or pages that cover it, and no others.
     ///
     /// # Errors
-    /// [`StoreError::NotFound`], [`StoreError::BadRange`] unless `start <= end <= len`, and
-    /// [`StoreError::BlockCorrupt`] if no copy here is good in these sectors.
+    /// [`StoreError::NotFound`] if the block is not stored here; [`StoreError::BadRange`] unless
+    /// `start <= end <= len`; [`StoreError::BlockCorrupt`] if no copy here is good in these sectors.
     pub fn get(&self, id: BlockId, range: Range<u32>) -> Result<Bytes, StoreError> {
         let block = self.stat(id)?;
         let Range { start, end } = range;
@@ -84,12 +84,12 @@ impl BlockStore {
         if self.lately.lock().note(id) { Way::Cached } else { Way::Direct }
     }
 
-    /// Reads every copy to its end; repairs damaged copies, and adds those that the mode asks for and that
-    /// are missing.
+    /// Reads every copy to its end, and repairs damaged copies. Adds copies if the block has fewer than the
+    /// store's mode asks for.
     ///
     /// # Errors
-    /// [`StoreError::NotFound`]; [`StoreError::BlockCorrupt`] if no copy is good, or if the only good ones
-    /// are in failed directories ([`CopyFault::Stranded`]).
+    /// [`StoreError::NotFound`] if the block is not stored here; [`StoreError::BlockCorrupt`] if no copy is
+    /// good, or if the only good ones are in failed directories ([`CopyFault::Stranded`]).
     pub fn verify(&self, id: BlockId) -> Result<Verified, StoreError> {
         let _guard = self.busy.enter(id);
         let entry = self.index.lock().get(id).ok_or(StoreError::NotFound(id))?;
@@ -177,7 +177,8 @@ impl BlockStore {
     pub(super) fn mend_locked(&self, id: BlockId, entry: Entry) -> Result<Verified, StoreError> {
         let block = entry.block(id);
         let (mut good, mut bad, mut silent): (DirectorySet, DirectorySet, DirectorySet) = (0, 0, 0);
-        // `slow` is the set of directories whose copy is good but has a damaged page table.
+        // `slow` is the set of directories whose copy has good data but a damaged page table. Such a copy is
+        // slow, because even a short read has to read whole sectors.
         let (mut whole, mut last, mut slow) = (None, CopyFault::Missing, 0);
         for (index, copy) in self.holders(entry.copies) {
             match copy.read(&block, 0, block.len, Way::Direct) {
@@ -232,14 +233,14 @@ impl BlockStore {
         }
         let mut surplus: DirectorySet = 0;
         if trusted(copies) == copies && silent == 0 && mended == 0 {
-            // Drop surplus copies: a directory that was away or had failed may come back with copies that
-            // were replaced meanwhile. Nothing is dropped if this call wrote a copy, because that copy has
-            // not been read back yet.
+            // Drop surplus copies. They arise when a directory was away or had failed, the store made new
+            // copies elsewhere, and the directory then came back. Nothing is dropped if this call wrote a
+            // copy, because that copy has not been read back yet.
             surplus = self.holders(good).skip(wanted).fold(0, |set, (index, _)| set | 1 << index);
             (copies, good) = (copies & !surplus, good & !surplus);
         }
-        // A copy in a failed directory stays marked as bad even if its bytes are intact. So the block counts
-        // as damaged as soon as the directories of its other copies fail too.
+        // A copy in a failed directory stays marked as bad even if its bytes are intact. So if the
+        // directories of all other copies fail too, the block counts as damaged at once.
         self.index.lock().set(id, Entry { copies, bad: copies & !sound, ..entry });
         for (_, directory) in self.holders(surplus) {
             if let Err(error) = directory.unlink(&block) {

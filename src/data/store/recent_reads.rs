@@ -1,9 +1,10 @@
-//! Which blocks were read whole recently: a block that is read again is worth a place in the page cache.
-//!
-//! `read` asks before it reads a block. There are two generations of ids: each block that is read joins the
-//! younger generation; when the younger is full, the older is dropped. Holds: at most [`BLOCKS_MAX`] ids of
-//! some 40 bytes each. If an id is dropped, the only cost is that the next read of that block bypasses the
+//! Remembers which blocks were recently read as a whole. A block that is read again is worth a place in the
 //! page cache.
+//!
+//! The module `read` looks here before it reads a whole block. There are two generations of ids: each block
+//! that is read joins the younger generation; when the younger is full, the older is dropped. Holds: at most
+//! [`BLOCKS_MAX`] ids of some 40 bytes each. If an id is dropped, the only cost is that the next read of that
+//! block bypasses the page cache.
 
 use std::collections::HashSet;
 
@@ -21,7 +22,7 @@ pub(super) struct Lately {
 }
 
 impl Lately {
-    /// Notes that a block is read; true if it was read recently.
+    /// Notes a read of a block. Returns true if there was another recent read of that block.
     pub(super) fn note(&mut self, id: BlockId) -> bool {
         let known = self.young.contains(&id) || self.old.contains(&id);
         if self.young.len() >= BLOCKS_MAX / 2 && !self.young.contains(&id) {

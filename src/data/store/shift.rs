@@ -50,7 +50,7 @@ impl BlockStore {
     /// The index of the directory at `path`. The path may be the configured one, or the one in the status.
     ///
     /// # Errors
-    /// The store has no such directory.
+    /// If the store has no such directory.
     pub fn directory_at(&self, path: &Path) -> Result<usize, StoreError> {
         let mut paths = self.directories.iter().zip(&self.config.directories);
         paths.position(|(directory, configured)| directory.path == path || configured == path).ok_or_else(
@@ -98,21 +98,21 @@ impl BlockStore {
         self.is_drained(index) && named.all(|m| m.directory != own.directory)
     }
 
-    /// Begins the drain of a directory, or calls it off. The order outlasts a restart if the directory can be
-    /// written.
+    /// Begins the drain of a directory, or calls it off. If the directory takes writes, the change is
+    /// recorded there and survives a restart.
     ///
     /// # Errors
-    /// The other directories cannot hold the blocks, the directory is missing, or a disk failed.
+    /// If the other directories cannot hold the blocks, if the directory is missing, or if a disk fails.
     pub fn set_leaving(&self, index: usize, leaves: bool) -> Result<(), StoreError> {
         let _ordering = self.ordering.lock();
         if leaves == self.is_leaving(index) { Ok(()) } else { self.order(index, leaves, None) }
     }
 
-    /// Drains a directory into `successor`. Blocks that the successor has already, or cannot take, go to the
-    /// other directories.
+    /// Drains a directory into `successor`. If the successor already has a block, or cannot take it, that
+    /// block goes to another directory.
     ///
     /// # Errors
-    /// As for [`Self::set_leaving`]; or the successor takes no blocks.
+    /// As for [`Self::set_leaving`], and also if the successor takes no blocks.
     pub fn replace(&self, index: usize, successor: usize) -> Result<(), StoreError> {
         let _ordering = self.ordering.lock();
         if successor == index || !self.stays(successor) {
@@ -201,9 +201,9 @@ impl BlockStore {
         successor.map_or_else(Vec::new, |index| self.directories[index].path.as_os_str().as_bytes().into())
     }
 
-    /// Reads the marker file when a directory is put into use. If the store already knows that the directory
-    /// is leaving, writes the marker instead. The marker may be missing then, because the drain may have been
-    /// ordered while the directory took no writes.
+    /// Called when a directory is put into use. Reads the marker file, which says that the directory is
+    /// leaving. If the store knows that already, writes the marker instead: the drain may have been ordered
+    /// while the directory took no writes, and then the marker is still missing.
     pub(super) fn read_marker(&self, index: usize) -> io::Result<()> {
         if self.is_leaving(index) {
             return write_marker(&self.directories[index], Some(self.marker(self.successor(index))));
@@ -227,7 +227,7 @@ impl BlockStore {
     /// Retires a leaving directory if it is empty.
     ///
     /// # Errors
-    /// No identity could be written.
+    /// If no identity file could be written.
     pub fn retire(&self, index: usize) -> Result<(), StoreError> {
         let _ordering = self.ordering.lock();
         // Waits for running puts, because a put may have chosen the directory before the drain began.
@@ -272,8 +272,8 @@ impl BlockStore {
         let mut shifts = Vec::new();
         for &(most, from_total, from_device, from) in all.iter().rev() {
             for &(least, to_total, device, to) in all.iter().take_while(|to| to.0 + FULL / GAP_PARTS < most) {
-                // Move half of the difference in fullness, converted to bytes with the size of the smaller
-                // disk. So the target never becomes fuller than the source.
+                // Move half of the difference in fullness, as a share of the smaller disk: at 60 % and 40 %,
+                // move 10 % of that disk's size. So the target never becomes fuller than the source.
                 let len =
                     u64::try_from((most - least) * from_total.min(to_total) / FULL / 2).unwrap_or(STEP_MAX);
                 if device != from_device && len >= BLOCK_LEN_MAX.into() && self.held_in(from).0 > 0 {
@@ -296,7 +296,7 @@ impl BlockStore {
     /// Moves the copy of a block, if `shift` applies to it.
     ///
     /// # Errors
-    /// No copy is good, or no directory takes the new copy. In both cases the old copy stays.
+    /// If no copy is good, or if no directory takes the new copy. In both cases the old copy stays.
     pub fn shift(&self, id: BlockId, shift: Shift) -> Result<(), StoreError> {
         let _guard = self.busy.enter(id);
         if !self.is_to_move(id, shift) {
@@ -366,8 +366,8 @@ fn write_marker(directory: &Directory, content: Option<Vec<u8>>) -> io::Result<(
         let marker = path.join(MARKER);
         if let Some(content) = content {
             let mut file = disk.create(&marker)?;
-            // If the disk is full, the marker stays empty and so names no successor. After a restart the
-            // drain still goes on, but without the successor.
+            // The content is the path of the successor. If the disk is full, the marker stays empty. After a
+            // restart the drain still goes on, but without the successor.
             if let Err(error) = file.write(&[&content]) {
                 tracing::warn!(dir = %path.display(), %error, "cannot record the successor of a data directory");
             }

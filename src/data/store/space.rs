@@ -1,7 +1,8 @@
 //! Computes the room in a store, for the status and for heartbeats. Writers choose a server by its room.
 //!
-//! Holds: all space reported as free can be written. A block lies whole in one directory, so small remainders
-//! in several directories are no room for another block; and each copy needs a directory of its own.
+//! Holds: all space reported as free can be written. A block cannot be split between directories, so small
+//! remainders in several directories do not add up to room for a block. Each copy of a block needs a
+//! different directory.
 
 use std::collections::BTreeMap;
 
@@ -33,8 +34,8 @@ pub(super) struct Taken {
 
 impl Taken {
     /// Notes the `number` of the watchdog's newest look, and `ended`, the total bytes of all writes that have
-    /// ended. If the number is new, the watchdog has looked since the previous call. Its look then includes
-    /// the bytes that the previous call noted.
+    /// ended. If the number is new, the watchdog has measured the free space since the previous call. That
+    /// measurement already accounts for the writes that had ended at the previous call.
     pub(super) fn note(&mut self, number: u64, ended: u64) {
         if self.number != Some(number) {
             (self.number, self.before) = (Some(number), self.last);
