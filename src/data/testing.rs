@@ -32,8 +32,8 @@ pub(super) struct Namespace {
     pub(super) queue: BTreeSet<BlockId>,
     pub(super) pending: BTreeSet<BlockId>,
     pub(super) reclaimed: Vec<BlockId>,
-    /// `grace` is the grace period after a restore. `kept` is how much a data server keeps for that period,
-    /// according to its last report.
+    /// `grace` is the grace period after a restore. `kept` is the last report of a data server on the blocks
+    /// that it keeps because of that period.
     pub(super) grace: Option<Grace>,
     pub(super) kept: Option<Kept>,
     /// Clusters whose state was restored into this one.
@@ -48,7 +48,7 @@ pub(super) struct Namespace {
 pub(super) struct Fake {
     pub(super) namespace: Arc<Mutex<Namespace>>,
     pub(super) address: String,
-    /// Counts the heartbeats that were answered with a state.
+    /// Counts the heartbeats that came from registered servers.
     heartbeats: watch::Receiver<u64>,
     pub(super) tasks: Tasks,
 }

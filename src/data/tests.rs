@@ -161,7 +161,8 @@ async fn a_data_server_moves_into_the_cluster_that_its_own_was_restored_into() {
     let cluster = || server.core().store.cluster();
     let (kept, data) = block(1, 100);
     let (gone, other) = block(2, 100);
-    // The first sweep after a registration may come at any moment, and must not delete these blocks.
+    // The server sweeps for unused blocks at some moment after it has registered. The namespace must refer to
+    // both blocks, or that sweep would delete them.
     old.refer(kept);
     old.refer(gone);
     Caller::new(&server).put(kept, &data).await.unwrap();
@@ -182,7 +183,8 @@ async fn a_data_server_moves_into_the_cluster_that_its_own_was_restored_into() {
     assert_eq!(cluster(), Some(ClusterId(0xc2)));
     reclaim::sweep(server.core()).await.unwrap();
     assert_eq!(server.stored(), [kept.id]);
-    // A page of the lost cluster's reclaim queue arrives late: nothing is deleted.
+    // The lost cluster's order to delete a block (a page of its reclaim queue) arrives late. The server
+    // deletes nothing.
     let deleted = reclaim::delete(server.core(), Some(ClusterId(0xc1)), vec![kept.id]).await;
     assert_eq!((deleted, server.stored()), ((Vec::new(), 0), vec![kept.id]));
     assert!(foreign.namespace.lock().map.data.is_empty());
@@ -250,8 +252,8 @@ async fn only_unreferenced_blocks_are_deleted() {
     assert!(reclaim::queue(server.core()).await.is_err());
     assert_eq!(stored().len(), 6);
 
-    // The reclaim queue names one stored block, and one block that was never here. Another stored block stays
-    // pending. The writer of the last stored block is gone.
+    // The reclaim queue names block 3, which is stored, and block 9, which was never here. Block 5 stays
+    // pending. Block 4 is no longer pending, because its writer is gone.
     {
         let mut n = fake.namespace.lock();
         n.queue.extend([id(3), id(9)]);
@@ -269,8 +271,9 @@ async fn only_unreferenced_blocks_are_deleted() {
     fake.tasks.stop().await;
 }
 
-/// The server counts the blocks that it keeps only for the grace period after a restore. All blocks here
-/// belong to session 7. While the grace lasts, the fake reports them as pending, like a real metadata server.
+/// After a restore, the server keeps some blocks only because of the grace period, and counts them. All
+/// blocks here belong to session 7. While the grace lasts, the fake reports them as pending, as a real
+/// metadata server does.
 #[tokio::test]
 async fn blocks_kept_for_the_grace_period_after_a_restore_are_counted() {
     let place = tempfile::tempdir().unwrap();
@@ -336,7 +339,8 @@ async fn missing_and_damaged_blocks_are_fetched_from_the_group() {
     catch_up::pass(second.core()).await.unwrap();
     assert_eq!(&caller.get(*wanted, 0, 70_000).await.unwrap(), data);
 
-    // A block that no member has counts as failed; the pass ends, and the next one tries again.
+    // If no member has a block, its fetch counts as failed. The pass still ends, and the next pass tries
+    // again.
     let (lost, data) = block(8, 100);
     fake.refer(lost);
     assert_eq!(catch_up::pass(second.core()).await.unwrap().failed, 1);
@@ -347,7 +351,7 @@ async fn missing_and_damaged_blocks_are_fetched_from_the_group() {
     assert_eq!(lacking(), (true, 0));
     assert_eq!(caller.get(lost, 0, 100).await.unwrap(), data);
 
-    // Damaged bytes of another member are not stored.
+    // If another member's replica is damaged, this server does not store a copy of it.
     let (bad, data) = block(9, 100);
     Caller::new(&first).put(bad, &data).await.unwrap();
     damage(&first.config());
@@ -359,9 +363,9 @@ async fn missing_and_damaged_blocks_are_fetched_from_the_group() {
     fake.tasks.stop().await;
 }
 
-/// Replicas in a directory that takes no more writes do not count as good, because they cannot be kept there.
-/// But `check --deep` does not report them as lost while they can be read. If a replica is known to be bad
-/// and no directory can take a new copy, no further catch-up pass starts for it.
+/// A directory takes no more writes. Its replicas do not count as good, because they cannot stay there. But
+/// as long as they can be read, `check --deep` does not report them as lost. A replica that is already known
+/// to be bad starts no further catch-up pass while there is no place for a new copy.
 #[tokio::test]
 async fn replicas_on_a_disk_that_takes_no_more_writes_do_not_count_and_are_not_lost() {
     let disk = Arc::new(MemoryDisk::new());
@@ -437,7 +441,7 @@ async fn blocks_that_a_check_misses_are_fetched() {
     fake.tasks.stop().await;
 }
 
-/// A server that sends heartbeats but cannot be reached at its address is reported by the other data servers:
+/// A server sends heartbeats, but cannot be reached at its address. The other data servers report it, because
 /// no client could store or read a block there.
 #[tokio::test]
 async fn an_unreachable_data_server_is_reported_by_the_others() {

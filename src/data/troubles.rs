@@ -27,8 +27,8 @@ const PERIOD: Duration = Duration::from_secs(2);
 const AGAIN: u32 = 5;
 /// Timeout for a call to another data server.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
-/// A server is reported after this many failed calls in a row. A server that is only restarting answers again
-/// sooner.
+/// A server is reported after this many failed calls in a row. A server that merely restarts is back before
+/// that many calls have failed.
 const FAILURES_MIN: u32 = 2;
 
 /// Runs this task until the server stops.
@@ -67,7 +67,7 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
         };
         tokio::select! {
             () = stop.stopped() => return,
-            // An interrupted report is sent again at the next start.
+            // If the stop interrupts a report, the server sends the report again after its next start.
             () = work => {}
         }
     }

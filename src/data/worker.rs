@@ -94,8 +94,8 @@ impl Worker {
         self.paused.lock().take_if(|is_paused| !*is_paused && deletes(self.job));
     }
 
-    /// Lets the worker begin although the leader has not named the paused jobs, because the leader's program
-    /// is too old to do so. A job that is known to be paused stays paused.
+    /// Lets the worker begin although the leader has not named the paused jobs, because the leader runs an
+    /// old release that cannot name them. A job that is known to be paused stays paused.
     pub(super) fn assume_unpaused(&self) {
         if !self.is_paused() {
             self.obey(&BTreeSet::new());
@@ -162,7 +162,8 @@ impl Worker {
     /// Waits until [`Self::call`] wakes the worker or `stop` is signalled, but no longer than `pause`.
     pub(super) async fn rest(&self, pause: Duration, stop: &StopSignal) -> Woken {
         let pause = pause.min(*self.echo.lock());
-        // If the stop or the timer wins the `select!` below, no call is lost: the call ends the next rest.
+        // A call is not lost if the stop or the timer wins the `select!` below: that call then ends the next
+        // rest.
         self.resting.store(true, SeqCst);
         let woken = tokio::select! {
             () = stop.stopped() => Woken::Stop,

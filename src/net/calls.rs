@@ -18,8 +18,8 @@ use super::Reply;
 /// Answer to a call.
 pub(super) type Answer = Result<Reply, RpcError>;
 
-/// The table of slots. A request id is `generation << 32 | index`, with the generation and the index of the
-/// request's slot.
+/// The table of slots. The id of a request names its slot, and the slot's generation number:
+/// `generation << 32 | index`.
 #[derive(Debug, Default)]
 pub(super) struct Calls {
     table: Mutex<Table>,
@@ -54,7 +54,8 @@ enum State {
 pub(super) struct Begun {
     /// Its request id.
     pub(super) id: u64,
-    /// True if the sweeper must be woken, because its next sweep would come after this call's deadline.
+    /// True if the sweeper (the code that fails expired calls) must be woken, because its next sweep would
+    /// come after this call's deadline.
     pub(super) arm: bool,
 }
 
@@ -154,7 +155,8 @@ impl Calls {
         }
     }
 
-    /// The caller of `id` went away before it took the answer. True if the peer may still be working on it.
+    /// Frees the slot of call `id`, whose caller went away without taking the answer. Returns true if the
+    /// peer may still be working on the request.
     pub(super) fn forget(&self, id: u64) -> bool {
         let mut table = self.table.lock();
         let slot = &mut table.slots[index(id)];

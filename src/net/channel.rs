@@ -26,8 +26,8 @@ use super::calls::Answer;
 use super::connector::{self, Connection, Shared, Standing};
 use super::keys::Key;
 
-/// The first protocol version with a flag for requests that wait. A peer that agreed on an older version
-/// would break the connection over this flag, so it gets such requests as ordinary ones.
+/// The first protocol version with a flag for requests that wait. A peer with an older version would break
+/// the connection if it saw this flag. So such a peer gets these requests without the flag.
 pub(super) const WAITS_SINCE: u16 = 2;
 
 /// Times and limits of a channel.
@@ -43,9 +43,9 @@ pub struct ChannelOptions {
     pub in_flight_max: u32,
     /// The node that must answer; `None` accepts any node.
     pub node: Option<NodeId>,
-    /// Each request tells the peer how much time it has to answer; this is the upper limit of that time. A
-    /// caller may wait longer because the network is slow, but the peer should not work longer on a request
-    /// that it has received.
+    /// Each request tells the peer how much time the peer has to answer. This is the upper limit of that
+    /// time. The caller itself may wait longer, to allow for a slow network; that is no reason for the peer
+    /// to work longer.
     pub told_max: Duration,
     /// Decides which failures of this peer are logged. Channels to the same peer share one `Failures`.
     pub failures: Arc<Failures>,
@@ -86,7 +86,8 @@ pub struct Channel {
 #[derive(Debug)]
 struct Inner {
     shared: Arc<Shared>,
-    /// The task that owns the connection. Dropping the last clone ends the task and the connection.
+    /// The task that owns the connection. Dropping the last clone of the channel ends the task and the
+    /// connection.
     connector: Task<()>,
 }
 
@@ -117,8 +118,8 @@ impl Channel {
     /// request.
     ///
     /// # Errors
-    /// What the peer answered, or how the exchange failed. See [`RpcError::applied`] before sending the
-    /// request again.
+    /// If the peer answers with an error, or if the exchange fails. Check [`RpcError::applied`] before
+    /// sending the request again.
     pub async fn call(
         &self,
         kind: u16,
@@ -297,7 +298,8 @@ impl Channel {
         matches!(&*self.inner.shared.standing.borrow(), Standing::Up(connection) if connection.is_local)
     }
 
-    /// False once the runtime in which the channel was made has ended: the connection has ended with it.
+    /// True while the task that keeps up the connection runs. That task and the connection end with the
+    /// runtime in which the channel was made.
     #[must_use]
     pub fn is_kept(&self) -> bool {
         !self.inner.connector.is_finished()
@@ -313,8 +315,8 @@ impl Channel {
         }
     }
 
-    /// True if the socket is backed up but has taken bytes within the last `moment`. On a slow link, an
-    /// unanswered request may then not have reached the peer yet.
+    /// True if the socket's send buffer is full, but the socket has taken bytes within the last `moment`.
+    /// This means that the link is slow: an unanswered request may not have reached the peer yet.
     #[must_use]
     pub fn is_sending(&self, moment: Duration) -> bool {
         match &*self.inner.shared.standing.borrow() {

@@ -38,8 +38,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Wait after the first failed attempt to connect. It doubles after each further one, up to
 /// [`ChannelOptions::backoff_max`].
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
-/// Shortest time between two sweeps for expired calls. Deadlines are seconds long, so callers do not notice a
-/// few milliseconds.
+/// Shortest time between two sweeps for expired calls. Deadlines are seconds long, so callers do not notice
+/// if a call expires a few milliseconds late.
 const SWEEP_GAP: Duration = Duration::from_millis(5);
 
 /// State of a channel.
@@ -81,7 +81,7 @@ pub(super) struct Connection {
     pub(super) outbox: Outbox,
     pub(super) calls: Calls,
     credits: Semaphore,
-    /// The window for requests that the peer answers only after some event.
+    /// Separate credits for the requests that the peer answers only after some event.
     waits: Semaphore,
     pub(super) rearm: Notify,
     pub(super) version: u16,
@@ -118,7 +118,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
     let mut backoff = BACKOFF_MIN;
     loop {
         if matches!(*shared.standing.borrow(), Standing::Idle) {
-            // If a call came before this wait, `wake` has kept its permit.
+            // No wake-up is lost: if a call has already notified `wake`, this wait returns at once.
             shared.wake.notified().await;
             shared.standing.send_if_modified(|standing| {
                 let idle = matches!(standing, Standing::Idle);
@@ -192,8 +192,8 @@ async fn attempt(shared: &Shared) -> Result<(Link, Arc<Connection>, Option<Shown
     };
     let began = now();
     let (pipe, shown) = timeout(bound, open(shared)).await.map_err(late)??;
-    // A TLS handshake costs extra round trips and shows that the peer is alive, so the hellos then get the
-    // full timeout again.
+    // After a TLS handshake, the hellos get the full timeout again: the handshake has cost extra round trips,
+    // and has shown that the peer is alive.
     let left = if shown.is_some() { bound } else { bound.saturating_sub(began.elapsed()) };
     let (link, connection) = timeout(left, greet(shared, pipe)).await.map_err(late)??;
     Ok((link, connection, shown))
@@ -263,8 +263,8 @@ async fn greet(shared: &Shared, pipe: Pipe) -> Result<(Link, Arc<Connection>), R
     Ok((link, Arc::new(connection)))
 }
 
-/// Checks the server's hello by the rules that the server applied to ours, and records the server's identity.
-/// Returns the agreed protocol version.
+/// Checks the server's hello, by the same rules with which the server has checked our hello. Records the
+/// server's identity. Returns the agreed protocol version.
 fn admit(shared: &Shared, server: &Hello) -> Result<u16, RpcError> {
     let mut hello = shared.hello.lock();
     let version = server.admit(&hello)?;
@@ -295,14 +295,14 @@ async fn drive(shared: &Shared, link: &mut Link, connection: &Connection, shown:
     }
 }
 
-/// Fails the calls whose deadline has passed. Returns if a call expires and the peer has been silent for
-/// `silence_timeout`.
+/// Fails the calls whose deadline has passed. Returns only when the peer hangs: a call has expired after
+/// waiting at least `silence_timeout`, and the peer has been silent for that long.
 async fn sweep(shared: &Shared, connection: &Connection) -> Broken {
     let silence = shared.options.silence_timeout;
     let mut wakers = Vec::new();
     loop {
-        // If a call wakes the sweeper before it waits, `rearm` keeps the permit. Dropping the sleep loses
-        // nothing.
+        // No wake-up is lost: if a call has already notified `rearm`, the wait returns at once. Dropping the
+        // sleep loses nothing either.
         match connection.calls.armed() {
             None => connection.rearm.notified().await,
             Some(at) => tokio::select! {
@@ -324,9 +324,9 @@ async fn sweep(shared: &Shared, connection: &Connection) -> Broken {
             .collect();
         let any = !answers.is_empty();
         connection.calls.answer(&mut answers, &mut wakers);
-        // A call timed out, and no frame came from the peer for as long as `silence`: the peer hangs.
-        // Breaking the connection fails the waiting calls now; new calls get a fresh connection, or fail at
-        // once.
+        // A call has timed out, and the peer has sent nothing for at least `silence`. So the peer hangs.
+        // Break the connection, so that the waiting calls fail now. New calls get a fresh connection, or fail
+        // at once.
         if longest.is_some_and(|longest| longest >= silence) && at - *connection.heard.lock() >= silence {
             return Broken::Stalled(silence);
         }

@@ -24,7 +24,7 @@ use super::pipe::Pipe;
 
 /// The first byte of a TLS connection. No frame begins with it.
 pub const TLS_FIRST_BYTE: u8 = 22;
-/// Type, version and length of a TLS record.
+/// The length of the header of a TLS record. The header holds the record's type, version and length.
 const RECORD_HEADER_LEN: usize = 5;
 /// A peer may send at most this many bytes during the handshake. A usual key needs 2 KB, the longest 12 KB.
 const HANDSHAKE_LEN_MAX: usize = 16 << 10;
@@ -177,8 +177,8 @@ impl Handshake<'_> {
         Ok(())
     }
 
-    /// Turns on encryption, except on a Unix socket: only root can open that socket, and nobody can listen
-    /// in.
+    /// Turns on encryption, except on a Unix socket: only root can open that socket, and nobody can eavesdrop
+    /// on it.
     fn finish(self) {
         if !self.pipe.is_local {
             self.pipe.encrypt(self.tls);

@@ -1,4 +1,4 @@
-//! Both ends of a handshake as a fuzzer calls them. See `crate::fuzz`.
+//! Lets a fuzzer feed bytes to both ends of a handshake. See `crate::fuzz`.
 
 use rustls::{ClientConnection, Connection, ServerConnection};
 use tokio::io::AsyncWriteExt;
@@ -12,7 +12,8 @@ use super::stream::Stream;
 /// The maximum input length. It is more than any handshake needs, and fits into the buffer of a socket.
 const INPUT_LEN_MAX: usize = 20 << 10;
 
-/// Sends the input to each end. Neither may let the sender in, because recorded bytes prove no key.
+/// Sends `input` to the serving end and to the calling end of a handshake. Neither end may accept the sender:
+/// even bytes recorded from a real handshake do not prove that the sender has a key.
 pub(crate) fn both_ends(key: &Key, input: &[u8]) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build();
     runtime.expect("a runtime can be made").block_on(async {

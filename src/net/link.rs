@@ -1,14 +1,15 @@
 //! The two directions of one connection: an [`Outbox`] that many tasks fill, and a [`Link`] that one task
 //! drives.
 //!
-//! Both ends of a connection use it. Holds: one task owns the socket. It reads all bytes that are there,
-//! hands every frame to its [`Side`], then writes everything that was queued meanwhile in one vectored write.
-//! So all calls in flight share the cost of a system call, and a single call waits for no other.
+//! Both ends of a connection use these types. Holds: one task owns the socket. That task reads all bytes that
+//! are there, hands every frame to its [`Side`], then writes everything that was queued meanwhile in one
+//! vectored write. So all calls in flight share the cost of a system call, and a single call waits for no
+//! other.
 //!
 //! ```text
 //!   callers or handlers --push--> Outbox --swap--> Link.writing --writev--> socket
 //!                    Side::frame <--decode-- Link.input <--read-- socket
-//!                         of a block: Link.body <--read--'
+//!                      a large frame: Link.body <--read--'
 //! ```
 
 use std::collections::VecDeque;
@@ -31,7 +32,7 @@ use super::pipe::Pipe;
 
 /// Size of a read buffer. Small frames are slices of this buffer. A loopback socket delivers 64 KiB at once.
 const READ_LEN: usize = 64 << 10;
-/// If a buffer has less room than this, the next read gets a new one.
+/// If the read buffer has less room than this, a new buffer is allocated for the next read.
 const READ_ROOM_MIN: usize = 4 << 10;
 /// Parts up to this length are copied into one buffer with their neighbours; longer parts are sent without a
 /// copy. Copying 8 KiB costs less than one more slice in a vectored write.
@@ -49,7 +50,8 @@ const SLICES_MAX: usize = 64;
 pub(super) struct Outbox {
     queue: Mutex<Queue>,
     waker: AtomicWaker,
-    /// The last time the socket took bytes while it was backed up.
+    /// The last time that the socket took bytes while it was backed up, that is, while its send buffer was
+    /// full.
     lagging: Mutex<Option<Instant>>,
     /// Number of bytes that the socket has taken.
     taken: AtomicU64,
@@ -213,7 +215,7 @@ pub(super) struct Link {
     read_at: Instant,
     written_at: Instant,
     reading: bool,
-    /// True if the socket was backed up, and `Outbox::lagging` has recorded that.
+    /// True if the socket's send buffer has been full since the last time that everything was written.
     lagging: bool,
     paused: bool,
     /// True if `input` may hold complete frames that were not dispatched, because too much waits to be sent
@@ -272,9 +274,9 @@ impl Link {
         std::future::poll_fn(|cx| self.poll_flush(cx, outbox)).await
     }
 
-    /// Closes our direction after the peer was sent a last error, then reads and discards bytes for at most
-    /// `bound`. Closing with unread bytes would reset the connection, and the peer could lose that last
-    /// error.
+    /// Call this after a last error was sent to the peer. Closes our direction, then reads and discards bytes
+    /// for at most `bound`. Closing a socket with unread bytes would reset the connection, and the peer could
+    /// lose that last error.
     pub(super) async fn linger(&mut self, bound: Duration) {
         match timeout(bound, self.pipe.drain()).await {
             Ok(Ok(())) | Err(_) => {}
@@ -299,7 +301,7 @@ impl Link {
             if self.holds_frames && !self.is_backed_up(outbox) {
                 // Yield to the other connections of this thread, then poll the handlers of this one.
                 yield_now().await;
-                // Whether or not `side` has pushed something, the outbox is written below.
+                // The result of `poll` is not needed, because the outbox is written below in any case.
                 let _ = std::future::poll_fn(|cx| Poll::Ready(side.poll(cx))).await;
                 self.dispatch(outbox, side)?;
                 self.flush_some(outbox).await?;
@@ -323,7 +325,8 @@ impl Link {
                     // Yield once, so that a single write sends all their frames.
                     if side.expects_more() {
                         yield_now().await;
-                        // Whether or not `side` has pushed something, the outbox is written below.
+                        // The result of `poll` is not needed, because the outbox is written below in any
+                        // case.
                         let _ = std::future::poll_fn(|cx| Poll::Ready(side.poll(cx))).await;
                     }
                     self.flush_some(outbox).await?;
@@ -371,8 +374,8 @@ impl Link {
         self.ticks.poll_tick(cx).map(|_| Ok(Event::Tick))
     }
 
-    /// True if too many bytes wait to be sent. Always false at the calling end: if both ends stopped reading
-    /// until the other one reads, they would deadlock.
+    /// True if so many bytes wait to be sent that reading must pause. Always false at the calling end: if
+    /// both ends paused, each would wait for the other to read, and they would deadlock.
     fn is_backed_up(&self, outbox: &Outbox) -> bool {
         self.pause_above != usize::MAX && self.writing_bytes + outbox.byte_count() > self.pause_above
     }

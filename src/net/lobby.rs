@@ -1,8 +1,8 @@
 //! [`Lobby`]: the connections that have not shown a key yet.
 //!
 //! Holds: their number is limited, and they do not count towards the limit for connections that have shown a
-//! key. A new connection always gets in: it displaces the oldest connection of the address with the most
-//! connections. So a peer cannot lock others out by leaving handshakes unfinished.
+//! key. A new connection always gets in. If the lobby is full, the address with the most connections loses
+//! its oldest one. So a peer cannot lock others out by leaving handshakes unfinished.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -21,7 +21,8 @@ pub struct Lobby {
 
 #[derive(Debug, Default)]
 struct State {
-    /// The waiting connections, by address and order of arrival. Dropping a sender displaces its guest.
+    /// The waiting connections, by address and order of arrival. Dropping one of the senders tells its
+    /// [`Guest`] that it has lost its place.
     guests: BTreeMap<IpAddr, BTreeMap<u64, oneshot::Sender<()>>>,
     count: usize,
     arrivals: u64,

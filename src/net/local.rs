@@ -1,10 +1,12 @@
-//! Connections within one machine: Unix sockets in addition to TCP. A message over them takes a fraction of
-//! the processor time.
+//! Connections within one machine: Unix sockets in addition to TCP. A message over a Unix socket takes a
+//! fraction of the processor time that it takes over TCP.
 //!
-//! `socket` listens on a Unix socket too, and tries the Unix socket first when it connects. The socket file
-//! is named after the TCP address and the network namespace, and lies in a directory that only root can write
-//! to. Holds: if the Unix socket cannot be reached, TCP is used; only root can listen and connect, so no
-//! other user can take a server's name, or send the server anything that TCP does not carry. (Decision 0022.)
+//! The module `socket` listens on both kinds of socket, and tries the Unix socket first when it connects. The
+//! socket file is named after the TCP address and the network namespace, and lies in a directory that only
+//! root can write to.
+//! Holds: if the Unix socket cannot be reached, TCP is used; only root can listen and connect. So no other
+//! user can pose as a server, or send a server what TCP cannot carry, such as file descriptors. (Decision
+//! 0022.)
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -14,8 +16,8 @@ use tokio::net::UnixStream;
 
 use super::unix::{ROOT_SOCKETS, UnixSocket, is_own};
 
-/// The socket file of the listener at that TCP address. Its name includes the network namespace, because
-/// containers with other networks may share the directory.
+/// The path of the Unix socket that belongs to the TCP `address`. The file name includes the network
+/// namespace, because containers with different networks may share the directory.
 fn path_of(address: SocketAddr) -> io::Result<PathBuf> {
     let network = rustix::fs::stat("/proc/self/ns/net")?.st_ino;
     Ok(Path::new(ROOT_SOCKETS).join(format!("{network}-{address}.sock")))
@@ -52,8 +54,9 @@ const fn everywhere(ip: IpAddr) -> IpAddr {
     }
 }
 
-/// True if the kernel would use `ip` itself as the source of packets to `ip`. Nothing is sent. If `ip` is a
-/// secondary address of a network device, the result is false, and TCP is used.
+/// True if `ip` is an address of this machine. The test asks the kernel which source address it would use for
+/// packets to `ip`, and checks that the answer is `ip` itself. Nothing is sent. A secondary address of a
+/// network device fails this test, so TCP is used for it.
 pub(super) fn is_of_this_machine(ip: IpAddr) -> bool {
     let source = || -> io::Result<IpAddr> {
         let socket = UdpSocket::bind((everywhere(ip), 0))?;

@@ -1,8 +1,9 @@
-//! Counts the requests of clients: for the whole server with their durations, and for each client.
+//! Counts the requests of clients, in total and for each client. The totals also record how long requests
+//! take.
 //!
 //! `serve` opens an [`Account`] for each connection of a client, and times each request with a [`Stopwatch`].
 //! Holds: counting a request needs no lock and no allocation, only one reading of the clock and a few atomic
-//! additions; the table of clients is bounded, whatever names they give.
+//! additions; the table of clients is bounded, whatever names the clients give.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -21,8 +22,8 @@ use crate::wire::traffic::{
 /// clients share the line [`OTHERS`].
 const CLIENTS_MAX: usize = 1024;
 const OTHERS: &str = "(other clients)";
-/// The maximum number of clients in a status. Servers send each other their status every second while
-/// somebody watches the page or `pohmelfs top`.
+/// The maximum number of clients in a status. The limit keeps a status small, because servers send each other
+/// their status every second while somebody watches the page or `pohmelfs top`.
 const LISTED_MAX: usize = 100;
 /// A client stays in the table this long after it has left, so that the status also shows short-lived
 /// commands.
@@ -45,7 +46,8 @@ struct KindCounters {
     errors: AtomicU64,
 }
 
-/// The fields of [`Amounts`], indexed by [`RequestKind`].
+/// One client's counters, one for each [`RequestKind`]. They are in the same order as the fields of
+/// [`Amounts`].
 type ClientCounters = [AtomicU64; RequestKind::ALL.len()];
 
 #[derive(Debug)]
@@ -110,7 +112,8 @@ impl KindCounters {
 }
 
 impl Table {
-    /// True if there is room for a line. A full table first forgets the clients that have left.
+    /// If the table is full, removes the clients that have left. Returns true if there is then room for
+    /// another line.
     fn evict_if_full(&mut self) -> bool {
         if self.lines.len() >= CLIENTS_MAX {
             self.lines.retain(|_, line| line.left.is_none());

@@ -2,7 +2,7 @@
 //! and for one address.
 //!
 //! `server` takes a [`Seat`] for each connection, `serve` a [`RequestPermit`] for each request. Holds: a
-//! flood from one client cannot take what others are entitled to. The last quarter of the permits is kept for
+//! client that floods the server cannot shut other clients out. The last quarter of the permits is kept for
 //! connections that hold few permits, and one address gets at most three quarters of the seats. Requests
 //! beyond the limits are answered with `Busy`, or wait.
 //!
@@ -24,8 +24,8 @@ use crate::runtime::{Instant, now};
 
 use super::server::Shared;
 
-/// One in this many request permits is kept for connections that hold few permits. One address may take all
-/// seats except one in this many.
+/// Two limits use this divisor. A quarter of the request permits is kept for connections that hold few
+/// permits. One address may take all but a quarter of the seats.
 const KEPT: usize = 4;
 /// After a pause, the clients of an address may send a burst: as many requests as their rate allows in this
 /// time.
@@ -65,7 +65,8 @@ impl Origins {
         let mut origins = self.0.lock();
         if let Some(origin) = origins.get_mut(&address) {
             origin.connections -= 1;
-            // Keep the address if a rate limit applies to it, even after its last connection has ended.
+            // Under a rate limit, the address stays in the table after its last connection has ended, so that
+            // its `due` time is remembered.
             if origin.connections == 0 && origin.due.is_none() {
                 origins.remove(&address);
             }
@@ -94,7 +95,8 @@ impl Origins {
     }
 }
 
-/// One connection, counted at its server and at its address.
+/// A place for one connection. It counts towards the limit of the server, and the limit of the caller's
+/// address.
 pub(super) struct Seat {
     shared: Arc<Shared>,
     address: IpAddr,
@@ -122,7 +124,8 @@ impl Drop for Seat {
     }
 }
 
-/// One request, counted with its bytes at its server and at its connection.
+/// A place for one request. The server counts the request and its bytes; the connection counts the request
+/// too.
 pub(super) struct RequestPermit {
     shared: Arc<Shared>,
     held: Arc<AtomicUsize>,
@@ -153,7 +156,7 @@ impl RequestPermit {
     }
 }
 
-/// True if at most the last quarter of `max` is free. That quarter is kept for connections that hold few
+/// True if at least three quarters of `max` are taken. The last quarter is kept for connections that hold few
 /// permits.
 fn above_kept(taken: usize, max: usize) -> bool {
     taken >= max - max / KEPT

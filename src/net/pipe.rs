@@ -13,11 +13,11 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 
 use super::stream::{ReadHalf, Stream, WriteHalf};
 
-/// Maximum number of bytes that are encrypted for one write, or read for decryption: 16 records. So few bytes
-/// stay in the processor's cache on their way between the cipher and the socket.
+/// Maximum number of bytes that are encrypted for one write, or read for decryption: 16 records. A batch of
+/// this size is small enough to stay in the processor's cache on its way between the cipher and the socket.
 const BATCH_LEN: usize = 256 << 10;
-/// Size of the buffer for the first read. The size doubles whenever a read fills the buffer, so idle
-/// connections stay small.
+/// Size of the buffer for the first read. The size doubles whenever a read fills the buffer. So only busy
+/// connections get large buffers.
 const READ_LEN_MIN: usize = 4 << 10;
 
 /// Both directions of a connection.
@@ -84,8 +84,9 @@ impl Pipe {
                 self.owed = tls.writer().write_vectored(parts)?;
             }
             let sent = ready!(poll_send(tls, &mut self.write, cx))?;
-            // Records are longer than their contents, so `sent` is only an estimate of the progress. The last
-            // byte is reported when all records have left, so the caller keeps calling until then.
+            // `sent` counts bytes of TLS records, which are longer than their contents. So it is only an
+            // estimate of the progress. The last byte is not reported as written until all records have left:
+            // this makes the caller call again until then.
             let done = if tls.wants_write() { sent.min(self.owed.saturating_sub(1)) } else { self.owed };
             if done > 0 {
                 self.owed -= done;

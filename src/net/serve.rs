@@ -1,13 +1,14 @@
-//! One connection of a server: first the hello, then requests to the handler and replies back, in any order.
+//! Serves one connection of a server. After the hellos, it passes requests to the handler, and sends the
+//! replies back in any order.
 //!
 //! Holds: requests in flight are limited for this connection and for the whole server, and those beyond are
 //! answered with Busy; a handler that panics fails only its own request; a bad frame ends only its own
 //! connection, and the peer is told why if possible; no handler outlives the connection.
 //!
 //! A handler is first polled in the task that has read its frame, because most requests are answered from
-//! memory. If the handler has to wait, it continues in the task of the connection: when one event answers
-//! many requests, one wake-up and one write send all their replies. Handlers for blocks compute checksums of
-//! megabytes, so on bulk connections each has its own task.
+//! memory. If the handler has to wait, it stays in that task, the task of the connection. So when one event
+//! answers many requests, one wake-up and one write send all their replies. Handlers for blocks compute
+//! checksums of megabytes, so on bulk connections each has its own task.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -48,8 +49,8 @@ use super::visitors::{PeerInfo, Proof};
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long it may take to send a last error before the connection is closed.
 const FAREWELL_TIMEOUT: Duration = Duration::from_millis(500);
-/// The connection reads no further request while its unsent replies exceed this many bytes. Four blocks keep
-/// a link busy.
+/// The connection reads no further request while its unsent replies exceed this many bytes. That is four full
+/// blocks, enough to keep the link busy.
 const BACKLOG_MAX: usize = 16 << 20;
 
 /// Tells a client that the server has too many connections. Returns `None` if too many refusals are already
@@ -278,7 +279,7 @@ async fn welcome(
 
 fn push_error(outbox: &Outbox, version: u16, kind: u16, id: u64, error: &RpcError) {
     let meta = codec::encode(error).unwrap_or_else(|e| {
-        // Only an error with megabytes of text is too long.
+        // Encoding fails only if the error is too long, which takes megabytes of text.
         tracing::error!(reason = %e, code = error.code(), "an error was too long to be sent");
         Vec::new()
     });
@@ -378,7 +379,7 @@ struct Callee<H> {
     /// id.
     waiting: FuturesUnordered<Waiting>,
     open: HashMap<u64, AbortHandle>,
-    /// The number of handlers in the task of the connection that wait for an event.
+    /// How many of the handlers in `waiting` wait for an event, such as the release of a lock.
     waits: usize,
     /// Number of request permits held by this connection's requests, and by replies that have not been sent
     /// yet.
@@ -527,7 +528,8 @@ impl<H: Handler> Callee<H> {
             }
         };
         let (handler, peer) = (self.handler.clone(), self.peer.clone());
-        // Unwind safety: handlers keep shared state behind their own locks. The panic is logged in `survive`.
+        // `AssertUnwindSafe` is justified because handlers keep shared state behind their own locks. If a
+        // handler panics, `survive` logs the panic.
         let mut answer: Pin<Box<dyn Future<Output = Outcome> + Send>> = Box::pin(
             AssertUnwindSafe(async move {
                 if !held_back.is_zero() {
@@ -559,7 +561,8 @@ impl<H: Handler> Callee<H> {
             return Ok(());
         }
         let (running, outbox) = (self.running.clone(), self.outbox.clone());
-        // The task may end before this function does, so the lock is held until the task is in the map.
+        // The new task may end before this function does, and then looks for itself in the map. So hold the
+        // lock until the task is in the map.
         let mut tasks = self.running.tasks.lock();
         let task = spawn("net-handler", async move {
             let outcome = answer.await;

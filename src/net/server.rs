@@ -1,8 +1,8 @@
 //! [`Server`]: a listener whose connections hand requests to a [`Handler`].
 //!
-//! Each role of a server binds one; `serve` handles one connection from start to end. Holds: the numbers of
-//! connections and requests are limited, and a client beyond the limits is told so; a stop gives handlers a
-//! moment to finish, then ends everything.
+//! Metadata servers and data servers each bind a `Server`. The module `serve` handles one connection from
+//! start to end. Holds: the numbers of connections and requests are limited, and a client beyond the limits
+//! is told so; a stop gives handlers a moment to finish, then ends everything.
 
 use std::future::Future;
 use std::io;
@@ -32,8 +32,8 @@ use super::{Reply, serve, socket};
 /// A client that acknowledges nothing for this long counts as gone, so that other clients do not keep waiting
 /// for the locks and leases that it holds.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The server refuses at most this many surplus connections with Busy at a time. Each refusal takes up to a
-/// second and some memory.
+/// The server answers surplus connections with Busy, but at most this many at a time, because each such
+/// refusal takes up to a second and some memory.
 pub(super) const REFUSED_MAX: usize = 64;
 /// At most this many connections may be open without having shown a key yet. The number equals the listener's
 /// backlog. Each connection takes some KiB.
@@ -98,14 +98,16 @@ pub struct Limits {
     pub credits_small: u32,
     /// Maximum number of requests in flight on a bulk connection; each may hold a block in memory.
     pub credits_bulk: u32,
-    /// A connection that stops for this long in the middle of a frame or before its hello is closed.
+    /// The server closes a connection that is silent for this long, either before its hello or in the middle
+    /// of a frame.
     pub stall_timeout: Duration,
-    /// Largest meta and payload of each request kind, in bytes. The limits of the protocol apply too.
+    /// The maximum lengths of `meta` and `payload` for each kind of request, in bytes. The limits of the
+    /// protocol apply too.
     pub frame_limit: FrameLimit,
     /// Clients on this machine may use a Unix socket instead of the TCP address.
     pub unix_socket: bool,
-    /// The handler checks every payload against a checksum in the message, so the checksum of the frame is
-    /// not compared: computing a second checksum of a block costs as much as the first.
+    /// The handler checks every payload against a checksum in the message, so the server skips the payload's
+    /// checksum in the frame. Checking both would double the cost of checksums for each block.
     pub payload_verified_by_handler: bool,
     /// The key of the server. Callers then have to show a key of the same cluster.
     pub key: Option<Key>,
@@ -146,10 +148,10 @@ pub(super) struct Shared {
     pub(super) limits: Limits,
     /// The address by which this server names itself in its errors.
     pub(super) address: NodeAddress,
-    /// Requests whose handler runs, except those that wait for something to happen; on bulk connections also
-    /// those whose reply has not been sent yet.
+    /// Number of requests whose handler runs, except those that wait for an event. On a bulk connection, a
+    /// request counts until its reply has been sent.
     pub(super) in_flight: AtomicUsize,
-    /// Bytes of meta of these requests.
+    /// Total length of `meta` in the requests that `in_flight` counts.
     pub(super) in_flight_bytes: AtomicUsize,
     /// Requests that wait for something to happen.
     pub(super) waits: AtomicUsize,
@@ -192,7 +194,7 @@ impl Server {
     /// Listens on `address` and serves with `handler` until `tasks` stop. Port 0 takes any free port.
     ///
     /// # Errors
-    /// The address cannot be resolved or bound; the error names it.
+    /// If the address cannot be resolved or bound. The error names the address.
     pub async fn bind<H: Handler>(
         address: &NodeAddress,
         hello: Hello,
@@ -258,7 +260,7 @@ impl Server {
         self.shared.connections.load(Ordering::Relaxed)
     }
 
-    /// Number of requests being handled, without those that were answered at once.
+    /// Number of requests that are being handled now, except those that wait for an event.
     #[must_use]
     pub fn in_flight(&self) -> usize {
         self.shared.in_flight.load(Ordering::Relaxed)
@@ -269,8 +271,8 @@ async fn accept<H: Handler>(listener: Listener, shared: Arc<Shared>, handler: Ar
     let lobby = Lobby::new(LOBBY_MAX);
     let stopping = tasks.stopping();
     loop {
-        // Dropping `accept` loses no client: connections that only the kernel has accepted are reset with the
-        // listener.
+        // Dropping `accept` at a stop leaves no client hanging: when the listener closes, the kernel resets
+        // the connections that are still in its queue.
         let accepted = tokio::select! {
             () = stopping.stopped() => return,
             accepted = listener.accept() => accepted,
@@ -278,8 +280,8 @@ async fn accept<H: Handler>(listener: Listener, shared: Arc<Shared>, handler: Ar
         let (stream, remote) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
-                // No descriptors are left, or the peer has gone already. Trying again at once helps in
-                // neither case.
+                // No file descriptors are left, or the peer has gone already. In both cases it is useless to
+                // try again at once.
                 if let Some(failures) = shared.failures.failed(&error) {
                     tracing::warn!(local = %shared.address, %error, failures, "cannot accept a connection");
                 }

@@ -22,9 +22,9 @@ use super::{BACKLOG, local};
 /// can know such a name, and because enough of the connect timeout must remain for connecting.
 const LOCAL_LOOKUP_MAX: Duration = Duration::from_millis(400);
 
-/// Resolves `address`. A name that ends in `.localhost` means this machine (RFC 6761), also where the
-/// resolver does not know that. The resolver is asked first: in a network of containers, such a name may be
-/// that of a container.
+/// Resolves `address`. A name that ends in `.localhost` means this machine (RFC 6761), so it becomes
+/// 127.0.0.1 if the resolver does not know it. The resolver is still asked first, because in a network of
+/// containers such a name may belong to a container.
 async fn resolve(address: &NodeAddress) -> io::Result<Vec<SocketAddr>> {
     let local_port = address.0.rsplit_once(".localhost:").and_then(|(_, port)| port.parse::<u16>().ok());
     let Some(port) = local_port else { return look_up(address).await };
@@ -37,7 +37,7 @@ async fn resolve(address: &NodeAddress) -> io::Result<Vec<SocketAddr>> {
 /// True if the host of `address` is this machine.
 ///
 /// # Errors
-/// When its name cannot be resolved.
+/// If the name of the host cannot be resolved.
 pub async fn is_this_machine(address: &NodeAddress) -> io::Result<bool> {
     Ok(resolve(address).await?.iter().any(|found| local::is_of_this_machine(found.ip())))
 }
@@ -59,9 +59,9 @@ async fn look_up(address: &NodeAddress) -> io::Result<Vec<SocketAddr>> {
     Ok(found)
 }
 
-/// Connects to the first address of `address` that answers. `turn` is the number of the attempt: a server may
-/// accept the connection and still say nothing, so each attempt begins with another address. The caller
-/// limits the time.
+/// Resolves `address`, and connects to the first of its IP addresses that answers. `turn` is the number of
+/// the attempt. Each attempt begins with another IP address, because a server may accept the connection and
+/// then say nothing. The caller limits the time.
 pub(super) async fn connect(address: &NodeAddress, turn: usize, silence: Duration) -> io::Result<Stream> {
     #[cfg(feature = "simulation")]
     if let Some(connecting) = super::simulated::connect(address, silence) {
@@ -108,7 +108,8 @@ fn set_options(stream: &TcpStream, silence: Duration) -> io::Result<()> {
     socket.set_tcp_user_timeout(Some(silence))
 }
 
-/// Listens on the first address of `address` that can be bound, and with `unix_socket` also on a Unix socket.
+/// Resolves `address`, and listens on the first of its IP addresses that can be bound. If `unix_socket` is
+/// true, also listens on a Unix socket.
 pub(super) async fn listen(address: &NodeAddress, unix_socket: bool) -> io::Result<Listener> {
     #[cfg(feature = "simulation")]
     if let Some(listening) = super::simulated::listen(address) {

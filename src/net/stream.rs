@@ -88,7 +88,7 @@ impl Listener {
                 // Dropping either branch loses nothing: it has accepted no connection yet.
                 accepted = tcp.accept() => accepted.map(|(stream, remote)| (Stream::Tcp(stream), remote)),
                 accepted = accept_beside(beside.as_ref()) => {
-                    // The connection counts as one over the loopback device.
+                    // A Unix socket has no IP address. Report the address that a local TCP caller would have.
                     let own = tcp.local_addr()?.ip();
                     let from = if own.is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { own };
                     Ok((Stream::Unix(accepted?), SocketAddr::new(from, 0)))

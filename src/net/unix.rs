@@ -3,9 +3,10 @@
 //! Holds: only this process's user can write to the directory; no client can connect before the permissions
 //! of the file are set; the file is removed with its listener, and the file of a killed process is replaced.
 //!
-//! A client can send file descriptors along with its bytes. The kernel closes unclaimed descriptors when the
-//! stream is read or closed, and the client controls how long that close blocks (`SO_LINGER`). So a socket
-//! that is open to all users must be read and closed where blocking delays nothing else.
+//! A client can send file descriptors along with its bytes. The server does not take them, so the kernel
+//! closes them when the server reads or closes the stream. Closing a descriptor can block for as long as the
+//! client wants (`SO_LINGER`). So if a socket is open to all users, read and close its streams only where
+//! blocking delays nothing else.
 
 use std::fs;
 use std::io;
@@ -40,10 +41,11 @@ pub(super) fn is_own(dir: &Path) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::PermissionDenied, reason))
 }
 
-/// Makes a directory, with its parents, that only this process's user can write to. It may exist already.
+/// Makes a directory that only this process's user can write to, and any missing parents. The directory may
+/// exist already.
 ///
 /// # Errors
-/// The directory cannot be made, or other users can write to it.
+/// If the directory cannot be made, or if other users can write to it.
 pub fn make_own(dir: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o755).create(dir)?;
     is_own(dir)
@@ -55,7 +57,7 @@ impl UnixSocket {
     /// replaced.
     ///
     /// # Errors
-    /// The directory cannot be made, or other users can write to it.
+    /// If the directory cannot be made, or if other users can write to it.
     pub fn listen(path: PathBuf, mode: u32) -> io::Result<Self> {
         if let Some(dir) = path.parent() {
             make_own(dir)?;
@@ -76,7 +78,7 @@ impl UnixSocket {
     /// The next connection. Dropping the future loses nothing.
     ///
     /// # Errors
-    /// Usually that no file descriptors are left.
+    /// If the system cannot accept the connection, usually because no file descriptors are left.
     pub async fn accept(&self) -> io::Result<UnixStream> {
         Ok(self.listener.accept().await?.0)
     }

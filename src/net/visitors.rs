@@ -1,4 +1,5 @@
-//! The callers of a server, and notes for an operator about their keys and the server's own key.
+//! Keeps the list of a server's callers. Makes notes for an operator about the callers' keys and about the
+//! server's own key.
 //!
 //! The status of each server shows these notes. Holds: the number of notes is bounded.
 
@@ -37,7 +38,8 @@ pub struct PeerInfo {
     pub role: Role,
     /// What the connection carries.
     pub class: Class,
-    /// Its cluster, if it knows one. The same as ours, unless we knew none when the connection began.
+    /// The peer's cluster, if the peer knows one. It is the same as our cluster, unless we did not know ours
+    /// yet when the connection began.
     pub cluster: Option<ClusterId>,
     /// Its node id, if it has one.
     pub node: Option<NodeId>,
@@ -56,7 +58,7 @@ pub struct PeerInfo {
 pub(super) struct Visitors(Mutex<Vec<Weak<PeerInfo>>>);
 
 impl Visitors {
-    /// Adds `peer` to the list, until the returned `Arc` and its clones are dropped.
+    /// Adds `peer` to the list. It stays there until the returned `Arc` and its clones are dropped.
     pub(super) fn enter(&self, peer: PeerInfo) -> Arc<PeerInfo> {
         let (peer, mut all) = (Arc::new(peer), self.0.lock());
         if all.len() == all.capacity() {
@@ -89,8 +91,8 @@ impl Visitors {
         let peers: Vec<_> = self.0.lock().iter().filter_map(Weak::upgrade).collect();
         let of_peers = peers.iter().filter_map(|peer| match &peer.proof {
             Proof::Key(info) => expiry(info),
-            // A local root is named too: it needs no key for this server, but will need one for the servers
-            // of other machines.
+            // A peer with `Proof::LocalRoot` gets a note too. It needs no key for this server, but will need
+            // one for the servers on other machines.
             _ => key
                 .allows_keyless()
                 .then(|| format!("{:?} at {} is connected without a key", peer.name, peer.remote.ip())),

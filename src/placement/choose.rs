@@ -3,15 +3,16 @@
 use super::form::stands_apart;
 use crate::types::{ClusterMap, Group, GroupId, NodeId, StorageClass};
 
-/// If a class has more groups than this, a random sample of this size is tried before the full search.
+/// If a class has more groups than this, [`choose_in`] first tries a random sample of this many groups. It
+/// searches all groups only if the sample has no good one.
 const SAMPLE_LEN: u32 = 64;
 
 /// How a new block is to be stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Demand {
-    /// The class of its group.
+    /// The class of the group that takes the block.
     pub class: StorageClass,
-    /// The write rule; none: that of the cluster.
+    /// The write rule. `None` means the cluster's write rule.
     pub write_rule: Option<u8>,
 }
 
@@ -37,11 +38,14 @@ pub struct Choice<'m> {
 /// rule asks for.
 ///
 /// Whole groups (see [`Choice::whole`]) are preferred, so that a writer does not depend on repair. Next,
-/// groups whose members lie in different failure domains are preferred. Groups with a shared domain exist
-/// because they were formed when fewer domains were up, and groups are never removed. Among equal groups,
-/// `seed` draws two, and the one with more room wins ("the power of two choices": the groups fill nearly
-/// evenly, without a rush to the emptiest one). `avoid` lists servers that the caller has just seen fail,
-/// although the map does not show that yet.
+/// groups whose members lie in different failure domains are preferred. (A group may have two members in one
+/// domain if it was formed while fewer domains were up. Such groups remain, because groups are never
+/// removed.)
+///
+/// If several groups are equally good, two of them are drawn with `seed`, and the one with more room wins
+/// ("the power of two choices": the groups fill nearly evenly, without a rush to the emptiest one).
+///
+/// `avoid` lists servers that the caller has just seen fail, although the map does not show that yet.
 #[must_use]
 pub fn choose<'m>(map: &'m ClusterMap, len: u64, seed: u64, avoid: &[NodeId]) -> Option<Choice<'m>> {
     choose_in(map, Demand::default(), len, seed, avoid)

@@ -1,7 +1,8 @@
 //! Erasure coding: from a block to the bytes of its shards, and back.
 //!
 //! `client` encodes new blocks; `data/shards` decodes for readers and repairs. Holds: the same block always
-//! gives the same shards, so a rebuilt shard fits the others. Not here: their layout (`types/shard`).
+//! gives the same shards, so a rebuilt shard fits the others.
+//! Not here: the layout of shards (`types/shard`).
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,7 @@ use crate::types::{BlockRef, Code};
 /// The bytes of all shards of `block`, in the order of [`BlockRef::shards`].
 ///
 /// # Errors
-/// The block is not coded.
+/// If the block is not coded.
 pub fn encode(block: &BlockRef, bytes: &[u8]) -> Result<Vec<Bytes>, Error> {
     let (data_count, parity_count) = block.code().map(counts).unwrap_or_default();
     let piece_len = block.piece_len() as usize;
@@ -24,12 +25,12 @@ pub fn encode(block: &BlockRef, bytes: &[u8]) -> Result<Vec<Bytes>, Error> {
     Ok(pieces.zip(0..).map(|(piece, number)| [piece, &block.seal(number, piece)].concat().into()).collect())
 }
 
-/// Computes the data shards that `known` lacks, and adds them. `known` maps shard numbers to bytes, which
-/// must be the same range of each shard. The range begins and ends at multiples of 64 bytes, and excludes the
-/// seal.
+/// Computes the data shards that `known` lacks, and adds them. `known` maps the number of a shard to a range
+/// of its bytes. The range must be the same for all shards. It begins and ends at multiples of 64 bytes, and
+/// excludes the seal.
 ///
 /// # Errors
-/// Too few shards are known, or their ranges differ in length.
+/// If too few shards are known, or if their ranges differ in length.
 pub fn decode(code: Code, mut known: BTreeMap<usize, Bytes>) -> Result<BTreeMap<usize, Bytes>, Error> {
     let (data_count, parity_count) = counts(code);
     let data = known.range(..data_count).map(|(number, bytes)| (*number, bytes));
@@ -78,7 +79,8 @@ mod tests {
         }
     }
 
-    /// The parity bytes must never change, because stored shards would become useless.
+    /// The way in which parity is computed must never change: the shards that are already stored would become
+    /// useless.
     #[test]
     fn golden_shards() {
         let classes = (16..=u8::MAX).filter_map(|byte| StorageClass::try_from(byte).ok());

@@ -1,4 +1,4 @@
-//! The facts from which the leader plans moves, in addition to the cluster map. They tell which job a group
+//! To plan moves, the leader needs some facts that the cluster map lacks. These facts tell which job a group
 //! needs, and how much the servers can hold.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,12 +43,12 @@ impl Space {
     }
 }
 
-/// The blocks of a group.
+/// The size of a group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Size {
-    /// Their number.
+    /// The number of blocks in the group.
     pub block_count: u64,
-    /// The bytes that each stayer stores for them.
+    /// The bytes that each stayer stores for the blocks of the group.
     pub len: u64,
 }
 
@@ -90,8 +90,8 @@ impl Facts {
         let available = by_domain(map, self.takers.keys());
         let job = |group: &Group| {
             let (class, width) = (group.group.class(), map.width(group.group.class()));
-            // An empty group of a class other than the default may lack members while the cluster has too few
-            // servers for that class.
+            // A group with too few members needs a repair, with one exception: the group is empty, its class
+            // is not the default, and the cluster has too few servers for that class.
             let may_be_short = class != StorageClass::DEFAULT
                 && self.takers.len() < width
                 && self.size(group.group).len == 0;
@@ -139,9 +139,9 @@ fn by_domain<'m, 'n>(
     counts
 }
 
-/// True if a member of a group could move from the domain with the most members to a domain that has at least
-/// two members fewer, and a server to spare. `members` counts the group's members in each domain, `available`
-/// the servers that can be given groups.
+/// True if a group could be spread more evenly over the failure domains. That needs a domain with a spare
+/// server, and with at least two members fewer than the group's most crowded domain. For each domain,
+/// `members` counts the group's members, and `available` counts the servers that can be given groups.
 fn is_lopsided(members: &BTreeMap<&DomainLabel, usize>, available: &BTreeMap<&DomainLabel, usize>) -> bool {
     let most = members.values().copied().max().unwrap_or(0);
     most > 1

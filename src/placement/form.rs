@@ -1,5 +1,5 @@
-//! Forming groups, so that every data server that is up belongs to enough whole groups, and no two members of
-//! a group share a failure domain.
+//! Forms groups, with two aims. Every data server that is up should belong to enough *whole* groups (all
+//! members up). No two members of a group should share a failure domain.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,10 +11,10 @@ const NEW_GROUPS_MAX: usize = 64;
 
 /// The groups that `map` lacks, numbered from the first free id on; empty if it has all it needs.
 ///
-/// Each server that takes blocks should belong to as many *whole* groups (all members up) as a block has
-/// replicas, or to as many as can be formed. Then whole groups remain when any one server is lost, if enough
-/// others are up. The blocks of the lost server are spread over several partners, so that repair runs in
-/// parallel.
+/// A group is *whole* if all its members are up. If a block has N replicas, each server that takes blocks
+/// should belong to N whole groups, or to as many as can be formed. This has two benefits when a server is
+/// lost. Some whole groups remain, if enough other servers are up. And the other replicas of the lost blocks
+/// lie on several servers, so repair runs in parallel.
 #[must_use]
 pub fn form_groups(map: &ClusterMap) -> Vec<Group> {
     form_groups_in(map, StorageClass::DEFAULT, |_| true)
@@ -80,8 +80,8 @@ pub fn form_groups_in(
                 groups.push(members.clone());
                 let mut members = Vec::from_iter(members);
                 if class.code().is_some() {
-                    // Readers ask only for data shards. Rotate the members, so that the same servers do not
-                    // always get the parity shards.
+                    // Readers ask only for data shards, so parity shards get no reads. Rotate the members, so
+                    // that the parity shards are not always on the same servers.
                     members.rotate_left(id.0 as usize % replica_count);
                 }
                 new.push(Group { group: id, members });
@@ -101,8 +101,8 @@ pub(super) fn stands_apart(map: &ClusterMap, members: &[NodeId]) -> bool {
     domains.len() == members.len()
 }
 
-/// How many groups each server should belong to: as many as a block has replicas. One is enough if a group is
-/// a single server or all servers, because no other group can be formed then.
+/// How many groups each server should belong to: as many as a block has replicas. One group is enough if a
+/// group consists of a single server, or of all servers: a server cannot be in two different groups then.
 fn wanted_per_node(up: usize, replica_count: usize) -> usize {
     match (up, replica_count) {
         (_, 1) => 1,

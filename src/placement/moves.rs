@@ -14,24 +14,25 @@ use crate::types::{
 
 /// A plan has at most this many moves, so that its command stays small.
 const MOVES_MAX: usize = 256;
-/// Planning stops once this many groups wait for a busy server, because each such group costs a pass over all
-/// servers.
+/// Planning stops once this many groups wait for a busy server. Such a group adds no move to the plan, but
+/// the search for its server still costs a pass over all servers.
 const WAITING_MAX: usize = 256;
 /// A plan has at most this many splits, because each split is a command that reads all groups.
 const SPLITS_MAX: usize = 16;
-/// One server fetches at most this many groups at a time, so an urgent repair never waits for more groups
-/// than that.
+/// One server fetches at most this many groups at a time. So when an urgent repair needs that server, no more
+/// than this many groups are ahead of the repair.
 const INCOMING_MAX: usize = 8;
 /// For a rebalance, one server fetches at most this many groups at a time. The limit is below
 /// [`INCOMING_MAX`], to leave room for repairs.
 const INCOMING_REBALANCED_MAX: usize = 4;
-/// While the emptiest server is busy, a repair uses other servers up to this fullness: 90 %.
+/// While the emptiest server is busy, a repair may use another server instead, if that server will then be at
+/// most this full: 90 %.
 const SPARE_FULLNESS_MAX: u64 = FULL / 10 * 9;
-/// One move carries at most a member's space divided by this number. That is 2 %: half of the difference in
-/// fullness that a rebalance tolerates.
+/// One move carries at most 1/50 (2 %) of the space of a member. That is half of [`GAP_MAX`], the difference
+/// in fullness that a rebalance tolerates.
 const STEPS_PER_SERVER: u64 = 50;
-/// One move away from a full server carries at most this many bytes. Writers wait for such a move, which
-/// takes half a second at the default rate.
+/// One move away from a full server carries at most this many bytes. The limit is low because writers wait
+/// for such a move. At the default rate, this many bytes take half a second.
 const URGENT_LEN_MAX: u64 = 64 << 20;
 const BLOCK: u64 = BLOCK_LEN_MAX as u64;
 
@@ -44,7 +45,8 @@ pub struct Plan {
     pub splits: Vec<(GroupId, u8)>,
     /// Groups that need another stayer, but no server has room for them.
     pub homeless: BTreeSet<GroupId>,
-    /// Bytes that must move until all servers are equally full, the moves of this plan included.
+    /// Bytes that must still move to make all servers equally full. This includes the bytes that this plan
+    /// moves.
     pub uneven_len: u64,
 }
 
@@ -86,11 +88,12 @@ pub fn call_back(map: &ClusterMap, node: NodeId) -> Vec<Group> {
 
 /// Prepares for lowering the number of replicas to `replica_count`, and returns the groups that change.
 ///
-/// Lowering that number turns the last stayers of each group into leavers. In the existing order, the same
-/// servers could be last in all their groups, and would have to leave them all. So this function reorders the
-/// stayers, and the leader commits the new order first. The last place goes to a server that is not among
-/// [`Facts::takers`]. Ties go to the server without which the group keeps the most failure domains, and then
-/// to the fullest server.
+/// Lowering that number turns the last stayers of each group into leavers. With the existing order, a server
+/// could be last in all its groups, and would have to leave them all. So this function reorders the stayers,
+/// and the leader commits the new order before it lowers the number.
+///
+/// For the last place, the function prefers a server that is not among [`Facts::takers`]. Next, it prefers
+/// the server whose removal leaves the group with the most failure domains, and then the fullest server.
 #[must_use]
 pub fn thin_out(map: &ClusterMap, facts: &Facts, replica_count: u8) -> Vec<Group> {
     let mut planner = Planner::new(map, facts);
@@ -118,7 +121,8 @@ fn is_coded(group: &Group) -> bool {
     group.group.class().code().is_some()
 }
 
-/// The stayers of a moving group that may be new: the last stayer, or any stayer of a coded group.
+/// The stayers that may have just joined a moving group. A new stayer is put last, except in a coded group:
+/// there it can have any position, so all stayers are returned.
 #[must_use]
 pub fn newcomers<'g>(map: &ClusterMap, group: &'g Group) -> &'g [NodeId] {
     let stayers = map.stayers(group);
@@ -209,7 +213,8 @@ impl<'a> Planner<'a> {
         self.map.data.get(&node).map(|server| &server.domain)
     }
 
-    /// The number of stayers of `group` in the failure domain of `node`, without `except`.
+    /// Counts the stayers of `group` that are in the same failure domain as `node`. The server `except` is
+    /// not counted.
     fn neighbours(&self, group: &Group, node: NodeId, except: Option<NodeId>) -> usize {
         let domain = self.domain(node);
         self.map
@@ -241,9 +246,10 @@ impl<'a> Planner<'a> {
             && group.members.iter().all(|node| self.facts.takers.contains_key(node))
     }
 
-    /// Removes members without replacing them, if an unpaused job takes them out of an empty group whose
-    /// class needs more servers than the cluster has. Otherwise a class that was used once would prevent the
-    /// removal of servers. Returns false if the group does not shrink.
+    /// Removes the members that an unpaused job takes out of `group`, and does not replace them. This is done
+    /// only for an empty group whose class needs more servers than the cluster has. Nothing could replace
+    /// those members, so a class that was used once would otherwise prevent the removal of servers. Returns
+    /// false if the group does not shrink.
     fn shrink(&mut self, group: &Group) -> bool {
         let class = group.group.class();
         let stays = |node: &NodeId| {
@@ -301,8 +307,9 @@ impl<'a> Planner<'a> {
         let is_busy = |node: NodeId| len > 0 && self.incoming(node) >= INCOMING_MAX;
         let best = fitting.min_by_key(|&node| {
             let (shares, fullness) = (self.neighbours(group, node, old), self.fullness(node, len));
-            // A repair prefers any idle server with spare room to a busy, emptier one. Only a repair is
-            // urgent enough to risk moving its bytes a second time.
+            // If the emptiest server is busy, a repair prefers a fuller server that is not busy and has room
+            // to spare. A later rebalance may then have to move the same bytes again, to the emptier server.
+            // Only a repair is urgent enough to be worth that cost.
             let is_spare = job == Job::Repair && !is_busy(node) && fullness <= SPARE_FULLNESS_MAX;
             (shares, !is_leaver(node), Some(node) != successor, !is_spare, fullness, self.kept(node), node)
         });
@@ -331,7 +338,7 @@ impl<'a> Planner<'a> {
         if len <= step || block_count < 2 {
             return false;
         }
-        // The parts will differ in size, so aim at half a step for each.
+        // The parts will differ in size, so aim at half of `step` bytes for each part.
         let wanted = u8::try_from((2 * len).div_ceil(step).min(block_count)).unwrap_or(u8::MAX);
         self.plan.splits.push((group.group, wanted.min(UpkeepStep::PARTS_MAX)));
         self.planned.insert(group.group);
@@ -371,7 +378,8 @@ impl<'a> Planner<'a> {
             }
         }
         let mut targets = self.emptiest_first();
-        // Stop after a split: the next plan sees the sizes of the parts, and moves the parts first.
+        // Stop after a split. The next plan will know the sizes of the parts, and can move them before it
+        // splits another group.
         while !self.is_complete() && self.plan.splits.is_empty() {
             let Some(&from) = targets.iter().rfind(|node| movable.contains_key(node)) else { return };
             if self.fullness(from, 0) <= self.fullness(targets[0], 0).saturating_add(GAP_MAX) {
@@ -380,9 +388,9 @@ impl<'a> Planner<'a> {
             // Consider all emptier servers, because the emptiest one may already be in every group of `from`.
             let emptier =
                 targets.iter().take_while(|to| self.fullness(**to, 0) + GAP_MAX / 2 < self.fullness(from, 0));
-            // A rack with larger disks is always emptier, but may be unable to take any group without getting
-            // a second replica of it. To save time, check once for each domain, not for each server, whether
-            // the domain can take a group.
+            // A rack with larger disks is always emptier than the others. But it may already hold a replica
+            // of every group, and then it can take none of them. To save time, check this once for each
+            // domain, not once for each server.
             let (groups, mut judged) = (&movable[&from], BTreeMap::new());
             let welcome = emptier.filter(|&&to| {
                 let takes_any = || groups.iter().any(|group| self.keeps_apart(group, from, to));
@@ -417,8 +425,9 @@ impl<'a> Planner<'a> {
         nodes
     }
 
-    /// Chooses which of `groups` moves from `from` to `to`: the largest group that needs no split, or else
-    /// the smallest group. Also returns the maximum number of bytes that this move may carry.
+    /// Chooses one of `groups` to move from server `from` to server `to`. Takes the largest group that needs
+    /// no split. If all groups need a split, takes the smallest. Also returns the maximum number of bytes
+    /// that this move may carry.
     fn offer(&self, groups: &[&'a Group], from: NodeId, to: NodeId) -> Option<(&'a Group, u64)> {
         let (source, target) = (self.facts.takers.get(&from)?, self.facts.takers.get(&to)?);
         let step = (source.total.min(target.total) / STEPS_PER_SERVER).max(BLOCK);

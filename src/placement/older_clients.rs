@@ -1,15 +1,16 @@
 //! The cluster map for clients that know no storage classes.
 //!
-//! Such a client reads a block from the members that the map lists under the block's group. To write, it
-//! chooses any entry, and then uses the group id stored *in* that entry, not the entry's key. Holds: every
-//! entry stores the id of a group of the default class, so the client reads from all classes but writes only
-//! into the default class.
+//! Each entry in the map's table of groups names a group twice: in its key, and in its `group` field. To read
+//! a block, an old client looks up the block's group by the key, and asks the members. To write, it chooses
+//! any entry, and uses the id in the `group` field.
+//! Holds: the `group` field of every entry names a group of the default class. So the client reads from all
+//! classes, but writes only into the default class.
 
 use super::choose::choose;
 use crate::types::{ClusterMap, GroupId, NodeId, StorageClass};
 
-/// At most this many groups of the default class stand in for the groups of other classes when an old client
-/// writes.
+/// When an old client chooses a group of another class, it writes into a group of the default class instead:
+/// a stand-in. This is the maximum number of stand-ins.
 const STAND_INS_MAX: u64 = 16;
 /// A node id that no server has.
 const NOBODY: NodeId = NodeId(0);
@@ -26,8 +27,9 @@ pub fn hide_classes(map: &mut ClusterMap) {
     for group in map.groups.values_mut().filter(|group| group.group.class() != StorageClass::DEFAULT) {
         let stand_in = stand_ins.next();
         group.group = stand_in.unwrap_or_default();
-        // If there is no stand-in, no group of the default class can take blocks. Then add a member that does
-        // not exist, so that the client does not think that all members are up and write to this entry.
+        // If there is no stand-in, no group of the default class can take blocks. The client must not write
+        // to this entry then. So add a member that does not exist: the client will see that not all members
+        // are up.
         group.members.extend(stand_in.is_none().then_some(NOBODY));
     }
 }

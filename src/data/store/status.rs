@@ -80,7 +80,7 @@ pub(super) struct Counters {
     pub mended_count: AtomicU64,
 }
 
-/// Adds to a counter. The counters are independent of each other, so their order does not matter.
+/// Adds to a counter. The counters are independent of each other, so relaxed memory ordering is enough.
 pub(super) fn count(counter: &AtomicU64, by: u64) {
     counter.fetch_add(by, Relaxed);
 }

@@ -1,13 +1,13 @@
 //! Takes back a directory that was away: it had failed, was silent, or was not mounted when the store was
 //! opened.
 //!
-//! The data server calls this every second, in a task for each directory.
-//! Holds: a directory comes back with the same checks as at a start: it belongs to this server, is locked and
-//! takes writes, and its blocks are listed and durable. The listing shows which blocks the directory really
+//! The data server calls [`BlockStore::look_after`] every second, in a task for each directory.
+//! Holds: a directory must pass the same checks as at a start. It must belong to this server, be locked and
+//! take writes. Its blocks are listed and made durable. The listing shows which blocks the directory really
 //! has, so the store need not remember the writes and deletes that it gave up while the directory was silent.
 //! Not here: creating directories. While a directory of the store is missing, an empty directory is most
-//! likely the mount point of a disk that is not mounted; only at a start can an operator say that the disk is
-//! lost for good.
+//! likely the mount point of a disk that is not mounted. An operator can declare the disk lost for good, but
+//! only when the server starts.
 
 use std::path::PathBuf;
 
@@ -27,8 +27,8 @@ impl BlockStore {
         self.directories.len()
     }
 
-    /// Checks whether a directory still answers. If it is out of use and it is time to try it again, tries to
-    /// take it back. True if that succeeded: its blocks count again.
+    /// Checks whether a directory still answers. If the directory is out of use and the next attempt is due,
+    /// tries to take it back. Returns true if the directory was taken back, so that its blocks count again.
     pub fn look_after(&self, directory_index: usize) -> bool {
         let directory = &self.directories[directory_index];
         if directory.takes_writes() {
@@ -68,7 +68,7 @@ impl BlockStore {
             Found::New { .. } => return Err("not mounted: the directory is empty, or not there".into()),
             Found::Failed(reason) => return Err(reason),
         };
-        // Only one thread at a time changes identities.
+        // Only one thread at a time changes the identity records of the directories.
         let changing = self.changing.lock();
         let records = self.records.lock().clone();
         let others = records.iter().enumerate().filter(|(index, _)| *index != directory_index);

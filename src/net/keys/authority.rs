@@ -28,8 +28,8 @@ const HOST_LEN_MAX: usize = 253;
 pub struct Authority {
     /// The authority's own certificate. All certificates here are PEM.
     own: String,
-    /// Set while this authority replaces an old one. The pair holds this authority's certificate, signed by
-    /// the old authority, and the old authority's own certificate.
+    /// Set while this authority replaces an old one. The first string is this authority's certificate, signed
+    /// by the old authority. The second is the old authority's own certificate.
     former: Option<(String, String)>,
     issuer: Issuer<'static, KeyPair>,
 }
@@ -44,7 +44,7 @@ impl Authority {
     /// A new authority. It signs with ECDSA on the curve P-256, which browsers accept too.
     ///
     /// # Errors
-    /// The system gives no random bytes.
+    /// If the system gives no random bytes.
     pub fn new() -> Result<Self, KeyError> {
         Self::make(&rcgen::PKCS_ECDSA_P256_SHA256, None)
     }
@@ -58,7 +58,7 @@ impl Authority {
         Self::make(&rcgen::PKCS_ED25519, None)
     }
 
-    /// A new authority whose keys work together with the keys of this one.
+    /// A new authority to replace this one. The keys of both authorities trust each other.
     ///
     /// # Errors
     /// As [`Authority::new`].
@@ -95,7 +95,7 @@ impl Authority {
     /// Parses the text that [`Authority::to_text`] produces.
     ///
     /// # Errors
-    /// The text is not the file of an authority.
+    /// If the text is not the file of an authority.
     pub fn from_text(text: &[u8]) -> Result<Self, KeyError> {
         let broken =
             || KeyError::new("it is damaged, or is not the authority that `pohmelfs keys init` has made");
@@ -142,7 +142,7 @@ impl Authority {
     /// The text of a new key file.
     ///
     /// # Errors
-    /// The name or the path is not allowed.
+    /// If the name or the path in `info` is not allowed.
     pub fn issue(&self, info: &KeyInfo) -> Result<String, KeyError> {
         self.issue_for(info, &[])
     }
@@ -150,7 +150,7 @@ impl Authority {
     /// As [`Authority::issue`], for a server that browsers reach under these names or IP addresses.
     ///
     /// # Errors
-    /// The name, the path or a host is not allowed.
+    /// If the name or the path in `info` is not allowed, or if `hosts` has too many names or an invalid one.
     pub fn issue_for(&self, info: &KeyInfo, hosts: &[String]) -> Result<String, KeyError> {
         certificate::check(info).map_err(KeyError::new)?;
         if hosts.len() > HOSTS_MAX || hosts.iter().any(|host| host.len() > HOST_LEN_MAX) {

@@ -15,7 +15,8 @@ const TAG_EXTENSIONS: u8 = 0xa3;
 const TAG_URI: u8 = 0x86;
 const ALTERNATIVE_NAMES: &[u8] = &[0x55, 0x1d, 0x11];
 
-/// The tags and contents of the DER values in `bytes`. Stops at a value that is cut or longer than 64 KiB.
+/// The tags and contents of the DER values in `bytes`. Stops at a value that is truncated, or longer than 64
+/// KiB.
 fn values(mut bytes: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
     std::iter::from_fn(move || {
         let (tag, len, rest) = match *bytes {
@@ -46,11 +47,11 @@ pub(super) fn is_self_issued(certificate: &[u8]) -> bool {
 /// The public key of the subject.
 #[cfg(feature = "server")]
 pub(super) fn public_key(certificate: &[u8]) -> Option<&[u8]> {
-    // A string of bits begins with the number of its unused bits.
+    // The key is a DER bit string. Its first byte counts the unused bits, and is not part of the key.
     values(fields(certificate).nth(6)?.1).nth(1)?.1.strip_prefix(&[0])
 }
 
-/// The description of the key in a certificate. The caller must verify the certificate.
+/// Reads the [`KeyInfo`] from a certificate. Does not verify the certificate; the caller must do that.
 pub(super) fn info(certificate: &[u8]) -> Option<KeyInfo> {
     let (_, extensions) = fields(certificate).find(|(tag, _)| *tag == TAG_EXTENSIONS)?;
     let (_, extension) = values(first(extensions)?).find(|(_, one)| first(one) == Some(ALTERNATIVE_NAMES))?;

@@ -96,11 +96,12 @@ impl Contents {
         Ok(Self { info: Arc::new(info), calling: Arc::new(calling), serving, own, authorities, verifier })
     }
 
-    /// The description in the first certificate of `chain`, if the chain is valid at the time `at` and leads
-    /// to an authority of this file.
+    /// Returns the [`KeyInfo`] in the first certificate of `chain`. The chain must be valid at the time `at`,
+    /// and must lead to an authority of this key file.
     pub(super) fn verify(&self, chain: &[CertificateDer<'_>], at: Timestamp) -> Result<KeyInfo, Error> {
         let (holder, between) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
-        // The check for clients fits every key, because the keys of servers are also valid for calling.
+        // Every key is verified as a client certificate. This also works for a server's key, which is valid
+        // for making calls too.
         self.verifier.verify_client_cert(holder, between, unix_time(at))?;
         Ok(certificate::info(holder).ok_or(CertificateError::BadEncoding)?)
     }
@@ -116,8 +117,8 @@ pub(super) fn serving(
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(own.clone())));
     config.send_tls13_tickets = 0;
-    // If its processor has no AES instructions, the server insists on ChaCha20. Otherwise the caller chooses
-    // the cipher.
+    // A server whose processor has no AES instructions insists on ChaCha20. Any other server lets the caller
+    // choose the cipher.
     config.ignore_client_order = !has_aes();
     Ok(Arc::new(config))
 }

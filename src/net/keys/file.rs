@@ -30,10 +30,10 @@ impl KeyError {
     }
 }
 
-/// The bytes of a file that only its owner may read.
+/// Reads a secret file: one to which only its owner has access.
 ///
 /// # Errors
-/// The file cannot be read, is not a small regular file, or is open to other users.
+/// If the file cannot be read, is not a small regular file, or is open to other users.
 pub fn read_secret(path: &Path) -> Result<Vec<u8>, KeyError> {
     // A user may pass the contents of a key file instead of its name. The error must not repeat this secret.
     if path.to_string_lossy().contains("-----BEGIN") {

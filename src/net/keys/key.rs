@@ -52,7 +52,7 @@ impl Key {
     /// Reads a key file, and reads it again whenever it changes.
     ///
     /// # Errors
-    /// The file cannot be read, is open to other users, or holds no key that is valid now.
+    /// If the file cannot be read, is open to other users, or holds no key that is valid now.
     pub fn load(path: impl AsRef<Path>) -> Result<Self, KeyError> {
         let path = path.as_ref();
         let text = read_secret(path)?;
@@ -61,7 +61,8 @@ impl Key {
         Ok(Self::new(contents, &text, Some(path)))
     }
 
-    /// The key in the file that the variable `POHMELFS_KEY` names; none if it is empty or not set.
+    /// Loads the key file that the environment variable `POHMELFS_KEY` names. `None` if the variable is empty
+    /// or not set.
     ///
     /// # Errors
     /// Those of [`Key::load`].
@@ -72,7 +73,7 @@ impl Key {
     /// The key that the configuration of a server names; none if `path` is empty.
     ///
     /// # Errors
-    /// Those of [`Key::load`], or the key is not a server's key.
+    /// If [`Key::load`] fails, or if the key is not a server's key.
     pub fn of_server(path: &Path, allows_keyless: bool) -> Result<Option<Self>, KeyError> {
         if path.as_os_str().is_empty() {
             return Ok(None);
@@ -88,7 +89,7 @@ impl Key {
     /// Parses the text of a key file. The key may have expired.
     ///
     /// # Errors
-    /// The text is not a whole key.
+    /// If the text is not a complete key file.
     pub fn from_text(text: impl AsRef<[u8]>) -> Result<Self, KeyError> {
         Ok(Self::new(Contents::parse(text.as_ref())?, text.as_ref(), None))
     }
@@ -104,14 +105,14 @@ impl Key {
         Self { shared: Arc::new(shared), allows_keyless: false }
     }
 
-    /// If `allows`, the holder also talks to peers without a key. This lets a running cluster switch to keys,
-    /// but gives no protection while it is set.
+    /// If `allows` is true, the program that uses this key also talks to peers without a key. This lets a
+    /// running cluster switch to keys, but gives no protection while it is set.
     #[must_use]
     pub fn allowing_keyless(self, allows: bool) -> Self {
         Self { allows_keyless: allows, ..self }
     }
 
-    /// True if its holder also talks to peers without a key.
+    /// True if the program that uses this key also talks to keyless peers.
     #[must_use]
     pub fn allows_keyless(&self) -> bool {
         self.allows_keyless
@@ -202,8 +203,9 @@ impl Key {
         Ok(())
     }
 
-    /// Waits until a connection to `peer` must end, and returns the reason. `since` is the key file as it was
-    /// when the connection began: a changed file ends all connections, so that both ends check the new key.
+    /// Waits until a connection to `peer` must end, and returns the reason. `since` is the contents of our
+    /// key file when the connection began. A change of that file ends all connections, so that both ends
+    /// check the new key when they reconnect.
     pub(in crate::net) async fn outlived(&self, since: &Arc<Contents>, peer: &KeyInfo) -> String {
         loop {
             sleep(LOOK_PERIOD).await;

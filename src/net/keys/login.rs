@@ -1,7 +1,8 @@
 //! Keys for HTTP: the caller shows no certificate in TLS, and sends a login token instead.
 //!
-//! A token is an end time, signed by a key, with the certificates of that key. Holds: every server can check
-//! a token without a shared secret; a token ends when its key does; a token works only for HTTP.
+//! A token consists of an expiry time, a key's signature of that time, and the certificates of that key.
+//! Holds: every server can check a token without a shared secret; a token is valid only while its key is
+//! valid; a token works only for HTTP.
 
 use std::sync::Arc;
 
@@ -47,7 +48,7 @@ impl Key {
     /// A login token that the HTTP routes accept until the time `until`.
     ///
     /// # Errors
-    /// This key may not see all files.
+    /// If this key is confined (bound to a directory or to users), or if it cannot sign a token.
     pub fn login(&self, until: Timestamp) -> Result<String, KeyError> {
         sees_all(&self.info())?;
         self.sign_token(until)
@@ -66,7 +67,7 @@ impl Key {
     /// Checks a login token that the holder of another key has made.
     ///
     /// # Errors
-    /// The reason why the token is refused.
+    /// If the token is damaged or has expired, or if its key is confined or not trusted.
     pub fn check_login(&self, token: &[u8]) -> Result<(), KeyError> {
         let broken = || KeyError::new("this is not a whole token");
         let bytes = Some(token).filter(|token| token.len() <= TOKEN_LEN_MAX).and_then(from_hex);
@@ -91,7 +92,7 @@ impl Key {
     /// The settings for a TLS connection of a browser.
     ///
     /// # Errors
-    /// rustls refuses them.
+    /// If rustls refuses the settings.
     pub async fn for_browsers(&self) -> Result<Arc<ServerConfig>, rustls::Error> {
         serving(&self.fresh().await.own, WebPkiClientVerifier::no_client_auth())
     }

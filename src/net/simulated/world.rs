@@ -115,7 +115,7 @@ impl World {
         usize::try_from(random_below(bound as u64)).unwrap_or(0)
     }
 
-    /// When a packet that is sent now arrives.
+    /// The arrival time of a packet that is sent now.
     pub(super) fn arrival(&mut self, from: HostId, to: HostId) -> u64 {
         if from == to {
             return self.now;

@@ -16,7 +16,8 @@ struct World {
 }
 
 impl World {
-    /// The first `old` servers have all groups, and are `percent` full; the others have just joined.
+    /// Makes one server for each entry of `domains`. All groups are on the first `old` servers, which are
+    /// `percent` % full. The other servers have just joined.
     fn new(domains: &[&str], old: usize, percent: u64) -> Self {
         let groups = form_groups(&map_of(&domains[..old]));
         let len = TOTAL / 100 * percent * old as u64 / 3 / groups.len() as u64;
@@ -113,7 +114,7 @@ fn coded_groups(domains: &[&str]) -> Vec<Group> {
     crate::placement::form_groups_in(&map_of(domains), "4+2".parse().unwrap(), |_| true)
 }
 
-/// With two shards in each of three racks, 4+2 outlasts the loss of a rack.
+/// Each of three racks gets two shards, so a block with the erasure code 4+2 survives the loss of a rack.
 #[test]
 fn shards_spread_evenly_over_too_few_domains_beside_replicas() {
     let domains = ["a", "a", "a", "b", "b", "c", "c", "b", "c"];
@@ -311,7 +312,7 @@ fn a_thousand_servers() {
     let count = form_groups(&world.map).len();
     println!("finding {count} missing groups takes {:?}", began.elapsed());
 
-    // In these cases no group can move, so nothing ends the search early.
+    // In these cases no group can move, so the search does not end early for having found enough moves.
     world.map.layout.replica_count = 4;
     world.facts.copying = world.map.groups.keys().copied().collect();
     time("a fourth replica while all servers are busy", &mut world);

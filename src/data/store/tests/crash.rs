@@ -20,7 +20,7 @@ fn story(store: &BlockStore, acked: &mut BTreeMap<BlockId, Bytes>, touched: &mut
     }
     acked.remove(&id(1, 0));
     let _ = store.delete(id(1, 0));
-    // A resend may be acknowledged only if the block is durable.
+    // Send a block a second time. This put, too, may be acknowledged only if the block is durable.
     let block = id(2, 1);
     if put(store, block, &touched[&block]).is_ok() {
         acked.insert(block, touched[&block].clone());
@@ -51,7 +51,7 @@ fn check(
 }
 
 fn crash_everywhere(mode: Spread, count: u8) {
-    // Number of disk calls that the story makes after the store was opened.
+    // Number of disk calls that `story` makes after the store was opened.
     let calls = {
         let disk = plain_disk();
         let store = open(&disk, config(mode, count)).unwrap();
@@ -100,8 +100,8 @@ fn a_store_can_be_created_after_a_crash_during_its_creation() {
         disk.calls()
     };
     for keep in [CrashKeeps::Nothing, CrashKeeps::All, CrashKeeps::Some(1), CrashKeeps::Some(2)] {
-        // Each directory creates 256 folders in the same way: it is enough to crash at a sample of these
-        // calls.
+        // The store creates 256 folders in each directory, all in the same way. So it is enough to crash at a
+        // sample of these calls.
         for stop in (0..calls).filter(|n| n % 256 < 30 || n % 37 == 0 || n + 40 > calls) {
             let disk = plain_disk();
             disk.stop_after(stop);
@@ -120,9 +120,9 @@ fn a_store_can_be_created_after_a_crash_during_its_creation() {
     }
 }
 
-/// A block found when the store opens is made durable before a resend of it is acknowledged. A process may
-/// have been killed between the rename and the fsync of the folder; without that fsync, a power cut would
-/// lose an acknowledged block.
+/// A process may be killed between the rename of a block's file and the fsync of its folder. The next process
+/// finds the block when it opens the store. It must fsync the folder before it acknowledges a resend of that
+/// block. Otherwise a power cut would lose an acknowledged block.
 #[test]
 fn a_block_found_at_open_is_durable_before_a_resend_is_answered() {
     let block = id(1, 1);

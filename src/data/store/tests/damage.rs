@@ -131,7 +131,8 @@ fn a_mirror_serves_and_repairs_every_damaged_byte() {
     }
     let counters = store.counters();
     assert_eq!((counters.bad_copy_count, counters.mended_count), (len as u64, len as u64));
-    // Each bad copy was repaired at once: when the other copy is damaged, the repaired one answers.
+    // The first copy was repaired after each damage. So it can serve the read when the second copy is damaged
+    // now.
     disk.flip(&second, 600, 1);
     assert_eq!(store.get(block, 0..300).unwrap(), data);
     assert_eq!(store.verify(block).unwrap().mended_count, 1, "the reader asked the first copy only");

@@ -115,8 +115,9 @@ fn a_failed_directory_takes_no_blocks_and_the_others_go_on() {
     assert_eq!(still_read, 3, "a failed directory is still read from");
 }
 
-/// Blocks of a failed directory count as lacking at once, and get a copy elsewhere. If they counted as good
-/// until somebody read them, two more failed disks could lose them.
+/// Blocks of a failed directory count as lacking at once, and get a copy elsewhere. Otherwise nobody would
+/// repair them until they were read, and meanwhile two more failed disks could destroy their remaining
+/// replicas.
 #[test]
 fn blocks_of_a_failed_directory_are_stored_elsewhere_and_once_when_it_is_back() {
     let disk = Arc::new(MemoryDisk::new());

@@ -31,7 +31,8 @@ pub(super) fn bytes_of(id: BlockId, len: usize) -> Bytes {
     (0..len).map(|i| ((i * 31 + i / 251) as u64 ^ id.index ^ id.session.0 << 3).to_le_bytes()[0]).collect()
 }
 
-/// A disk whose work is done by the caller: for tests with very many calls.
+/// A disk for which no threads are started: each call runs in the caller's thread. For tests with very many
+/// calls.
 pub(super) fn plain_disk() -> Arc<MemoryDisk> {
     let disk = Arc::new(MemoryDisk::new());
     disk.set_threads(false);

@@ -113,7 +113,8 @@ fn run(mode: Spread, steps: Vec<Step>) {
                 drop(store);
                 disk.crash(CrashKeeps::Some(seed));
                 store = open(&disk, config.clone()).unwrap();
-                // An unlink is not synced: a deleted block may be back, with its own bytes.
+                // An unlink is not synced: after a crash, a deleted block may be back, with the bytes that it
+                // had before.
                 for found in store.list(None, 100) {
                     if let Some((id, data)) = deleted.remove_entry(&found.id) {
                         model.insert(id, data);

@@ -151,8 +151,8 @@ fn a_disk_that_fails_at_open_is_left_out() {
     assert!(error.contains("/a") && error.contains("Input/output"), "{error}");
 }
 
-/// If a disk is read-only, the server starts and leaves that disk out. The system remounts a disk read-only
-/// after errors: the disk can then be listed and read, but its lock cannot be taken.
+/// If a disk is read-only, the server starts and leaves that disk out. This happens when the system has
+/// remounted the disk read-only after errors. Its directory can then be listed and read, but not locked.
 #[test]
 fn a_disk_that_is_read_only_at_open_is_left_out() {
     let disk = Arc::new(MemoryDisk::new());

@@ -46,8 +46,9 @@ fn a_drain_outlasts_a_power_cut_at_every_call() {
     }
 }
 
-/// If the new copy cannot be read back, the old copy must stay. A directory that could not be listed must not
-/// count as empty.
+/// One call to the disk fails, at the start of the store or during a drain. If the new copy of the block
+/// cannot be read back, the old copy must stay. If the drained directory cannot be listed, it must not count
+/// as empty.
 #[test]
 fn no_failed_call_retires_a_directory_whose_block_is_nowhere_else() {
     for (is_at_start, call) in (0..30).flat_map(|call| [(true, call), (false, call)]) {

@@ -65,8 +65,8 @@ fn a_silent_directory_fails_alone_and_comes_back_with_its_blocks() {
     assert_eq!(store.list(None, 99).len(), 14, "the deleted block is back, until it is deleted again");
 }
 
-/// A write that was given up because the directory fell silent does no harm if the disk completes it later:
-/// the copy that replaced it counts.
+/// The store gives up a write because the directory has fallen silent. If the disk completes that write
+/// later, no harm is done: the store uses the copy that replaced it.
 #[test]
 fn an_abandoned_write_does_no_harm() {
     let disk = Arc::new(MemoryDisk::new());
@@ -78,7 +78,8 @@ fn an_abandoned_write_does_no_harm() {
         while !store.directories[1].is_slow() {
             std::thread::sleep(Duration::from_millis(5));
         }
-        // Asking for the space of the directory hangs too, but times out sooner than the write.
+        // `capacity` asks the directory for its space. That call hangs too, but times out sooner than the
+        // write.
         disk.hang_below(Path::new("/b"), true);
         assert!(store.capacity().block_count <= 1, "the write may end meanwhile");
         writing.join().unwrap().unwrap();
@@ -93,7 +94,7 @@ fn an_abandoned_write_does_no_harm() {
     assert_eq!(disk.files_below(Path::new("/b/blocks")), [block_file(&disk, "/b")], "and no leftovers");
 }
 
-/// A store opens without a directory that does not answer, and takes it in once it answers.
+/// If a directory does not answer, the store opens without it, and adds it once it answers.
 #[test]
 fn a_directory_that_is_silent_at_open_is_added_later() {
     let disk = Arc::new(MemoryDisk::new());
