@@ -171,6 +171,7 @@ impl Client {
                 return Err(ClientError::from(FsError::NotDir).at(path));
             }
             self.unlink_at(spot.parent, spot.name).await.at(path)?;
+            on_removed();
             removed.file_count = 1;
             return Ok(removed);
         }
@@ -333,5 +334,20 @@ mod tests {
         assert!(fake.world.update_count.load(Ordering::Relaxed) - before < 30);
         assert_eq!(root.remove_tree(tree).await.unwrap(), RemovedTree { file_count: 1, dir_count: 2 });
         assert_eq!(fake.violations(), Vec::<String>::new());
+    }
+
+    #[tokio::test]
+    async fn each_removed_name_is_reported_once_even_if_the_tree_is_one_file() {
+        let fake = Fake::start(1, 0).await;
+        let client = fake.client().await;
+        client.mkdir("/dir", 0o755).await.unwrap();
+        for path in ["/file", "/dir/a", "/dir/b"] {
+            client.write(path, "").await.unwrap();
+        }
+        for (path, name_count) in [("/file", 1), ("/dir", 3)] {
+            let calls = std::cell::Cell::new(0);
+            client.remove_tree_with(path, || calls.set(calls.get() + 1)).await.unwrap();
+            assert_eq!(calls.get(), name_count, "{path}");
+        }
     }
 }
