@@ -10,6 +10,22 @@ use std::process::{Command, Output};
 use crate::common::{Cluster, until};
 use crate::mounts::{Mount, blocking, is_mounted, possible};
 
+/// `nobody`: fusermount3 needs a user that has a name.
+const USER: u32 = 65534;
+
+/// True if users other than root can mount on this machine. Otherwise says that the test is skipped.
+fn users_can_mount() -> bool {
+    let has = |path, bits| fs::metadata(path).is_ok_and(|found| found.permissions().mode() & bits == bits);
+    let (helper, is_open) = (has("/usr/bin/fusermount3", 0o4001), has("/dev/fuse", 0o006));
+    if !possible() || !helper || !is_open {
+        eprintln!(
+            "skipped: mounting without root needs fusermount3, setuid ({helper}), and a /dev/fuse for all ({is_open})"
+        );
+        return false;
+    }
+    true
+}
+
 /// The source and the options of a mounted directory, from the table of mounts.
 fn mounted(dir: &Path) -> Option<(String, Vec<String>)> {
     let table = std::fs::read_to_string("/proc/self/mountinfo").unwrap();
@@ -64,14 +80,7 @@ async fn options_of_a_mount_change_while_it_is_used() {
 /// user and root can ask the mount for its statistics.
 #[tokio::test(flavor = "multi_thread")]
 async fn users_can_mount_on_their_own_directories() {
-    // `nobody`: the helper needs a user that has a name.
-    const USER: u32 = 65534;
-    let has = |path, bits| fs::metadata(path).is_ok_and(|found| found.permissions().mode() & bits == bits);
-    let (helper, is_open) = (has("/usr/bin/fusermount3", 0o4001), has("/dev/fuse", 0o006));
-    if !possible() || !helper || !is_open {
-        eprintln!(
-            "skipped: mounting without root needs fusermount3, setuid ({helper}), and a /dev/fuse for all ({is_open})"
-        );
+    if !users_can_mount() {
         return;
     }
     let cluster = Cluster::start(1, 0).await;
@@ -108,6 +117,51 @@ async fn users_can_mount_on_their_own_directories() {
     }
     well(run(USER, &["umount", dir]).await);
     assert!(!is_mounted(Path::new(dir)));
+}
+
+/// If a user unmounts one of two directories of a filesystem by force, the program goes on serving the other.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_forced_unmount_by_a_user_leaves_the_other_directory_mounted() {
+    if !users_can_mount() {
+        return;
+    }
+    let cluster = Cluster::start(1, 0).await;
+    fs::set_permissions(cluster.root(), fs::Permissions::from_mode(0o755)).unwrap();
+    let [first, second, log] = ["first", "second", "own.log"].map(|name| cluster.root().join(name));
+    fs::create_dir(&first).unwrap();
+    fs::create_dir(&second).unwrap();
+    fs::write(&log, "").unwrap();
+    for path in [&first, &second, &log] {
+        std::os::unix::fs::chown(path, Some(USER), Some(USER)).unwrap();
+    }
+    // The built program may be in a directory that other users cannot enter.
+    let program = cluster.root().join("pohmelfs");
+    fs::copy(env!("CARGO_BIN_EXE_pohmelfs"), &program).unwrap();
+    let servers = cluster.meta()[0].address.clone();
+    let as_user = |arguments: &[&str], dir: &Path| {
+        let mut command = Command::new(&program);
+        command.uid(USER).gid(USER).env("POHMELFS_CLUSTER", &servers).args(arguments).arg(dir);
+        command
+    };
+    let succeeds = |mut command: Command| blocking(move || command.status().unwrap().success());
+    let arguments = ["mount", "--foreground", "--log-file", log.to_str().unwrap()];
+    let mut child = as_user(&arguments, &first).spawn().unwrap();
+    until("the mount to answer", async || {
+        succeeds(as_user(&["stats"], &first)).await.then_some(()).ok_or_else(String::new)
+    })
+    .await;
+    // Only root can mount the filesystem on a second directory.
+    let mut bind = Command::new("mount");
+    bind.arg("--bind").arg(&first).arg(&second);
+    assert!(succeeds(bind).await);
+
+    assert!(succeeds(as_user(&["umount", "--force"], &second)).await);
+    assert!(!is_mounted(&second));
+    assert!(succeeds(as_user(&["stats"], &first)).await);
+    assert!(succeeds(as_user(&["umount"], &first)).await);
+    assert!(blocking(move || child.wait().unwrap()).await.success());
+    let logged = fs::read_to_string(&log).unwrap();
+    assert!(!logged.contains("asked to stop"), "{logged}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -76,8 +76,8 @@ pub(crate) async fn run(args: &UmountArgs) -> Result<ExitCode, Failure> {
         match ended {
             // fusermount3 has unmounted the directory, but files that are open would keep working. With
             // `--force` they must stop working, as they do when root unmounts. So tell the program of the
-            // mount to end.
-            Ok(status) if status.success() && args.force => {
+            // mount to end, unless the program serves other directories too.
+            Ok(status) if status.success() && args.force && is_last => {
                 end(status::ask(&mounted).await.ok().map(|status| status.pid))
             }
             Ok(status) if status.success() => {}
