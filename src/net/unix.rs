@@ -57,7 +57,9 @@ impl UnixSocket {
     /// replaced.
     ///
     /// # Errors
-    /// If the directory cannot be made, or if other users can write to it.
+    /// If the directory cannot be made, or if other users can write to it. Also if an existing file cannot be
+    /// removed, or if the system cannot create the socket, bind it to `path` (which may be too long), set its
+    /// mode, or listen on it.
     pub fn listen(path: PathBuf, mode: u32) -> io::Result<Self> {
         if let Some(dir) = path.parent() {
             make_own(dir)?;

@@ -128,8 +128,8 @@ pub(in crate::client) struct Session {
     confirmed: Mutex<Option<Instant>>,
     /// True if the client had an older session.
     renewed: bool,
-    /// Older sessions in which files were still open when this session began. The handles of these files keep
-    /// those sessions in memory.
+    /// The previous session, and all older sessions that were still in memory when this session began. The
+    /// handle of an open file keeps its session in memory.
     before: Vec<Weak<Session>>,
 }
 

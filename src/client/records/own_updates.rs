@@ -24,7 +24,7 @@ impl Touching {
     ///
     /// - The update touches no record.
     /// - This client does not know the slot of a name in the update.
-    /// - The update has so many names that its reply could not contain their records.
+    /// - The update is an `UnlinkMany`, which may have too many names for a reply to contain their records.
     pub(super) fn by(update: &Update, part: &Partial) -> Option<Self> {
         let touched = Touched::by(update);
         if touched == Touched::default() || matches!(update, Update::UnlinkMany(_)) {
