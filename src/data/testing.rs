@@ -230,7 +230,8 @@ pub(super) fn block(index: u64, len: usize) -> (BlockRef, Bytes) {
     (BlockRef { id, group: GROUP, len, checksum: Checksum::of(&data) }, data)
 }
 
-/// Flips one bit in the data of every block file of a server.
+/// Flips one bit in the last byte of every block file in the first directory of a server. In a small block,
+/// that byte is data. Returns the number of files.
 pub(super) fn damage(config: &DataConfig) -> usize {
     let mut count = 0;
     for folder in std::fs::read_dir(config.directories[0].join("blocks")).unwrap() {

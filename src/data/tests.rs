@@ -106,8 +106,9 @@ async fn a_data_server_registers_with_any_server_that_answers_and_keeps_its_clus
     other.tasks.stop().await;
 }
 
-/// Of two running servers with one id, only the one that registered last sends heartbeats. The other waits,
-/// and takes over when the active server is down: otherwise the cluster would be left with neither.
+/// If two running servers have the same id, only the server that registered last sends heartbeats. The other
+/// server waits, and takes over when the active server is down. Otherwise the cluster could use neither of
+/// them.
 #[tokio::test]
 async fn of_two_servers_with_one_id_only_the_last_to_register_is_active() {
     let place = tempfile::tempdir().unwrap();
@@ -183,7 +184,7 @@ async fn a_data_server_moves_into_the_cluster_that_its_own_was_restored_into() {
     assert_eq!(cluster(), Some(ClusterId(0xc2)));
     reclaim::sweep(server.core()).await.unwrap();
     assert_eq!(server.stored(), [kept.id]);
-    // The lost cluster's order to delete a block (a page of its reclaim queue) arrives late. The server
+    // The lost cluster's order to delete a block arrives late. The server has left that cluster, so it
     // deletes nothing.
     let deleted = reclaim::delete(server.core(), Some(ClusterId(0xc1)), vec![kept.id]).await;
     assert_eq!((deleted, server.stored()), ((Vec::new(), 0), vec![kept.id]));
@@ -272,8 +273,8 @@ async fn only_unreferenced_blocks_are_deleted() {
 }
 
 /// After a restore, the server keeps some blocks only because of the grace period, and counts them. All
-/// blocks here belong to session 7. While the grace lasts, the fake reports them as pending, as a real
-/// metadata server does.
+/// blocks here belong to session 7. While the grace lasts, the fake metadata server reports these blocks as
+/// `Pending` (to be kept for now), as a real one does.
 #[tokio::test]
 async fn blocks_kept_for_the_grace_period_after_a_restore_are_counted() {
     let place = tempfile::tempdir().unwrap();
@@ -364,8 +365,9 @@ async fn missing_and_damaged_blocks_are_fetched_from_the_group() {
 }
 
 /// A directory takes no more writes. Its replicas do not count as good, because they cannot stay there. But
-/// as long as they can be read, `check --deep` does not report them as lost. A replica that is already known
-/// to be bad starts no further catch-up pass while there is no place for a new copy.
+/// as long as they can be read, `check --deep` does not report them as lost. The first check that finds such
+/// a replica asks for a catch-up. Later checks do not ask again, because the server has no place for a new
+/// copy.
 #[tokio::test]
 async fn replicas_on_a_disk_that_takes_no_more_writes_do_not_count_and_are_not_lost() {
     let disk = Arc::new(MemoryDisk::new());
@@ -417,9 +419,9 @@ async fn a_server_that_was_away_catches_up_by_itself() {
     fake.tasks.stop().await;
 }
 
-/// When a check finds that a block is missing, the server starts a catch-up. This matters if a writer could
-/// not reach the server while the rest of the cluster could. Then the server never counts as away, and by
-/// itself it would notice the missing block only ten minutes later.
+/// When a check finds that a block is missing, the server starts a catch-up. This matters if only the writer
+/// of the block could not reach the server. The cluster has then never seen the server as away, so no
+/// catch-up has started. Without the check, the server would notice the missing block only ten minutes later.
 #[tokio::test]
 async fn blocks_that_a_check_misses_are_fetched() {
     let place = tempfile::tempdir().unwrap();

@@ -22,8 +22,8 @@ use crate::wire::message::{DataRequest, MetaReply, MetaRequest, Trouble, kind};
 
 /// Time between two checks of the directories.
 const PERIOD: Duration = Duration::from_secs(2);
-/// After this many checks, the troubles are sent again (the leader may be new), and the other data servers
-/// are called again.
+/// Once in this many checks, the server calls the other data servers. It then also sends its troubles to the
+/// leader even if they have not changed, because the leader may be new.
 const AGAIN: u32 = 5;
 /// Timeout for a call to another data server.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
@@ -31,7 +31,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(2);
 /// that many calls have failed.
 const FAILURES_MIN: u32 = 2;
 
-/// Runs this task until the server stops.
+/// Looks for troubles and reports them to the leader, until the server stops.
 pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
     let mut failures: BTreeMap<NodeId, u32> = BTreeMap::new();
     let mut told: Vec<Trouble> = Vec::new();
@@ -114,7 +114,8 @@ fn others(map: &ClusterMap, own: NodeId) -> Vec<&DataNode> {
     if others.is_empty() { up().filter(|node| node.node == own).collect() } else { others }
 }
 
-/// Calls the other servers, and returns those that failed to answer several times in a row.
+/// Calls the other data servers. Returns a trouble for each server that has failed to answer several times in
+/// a row.
 pub(super) async fn call_others(core: &Core, failures: &mut BTreeMap<NodeId, u32>) -> Vec<Trouble> {
     let map = core.map();
     let others = others(&map, core.node);

@@ -1,6 +1,7 @@
 //! The status line of a background worker (what it does now, in words), its progress, and its errors.
 //!
-//! Each worker owns one `Worker`, which `status` reads. Holds: a line is always replaced as a whole.
+//! Each worker owns one `Worker`. The module `status` reads it, and other tasks use it to wake the worker.
+//! Holds: the status line is always replaced as a whole.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -19,7 +20,7 @@ use crate::wire::upkeep::Progress;
 const ECHO_FIRST: Duration = Duration::from_secs(2);
 const ECHO_GROWTH: u32 = 4;
 
-/// The part of a worker that other tasks see and call.
+/// The part of a worker that other tasks share: they read its status here, and wake it.
 #[derive(Debug)]
 pub(super) struct Worker {
     job: Job,
@@ -30,10 +31,10 @@ pub(super) struct Worker {
     echo: Mutex<Duration>,
     failures: Failures,
     wake: Notify,
-    /// A call was made, and the worker has not yet woken up for it.
+    /// True if [`Worker::call`] was called, and the worker has not yet woken up for that call.
     called: AtomicBool,
     resting: AtomicBool,
-    /// Whether an operator has paused the job. None: the leader has not named the paused jobs yet.
+    /// Whether an operator has paused the job. None: not known, until the leader says which jobs are paused.
     paused: Mutex<Option<bool>>,
 }
 
@@ -45,8 +46,8 @@ pub(super) enum Woken {
     Time,
 }
 
-/// True for the jobs that delete blocks. A deletion cannot be undone, so their workers begin only after the
-/// leader has named the paused jobs.
+/// True for the jobs that delete blocks. A deletion cannot be undone. So the worker of such a job begins only
+/// after the leader has said which jobs are paused.
 const fn deletes(job: Job) -> bool {
     matches!(job, Job::HandOver | Job::Reclaim)
 }
@@ -75,12 +76,13 @@ impl Worker {
         *self.paused.lock() == Some(true)
     }
 
-    /// True if the job is known not to be paused.
+    /// True if the job is not paused. False if it is paused, or if the worker still waits to hear from the
+    /// leader which jobs are paused.
     pub(super) fn may_begin(&self) -> bool {
         *self.paused.lock() == Some(false)
     }
 
-    /// Takes note of the jobs that are paused now, and calls the worker if its job was resumed.
+    /// Notes which jobs are paused now. Wakes the worker if it had to wait, and may now begin.
     pub(super) fn obey(&self, paused: &BTreeSet<Job>) {
         let is_paused = paused.contains(&self.job);
         if self.paused.lock().replace(is_paused) != Some(false) && !is_paused {
@@ -88,14 +90,14 @@ impl Worker {
         }
     }
 
-    /// Notes that this server was away. An operator may have paused the job meanwhile, so a worker that
-    /// deletes blocks waits until the leader names the paused jobs again.
+    /// Notes that this server was out of touch with the cluster. An operator may have paused the job
+    /// meanwhile. So a worker that deletes blocks waits until the leader says again which jobs are paused.
     pub(super) fn was_away(&self) {
         self.paused.lock().take_if(|is_paused| !*is_paused && deletes(self.job));
     }
 
-    /// Lets the worker begin although the leader has not named the paused jobs, because the leader runs an
-    /// old release that cannot name them. A job that is known to be paused stays paused.
+    /// Lets the worker begin without the leader's list of paused jobs. Used if the leader runs an old
+    /// release, which cannot send that list. A job that is known to be paused stays paused.
     pub(super) fn assume_unpaused(&self) {
         if !self.is_paused() {
             self.obey(&BTreeSet::new());
@@ -151,9 +153,9 @@ impl Worker {
         self.wake.notify_one();
     }
 
-    /// Wakes the worker now, and then repeatedly at growing intervals. Used after a change of the map. One
-    /// pass is not enough, because a block that was uploaded before the change may be published at any time
-    /// afterwards.
+    /// Wakes the worker now, and then repeatedly at growing intervals. Used after a change of the cluster
+    /// map. One pass is not enough: a client may upload a block before the change, and publish it at any time
+    /// afterwards. A pass that runs before the block is published misses that block.
     pub(super) fn call_repeatedly(&self) {
         *self.echo.lock() = ECHO_FIRST;
         self.call();
@@ -180,7 +182,7 @@ impl Worker {
         woken
     }
 
-    /// True while the worker rests and nothing has called it.
+    /// True while the worker rests, and no [`Self::call`] is about to wake it.
     #[cfg(test)]
     pub(super) fn is_idle(&self) -> bool {
         self.resting.load(SeqCst) && !self.called.load(SeqCst)

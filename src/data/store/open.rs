@@ -24,7 +24,7 @@ use super::{Identity, Lacking, StoreConfig};
 use crate::runtime::disk::Disk;
 use crate::types::{ClusterId, NodeId};
 
-/// The directories of a store with their identities. Those that can be used are locked.
+/// The directories of a store, each with its identity record. The usable directories are locked.
 pub(super) struct Opened {
     pub directories: Vec<Directory>,
     pub records: Vec<Option<Record>>,
@@ -35,9 +35,10 @@ pub(super) struct Opened {
 
 /// What was found at a configured path.
 pub(super) enum Found {
-    /// A data directory.
+    /// A data directory, with the record from its identity file.
     Known(Record),
-    /// Nothing, or only what an interrupted first start left.
+    /// No data directory yet. The path does not exist, is empty, or has only the leftovers of an interrupted
+    /// first start.
     New { exists: bool },
     /// The disk does not answer, or takes no writes.
     Failed(String),
@@ -161,12 +162,13 @@ pub(super) fn open(disk: &Arc<dyn Disk>, config: &StoreConfig, who: &Identity) -
     Ok(Opened { directories, records, node, missing })
 }
 
-/// Why an empty directory is not used while a directory of the store is missing.
+/// The reason shown for an empty directory that stays unused because another directory of the store is
+/// missing.
 const NOT_MOUNTED: &str = "empty, while a directory of this store is missing: probably a disk that is not mounted, so \
                            nothing is created there";
 
-/// Returns the configured directories, each once. If a directory answers, the symlinks in its path are
-/// resolved.
+/// Returns the configured directories, and fails if one of them is given twice. If a directory answers, the
+/// symlinks in its path are resolved.
 fn distinct(disk: &Arc<dyn Disk>, config: &StoreConfig) -> Result<Vec<Directory>, StoreError> {
     let count = config.directories.len();
     if !(1..=DIRECTORY_COUNT_MAX).contains(&count) {
@@ -234,7 +236,8 @@ fn look(disk: &dyn Disk, path: &Path) -> Result<Found, StoreError> {
         }
         Err(error) => return Err(error),
     }
-    // An interrupted first start leaves empty folders of the store and no identity.
+    // The directory has no identity file. It counts as new if it has only what an interrupted first start
+    // leaves behind, such as the store's empty folders.
     for entry in entries {
         let name = entry.name.to_string_lossy();
         let empty = match &*name {
@@ -285,9 +288,12 @@ pub(super) fn lock(directory: &Directory) -> Result<Result<(), String>, StoreErr
     }
 }
 
-/// Returns the node, the cluster and the earlier clusters of the store. All directories and the configuration
-/// must agree on the node and the cluster. There is one exception: when the server moved to another cluster,
-/// some directories may have missed the move. Then the directory that has moved furthest decides.
+/// Returns the node id, the cluster and the earlier clusters of the store. All directories and the
+/// configuration must agree on the node id and the cluster.
+///
+/// There is one exception. After a restore, the server moves to a new cluster. A directory may have missed
+/// such a move, and still name an earlier cluster. Then the directory that has followed the moves furthest
+/// decides.
 pub(super) fn agree(
     paths: &[PathBuf],
     known: &[(usize, &Record)],
@@ -346,8 +352,8 @@ pub(super) fn agree(
     Ok((node.unwrap_or(drawn), cluster, formerly))
 }
 
-/// Creates the folders of a new directory, durably. The identity is written afterwards: so a directory with
-/// an identity has all its folders.
+/// Creates the folders of a new directory, durably. The caller writes the identity file afterwards. So a
+/// directory with an identity file always has all its folders.
 fn make(disk: &dyn Disk, path: &Path, exists: bool) -> Result<(), StoreError> {
     let read_only = |e: &io::Error| e.raw_os_error() == Some(Errno::ROFS.raw_os_error());
     let io_error = |what, at: &Path, e: io::Error| match e.kind() {

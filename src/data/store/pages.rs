@@ -1,9 +1,9 @@
 //! Reads a few pages of a large block, without the rest of their sectors.
 //!
-//! `directory` tries this before it reads whole sectors. The page table in a block's file has a checksum for
-//! each page. Holds: bytes are returned only if they match the page table, and the table matches the sector
-//! checksums in the file's head. If the table is missing or damaged, whole sectors are read instead. So no
-//! version number has to say whether a file has a table.
+//! The module `directory` tries this before it reads whole sectors. The page table in a block's file has a
+//! checksum for each page. Holds: bytes are returned only if they match the page table, and the table matches
+//! the sector checksums in the file's head. If the table is missing or damaged, the caller reads whole
+//! sectors instead. So files with and without a table can share one version of the file format.
 
 use bytes::Bytes;
 
@@ -13,8 +13,8 @@ use super::format::{HEAD_LEN, Head, page_table_len};
 use crate::runtime::disk::DiskFile;
 use crate::types::{PAGE_LEN, SECTOR_LEN};
 
-/// Reads up to this length fetch single pages instead of whole sectors. For a longer read, the saving would
-/// not pay for reading the page table.
+/// A read of at most this many bytes fetches single pages instead of whole sectors. A longer read would save
+/// too little to make up for the extra read of the page table.
 const READ_LEN_MAX: u32 = SECTOR_LEN / 2;
 /// Bytes of the page table for one sector.
 const ROW_LEN: usize = 4 * SECTOR_PAGES;
@@ -27,7 +27,8 @@ pub(super) fn is_table_damaged(file: &dyn DiskFile, head: &Head) -> bool {
     table.iter().any(|byte| *byte != 0) && verified(&table, &head.sectors[..len / ROW_LEN]).is_none()
 }
 
-/// The page checksums in `rows` of a page table, if they add up to the checksums of their `sectors`.
+/// Decodes the page checksums in `rows`, a part of a page table with one row for each sector. Returns them
+/// only if the checksums of each row combine to the checksum of that sector in `sectors`.
 fn verified(rows: &[u8], sectors: &[u32]) -> Option<Vec<u32>> {
     let sums: Vec<u32> = rows.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect();
     let add_up = checksums::of_sectors(&sums).eq(sectors.iter().copied());

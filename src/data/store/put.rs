@@ -1,8 +1,8 @@
 //! Stores and deletes blocks.
 //!
-//! The data server calls it for uploads, repair and reclaim. Holds: a put verifies the bytes before it writes
-//! them, and enters the block into the index once it is durable; puts and deletes of the same block run one
-//! after the other.
+//! The data server calls this module for uploads, repair and reclaim. Holds: a put verifies the bytes before
+//! it writes them, and enters the block into the index once the block is durable; puts and deletes of the
+//! same block run one after the other.
 //! Not here: the steps of a write (`directory`).
 
 use bytes::Bytes;
@@ -16,7 +16,8 @@ use super::{BlockStore, Put, StoredBlock};
 use crate::types::{BlockId, Checksum};
 
 impl BlockStore {
-    /// Stores a block, durably, in as many healthy directories as the mode asks for, and at least in one.
+    /// Stores a block durably. Tries to write the configured number of copies, each into a different healthy
+    /// directory. One copy is enough for success.
     ///
     /// If the block is stored already, reads its copies, repairs bad ones, and returns
     /// [`Put::AlreadyStored`].
@@ -37,7 +38,8 @@ impl BlockStore {
                 let (have_len, have) = (entry.len, entry.checksum);
                 return Err(StoreError::Conflict { block: id, have_len, have, sent: checksum });
             }
-            // Reads every copy, and replaces copies that were lost with a failed directory.
+            // The block is stored already. `mend_locked` reads every copy, and replaces the copies that are
+            // damaged or lie in a failed directory. If it fails, the block is written again below.
             if self.mend_locked(id, entry).is_ok() {
                 count(&self.counters.put_again_count, 1);
                 return Ok(Put::AlreadyStored);
@@ -128,10 +130,10 @@ impl BlockStore {
         if copies == 0 { Err(failure.unwrap_or(StoreError::NoDirectory)) } else { Ok(copies) }
     }
 
-    /// Returns the healthy directories with room for a block, best first. The best directory is the one with
-    /// the lowest ratio of bytes written so far to room left. So all directories fill evenly, and a slightly
-    /// emptier one does not take every write. A directory with a slow call comes last, because it may be
-    /// about to fall silent.
+    /// Returns the healthy directories with room for a block, best first. The best directory has the lowest
+    /// ratio of bytes written so far to room left. So the directories get writes in proportion to their room,
+    /// and a slightly emptier one does not take every write. A directory in which some disk call is slow
+    /// comes last, because it may soon stop answering.
     fn candidates(&self, len: u32, except: DirectorySet, failure: &mut Option<StoreError>) -> Vec<usize> {
         let need = file_len(len as usize);
         let mut ranked: Vec<(bool, u128, usize)> = Vec::new();

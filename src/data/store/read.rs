@@ -1,9 +1,9 @@
 //! Reads blocks: ranges and whole blocks. Verifies them, and repairs bad copies from good ones.
 //!
-//! Called for reads, by the scrub and by the catch-up. Holds: bytes are returned only if their sectors or
-//! pages match their checksums. A copy found bad is remembered, counted, and named in a warning. A block
-//! without a good copy is answered with [`StoreError::BlockCorrupt`], and `corrupt()` lists it until it is
-//! put again or deleted.
+//! The data server calls this module to serve reads, to scrub and to catch up. Holds: bytes are returned only
+//! if their sectors or pages match their checksums. A bad copy is remembered, counted, and named in a
+//! warning. If a block has no good copy, a read fails with [`StoreError::BlockCorrupt`], and `corrupt()`
+//! lists the block until it is put again or deleted.
 
 use std::ops::Range;
 
@@ -28,11 +28,12 @@ pub struct Verified {
 }
 
 impl BlockStore {
-    /// Bytes `range` of a block. Reads and verifies the sectors or pages that cover it, and no others.
+    /// Returns the bytes in `range` of a block. Reads and verifies only the sectors or pages that cover the
+    /// range.
     ///
     /// # Errors
     /// [`StoreError::NotFound`] if the block is not stored here; [`StoreError::BadRange`] unless
-    /// `start <= end <= len`; [`StoreError::BlockCorrupt`] if no copy here is good in these sectors.
+    /// `start <= end <= len`; [`StoreError::BlockCorrupt`] if every copy here is damaged in these sectors.
     pub fn get(&self, id: BlockId, range: Range<u32>) -> Result<Bytes, StoreError> {
         let block = self.stat(id)?;
         let Range { start, end } = range;
@@ -50,8 +51,9 @@ impl BlockStore {
         Ok(bytes)
     }
 
-    /// As [`BlockStore::get`], for an async task: reads the copy that `get` would try first, without blocking
-    /// the caller's thread. None: that copy cannot be read, or the disk has no threads; call `get` instead.
+    /// As [`BlockStore::get`], but for an async task: it does not block the caller's thread. Reads only the
+    /// copy that `get` would try first. Returns `None` if that copy cannot be read, or if the disk has no
+    /// threads to do the read. The caller should then call `get`.
     pub async fn get_first(&self, id: BlockId, range: Range<u32>) -> Option<Bytes> {
         let entry = self.index.lock().get(id)?;
         let Range { start, end } = range;
@@ -85,7 +87,7 @@ impl BlockStore {
     }
 
     /// Reads every copy to its end, and repairs damaged copies. Adds copies if the block has fewer than the
-    /// store's mode asks for.
+    /// configured number.
     ///
     /// # Errors
     /// [`StoreError::NotFound`] if the block is not stored here; [`StoreError::BlockCorrupt`] if no copy is
@@ -97,8 +99,9 @@ impl BlockStore {
         self.mend_locked(id, entry)
     }
 
-    /// The directories with a copy, in the order in which they are tried: copies known to be bad come last.
-    /// Among equals, a healthy directory comes first, and after that a directory without a slow call.
+    /// The directories with a copy, in the order in which a read tries them. Copies known to be bad come
+    /// last. Apart from that, healthy directories come before the others. If there is still a tie, a
+    /// directory in which some disk call is slow comes later.
     fn by_turn(&self, entry: &Entry) -> Vec<(usize, &super::Directory)> {
         let mut copies: Vec<_> = self.holders(entry.copies).collect();
         if copies.len() > 1 {
@@ -195,7 +198,8 @@ impl BlockStore {
                 }
             }
         }
-        // Good copies in failed directories do not count: they are replaced.
+        // A copy in a failed directory does not count, even if its bytes are good. The block gets a new copy
+        // elsewhere.
         let trusted = |copies: DirectorySet| -> DirectorySet {
             self.holders(copies).filter(|(_, copy)| copy.is_trusted()).fold(0, |set, (i, _)| set | 1 << i)
         };
@@ -239,8 +243,9 @@ impl BlockStore {
             surplus = self.holders(good).skip(wanted).fold(0, |set, (index, _)| set | 1 << index);
             (copies, good) = (copies & !surplus, good & !surplus);
         }
-        // A copy in a failed directory stays marked as bad even if its bytes are intact. So if the
-        // directories of all other copies fail too, the block counts as damaged at once.
+        // A copy in a failed directory stays marked as bad even if its bytes are intact. A block counts as
+        // damaged when all its copies are marked. So if the directories of the other copies fail later, the
+        // block counts as damaged at once.
         self.index.lock().set(id, Entry { copies, bad: copies & !sound, ..entry });
         for (_, directory) in self.holders(surplus) {
             if let Err(error) = directory.unlink(&block) {

@@ -1,11 +1,13 @@
-//! Moves copies of blocks between the directories of a store: to empty a directory, or to fill all evenly.
+//! Moves copies of blocks between the directories of a store: to empty a directory, or to fill all
+//! directories evenly.
 //!
 //! ```text
-//! in use --drain--> leaving (marker file, no new copies) --empty--> retired (no identity names it)
+//! in use --drain--> leaving (marker file, no new copies) --empty--> retired (no identity file lists it)
 //! ```
 //!
 //! `data/shift` calls this module block by block. Holds: a copy is deleted only after its replacement is
-//! durable and was read back; a crash leaves at worst a surplus copy. Not here: the rate.
+//! durable and was read back; a crash leaves at worst a surplus copy.
+//! Not here: how fast the copies move.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -23,12 +25,13 @@ use super::{BlockStore, CopyFault, StoreError, Way};
 use crate::runtime::Failures;
 use crate::types::{BLOCK_LEN_MAX, BlockId, Storage, fitting};
 
-/// The file that marks a directory as leaving or retired. The file is empty, or holds the successor's path.
+/// The file that marks a directory as leaving or retired. A drain may name a successor: the directory that
+/// gets the blocks. The file holds the path of the successor, or is empty if there is none.
 const MARKER: &str = "pohmelfs-data.drain";
 /// Maximum length of a marker file: the longest path that Linux takes.
 const MARKER_LEN_MAX: usize = 4096;
-/// Directories are evened out if their fullness differs by more than 1/25 (4 %). Servers are rebalanced at
-/// the same difference.
+/// Copies move from one directory to another if the first is fuller by more than 1/25 (4 percentage points).
+/// The rebalance between servers uses the same threshold.
 const GAP_PARTS: u128 = 25;
 /// Maximum number of bytes that one shift moves before the free space is measured again.
 const STEP_MAX: u64 = 1 << 30;
@@ -47,7 +50,8 @@ pub struct Shift {
 }
 
 impl BlockStore {
-    /// The index of the directory at `path`. The path may be the configured one, or the one in the status.
+    /// The index of the directory at `path`. `path` may be written as in the configuration, or as the status
+    /// shows it, with symlinks resolved.
     ///
     /// # Errors
     /// If the store has no such directory.
@@ -88,7 +92,8 @@ impl BlockStore {
         self.is_leaving(index) && self.is_listed(index) && self.held_in(index).0 == 0
     }
 
-    /// True if the directory is empty and no identity lists it, so that the server can start without it.
+    /// True if the directory is drained, and the identity files of the working directories no longer list it.
+    /// The server can then start without this directory.
     #[must_use]
     pub fn is_retired(&self, index: usize) -> bool {
         let records = self.records.lock().clone();
@@ -108,8 +113,8 @@ impl BlockStore {
         if leaves == self.is_leaving(index) { Ok(()) } else { self.order(index, leaves, None) }
     }
 
-    /// Drains a directory into `successor`. If the successor already has a block, or cannot take it, that
-    /// block goes to another directory.
+    /// Drains a directory into another one, the `successor`. If the successor already has a copy of some
+    /// block, or cannot take that block, the block goes to a third directory.
     ///
     /// # Errors
     /// As for [`Self::set_leaving`], and also if the successor takes no blocks.
@@ -201,22 +206,24 @@ impl BlockStore {
         successor.map_or_else(Vec::new, |index| self.directories[index].path.as_os_str().as_bytes().into())
     }
 
-    /// Called when a directory is put into use. Reads the marker file, which says that the directory is
-    /// leaving. If the store knows that already, writes the marker instead: the drain may have been ordered
-    /// while the directory took no writes, and then the marker is still missing.
+    /// Called when a directory is put into use. Looks for the marker file: if the file is there, the
+    /// directory is leaving. If the store already knows that the directory is leaving, this function writes
+    /// the marker instead. The marker may be missing then, because the drain may have begun while the
+    /// directory took no writes.
     pub(super) fn read_marker(&self, index: usize) -> io::Result<()> {
         if self.is_leaving(index) {
             return write_marker(&self.directories[index], Some(self.marker(self.successor(index))));
         }
         let marker = self.directories[index].call(BLOCK_PATIENCE, |disk, path| {
             let is_there = disk.list(path)?.iter().any(|entry| entry.name == MARKER);
-            // An unreadable marker is treated as one that names no successor, so that the drain of a dying
-            // disk goes on.
+            // If the marker cannot be read, treat it as empty, so that the drain of a dying disk goes on.
+            // Only the path of the directory that should get the blocks is lost.
             let read = || disk.open(&path.join(MARKER)).and_then(|file| file.read_at(0, MARKER_LEN_MAX));
             Ok::<_, io::Error>(is_there.then(|| read().unwrap_or_default()))
         });
         if let Some(marker) = marker.map_err(|_| io::ErrorKind::TimedOut)?? {
-            // If the successor is no longer configured, the drain goes on without a successor.
+            // The marker may name a successor, the directory that gets the blocks. If that directory is no
+            // longer configured, the drain goes on, and the blocks go to any directory.
             let successor = self.directory_at(Path::new(OsStr::from_bytes(&marker))).ok();
             self.successors.lock().extend(successor.map(|successor| (index, successor)));
             self.leaving.fetch_or(1 << index, SeqCst);
@@ -224,10 +231,11 @@ impl BlockStore {
         Ok(())
     }
 
-    /// Retires a leaving directory if it is empty.
+    /// Retires a leaving directory if it is empty: removes it from the list of members in the identity file
+    /// of each directory.
     ///
     /// # Errors
-    /// If no identity file could be written.
+    /// If none of these files could be written.
     pub fn retire(&self, index: usize) -> Result<(), StoreError> {
         let _ordering = self.ordering.lock();
         // Waits for running puts, because a put may have chosen the directory before the drain began.
@@ -248,9 +256,9 @@ impl BlockStore {
     }
 
     /// The shifts that are due now. During a drain, the shifts move all copies out of the leaving
-    /// directories. Otherwise they make the directories equally full, starting with the fullest directory
-    /// that has copies to move. With mirrors, a shift may move nothing: the target directory may already have
-    /// every block of the source.
+    /// directories. Otherwise the shifts make the directories equally full, starting with the fullest
+    /// directory that has copies to move. With mirrors, a shift may move nothing, because the target may
+    /// already have a copy of every block in the source.
     #[must_use]
     pub fn shifts(&self) -> Vec<Shift> {
         let leaving =
@@ -272,8 +280,9 @@ impl BlockStore {
         let mut shifts = Vec::new();
         for &(most, from_total, from_device, from) in all.iter().rev() {
             for &(least, to_total, device, to) in all.iter().take_while(|to| to.0 + FULL / GAP_PARTS < most) {
-                // Move half of the difference in fullness, as a share of the smaller disk: at 60 % and 40 %,
-                // move 10 % of that disk's size. So the target never becomes fuller than the source.
+                // Move half of the difference in fullness, so that the target never becomes fuller than the
+                // source. For example, if the disks are 60 % and 40 % full, move 10 % of the size of the
+                // smaller disk.
                 let len =
                     u64::try_from((most - least) * from_total.min(to_total) / FULL / 2).unwrap_or(STEP_MAX);
                 if device != from_device && len >= BLOCK_LEN_MAX.into() && self.held_in(from).0 > 0 {
@@ -296,7 +305,8 @@ impl BlockStore {
     /// Moves the copy of a block, if `shift` applies to it.
     ///
     /// # Errors
-    /// If no copy is good, or if no directory takes the new copy. In both cases the old copy stays.
+    /// If no copy is good, or if no directory takes the new copy. In both cases the old copy stays. Also if
+    /// the file of the old copy cannot be deleted after the move.
     pub fn shift(&self, id: BlockId, shift: Shift) -> Result<(), StoreError> {
         let _guard = self.busy.enter(id);
         if !self.is_to_move(id, shift) {
@@ -304,9 +314,9 @@ impl BlockStore {
         }
         let entry = || self.index.lock().get(id).ok_or(StoreError::NotFound(id));
         let from: DirectorySet = 1 << shift.from;
-        // Before deleting this copy, make sure that the other copies are good: `mend_locked` reads them. If
-        // it had to write a copy, call it again to read that copy back. If the second call has to write too,
-        // give up.
+        // Before deleting this copy, make sure that the other copies are good. `mend_locked` reads all
+        // copies, and writes those that are bad or missing. If it wrote a copy, call it again to read that
+        // copy back. If the second call has to write too, give up.
         let had_to_write = || Ok::<_, StoreError>(self.mend_locked(id, entry()?)?.mended_count > 0);
         if entry()?.copies != from && had_to_write()? && had_to_write()? {
             return Err(StoreError::BlockCorrupt { block: id, fault: CopyFault::Io });
@@ -360,14 +370,15 @@ impl BlockStore {
     }
 }
 
-/// Writes the marker with this content, or removes it.
+/// Writes the marker file with `content`. If `content` is `None`, removes the file.
 fn write_marker(directory: &Directory, content: Option<Vec<u8>>) -> io::Result<()> {
     let written = directory.call(BLOCK_PATIENCE, move |disk, path| {
         let marker = path.join(MARKER);
         if let Some(content) = content {
             let mut file = disk.create(&marker)?;
-            // The content is the path of the successor. If the disk is full, the marker stays empty. After a
-            // restart the drain still goes on, but without the successor.
+            // The content is the path of the directory that should get the blocks. If the disk is full, this
+            // write fails and the marker stays empty. In that case the drain still goes on after a restart,
+            // but the blocks then go to any directory.
             if let Err(error) = file.write(&[&content]) {
                 tracing::warn!(dir = %path.display(), %error, "cannot record the successor of a data directory");
             }

@@ -20,22 +20,24 @@ struct Filesystem {
     healthy_count: u64,
 }
 
-/// Tracks the bytes that were written since the watchdog of a directory last measured the free space. Each
-/// such measurement is called a look, and has a number.
+/// Tracks the bytes that were written since the watchdog of a directory last measured the free space. The
+/// watchdog numbers its measurements.
 #[derive(Debug, Default)]
 pub(super) struct Taken {
-    /// The number of the newest look that was passed to [`Taken::note`].
+    /// The number of the watchdog's newest measurement that was passed to [`Taken::note`].
     number: Option<u64>,
-    /// Total bytes of the writes that had ended before the newest look.
+    /// Total bytes of the writes that are known to have ended before the watchdog's newest measurement.
     before: u64,
     /// Total bytes of the writes that had ended at the last call of [`Taken::note`].
     last: u64,
 }
 
 impl Taken {
-    /// Notes the `number` of the watchdog's newest look, and `ended`, the total bytes of all writes that have
-    /// ended. If the number is new, the watchdog has measured the free space since the previous call. That
-    /// measurement already accounts for the writes that had ended at the previous call.
+    /// `number` is the number of the watchdog's newest measurement of the free space. `ended` is the total
+    /// bytes of all writes that have ended by now.
+    ///
+    /// If `number` is new, the watchdog has measured since the previous call of this function. So the
+    /// measurement includes all writes that had ended by the time of that call.
     pub(super) fn note(&mut self, number: u64, ended: u64) {
         if self.number != Some(number) {
             (self.number, self.before) = (Some(number), self.last);
@@ -43,15 +45,15 @@ impl Taken {
         self.last = ended;
     }
 
-    /// The bytes that the newest look at the free space may have missed. `given` is the total of all writes
-    /// that were ever begun in the directory.
+    /// The written bytes that the watchdog's newest measurement of the free space may have missed. `given` is
+    /// the total bytes of all writes that were begun in the directory.
     pub(super) const fn since_look(&self, given: u64) -> u64 {
         given.saturating_sub(self.before)
     }
 }
 
-/// Room for blocks of full length, in bytes. Each filesystem is given as its free bytes and its number of
-/// directories.
+/// Room for blocks of full length, in bytes. Each item of `filesystems` is a pair: the free bytes of a
+/// filesystem, and the number of the store's directories on it.
 fn room(filesystems: impl Iterator<Item = (u64, u64)>, copies: u64) -> u64 {
     let file_len = file_len(BLOCK_LEN_MAX as usize);
     let places: Vec<Storage> =
@@ -60,7 +62,8 @@ fn room(filesystems: impl Iterator<Item = (u64, u64)>, copies: u64) -> u64 {
 }
 
 impl BlockStore {
-    /// Room for whole blocks with all their copies, in bytes. Directories that take no writes count as full.
+    /// How many bytes of whole blocks fit into the store, if each block gets all its copies. A directory that
+    /// takes no writes counts as full.
     #[must_use]
     pub fn capacity(&self) -> Capacity {
         let mut filesystems: BTreeMap<u64, Filesystem> = BTreeMap::new();

@@ -13,7 +13,7 @@ pub enum DirectoryState {
     Healthy,
     /// The system refuses writes; blocks are still read from it.
     ReadOnly,
-    /// A write failed. The directory takes no writes until it was checked again; blocks are still read from
+    /// A write failed. The directory takes no writes until it passes a new check. Blocks are still read from
     /// it.
     Failed,
     /// Belongs to this server, but is not there.
@@ -37,7 +37,7 @@ pub struct DirectoryUsage {
     pub free: u64,
     /// Copies of blocks in it.
     pub block_count: u64,
-    /// Bytes of these copies, without the heads of their files.
+    /// Bytes of data in these copies. The header of each block's file is not counted.
     pub block_bytes: u64,
 }
 

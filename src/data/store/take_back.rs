@@ -3,11 +3,12 @@
 //!
 //! The data server calls [`BlockStore::look_after`] every second, in a task for each directory.
 //! Holds: a directory must pass the same checks as at a start. It must belong to this server, be locked and
-//! take writes. Its blocks are listed and made durable. The listing shows which blocks the directory really
-//! has, so the store need not remember the writes and deletes that it gave up while the directory was silent.
-//! Not here: creating directories. While a directory of the store is missing, an empty directory is most
-//! likely the mount point of a disk that is not mounted. An operator can declare the disk lost for good, but
-//! only when the server starts.
+//! take writes. Its blocks are listed and made durable. The store may have given up writes and deletes while
+//! the directory was silent. It need not remember them, because the listing shows which blocks the directory
+//! really has.
+//! Not here: creating directories. If a directory of the store is missing and its path is empty, that path is
+//! most likely the mount point of a disk that is not mounted. So nothing is created there. An operator can
+//! declare the disk lost for good, but only when the server starts.
 
 use std::path::PathBuf;
 
@@ -32,7 +33,8 @@ impl BlockStore {
     pub fn look_after(&self, directory_index: usize) -> bool {
         let directory = &self.directories[directory_index];
         if directory.takes_writes() {
-            // The result is not needed: if the directory does not answer, `space` takes it out of use.
+            // This call only tests the directory: if the directory does not answer, `space` takes it out of
+            // use.
             let _ = directory.space();
             return false;
         }
@@ -53,7 +55,7 @@ impl BlockStore {
         }
     }
 
-    /// Returns how many blocks the directory has, or why it cannot be used.
+    /// Tries to put a directory into use again. Returns how many blocks it has, or why it cannot be used.
     fn take_back(&self, directory_index: usize) -> Result<usize, String> {
         let directory = &self.directories[directory_index];
         if !directory.resume(self.config.watchdog.as_deref()) {
@@ -79,7 +81,7 @@ impl BlockStore {
         let who = Identity { cluster: self.cluster(), node: Some(self.node), random: 0 };
         let (_, cluster, formerly) = open::agree(&paths, &known, &who).map_err(told)?;
         open::lock(directory).map_err(told)??;
-        // Other directories may have joined while this one was away.
+        // Other directories may have joined the store while this one was away. Add them to its record.
         for member in known.iter().flat_map(|(_, record)| &record.members) {
             if !record.members.iter().any(|m| m.directory == member.directory) {
                 record.members.push(member.clone());

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use super::*;
 use crate::data::store::{CrashKeeps, DirectoryState, Put};
 
-/// Calls `adopt`, then puts and deletes blocks. Collects the acknowledged blocks in `acked`, and all blocks
-/// in `touched`.
+/// The calls that the tests interrupt: records a cluster id with `adopt`, then puts and deletes blocks.
+/// Collects the acknowledged blocks in `acked`, and all blocks in `touched`.
 fn story(store: &BlockStore, acked: &mut BTreeMap<BlockId, Bytes>, touched: &mut BTreeMap<BlockId, Bytes>) {
     let _ = store.adopt(crate::types::ClusterId(9));
     for (index, len) in (0..).zip([1, 700, 65_536, 70_000]) {

@@ -115,9 +115,9 @@ fn a_failed_directory_takes_no_blocks_and_the_others_go_on() {
     assert_eq!(still_read, 3, "a failed directory is still read from");
 }
 
-/// Blocks of a failed directory count as lacking at once, and get a copy elsewhere. Otherwise nobody would
-/// repair them until they were read, and meanwhile two more failed disks could destroy their remaining
-/// replicas.
+/// When a directory fails, its blocks at once count as lacking on this server, and get a copy elsewhere.
+/// Otherwise nobody would repair these blocks until a read found the loss. Meanwhile two more disks could
+/// fail, and destroy the remaining replicas.
 #[test]
 fn blocks_of_a_failed_directory_are_stored_elsewhere_and_once_when_it_is_back() {
     let disk = Arc::new(MemoryDisk::new());
@@ -135,8 +135,8 @@ fn blocks_of_a_failed_directory_are_stored_elsewhere_and_once_when_it_is_back() 
     store.distrust_failed();
     let lacking = store.corrupt(99);
     assert_eq!(lacking.len(), 5, "half of the blocks stored before the failure");
-    // These blocks cannot be read here, but the store has room for new copies. The puts stand for fetches
-    // from another server.
+    // These blocks cannot be read here, but the store has room for new copies. Each put below simulates a
+    // fetch from another server.
     for block in &lacking {
         assert!(store.has_place(*block, 1000));
         assert!(store.verify(*block).is_err());
@@ -246,7 +246,7 @@ fn the_index_has_a_limit() {
     assert_eq!(put(&store, id(1, 1), &bytes_of(id(1, 1), 10)).unwrap(), Put::AlreadyStored);
     assert_eq!(store.capacity().free, 0, "writers must not choose this server for new blocks");
     drop(store);
-    // A store with more blocks than its bound still opens, so that blocks can be deleted.
+    // A store with more than `block_count_max` blocks still opens, so that blocks can be deleted.
     let store = open(&disk, StoreConfig { block_count_max: 1, ..config(Spread::Spread, 1) }).unwrap();
     assert_eq!(store.capacity().block_count, 2);
     assert!(matches!(put(&store, id(1, 3), &bytes_of(id(1, 3), 10)), Err(StoreError::TooManyBlocks(1))));

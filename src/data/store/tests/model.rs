@@ -42,9 +42,10 @@ fn run(mode: Spread, steps: Vec<Step>) {
     let mut store = open(&disk, config.clone()).unwrap();
     let mut model: BTreeMap<BlockId, Bytes> = BTreeMap::new();
     let mut deleted: BTreeMap<BlockId, Bytes> = BTreeMap::new();
-    // At most one damaged file at a time, so that a mirror always has a good copy.
+    // At most one file is damaged at a time, so that a mirrored block always has a good copy.
     let mut damaged: Option<BlockId> = None;
-    // A crash may bring back a single copy of a deleted block, and that copy may be damaged.
+    // The blocks whose reads are allowed to fail because they were once deleted: a crash may bring back just
+    // one copy of a deleted block, and that copy may be damaged.
     let mut doubtful: BTreeSet<BlockId> = BTreeSet::new();
     for step in steps {
         match step {
@@ -91,8 +92,8 @@ fn run(mode: Spread, steps: Vec<Step>) {
             }
             Step::Verify(n) => match store.verify(block(n)) {
                 Ok(verified) => {
-                    // There may be more copies than the mode asks for: a crash may have brought back a stale
-                    // copy, which `verify` has just repaired.
+                    // There may be more copies than configured: a crash may have brought back a stale copy,
+                    // which `verify` has just repaired.
                     assert!(verified.copy_count >= u32::from(mode.copy_count()));
                     damaged = damaged.filter(|&d| d != block(n));
                 }

@@ -130,7 +130,7 @@ fn a_missing_directory_is_reported_and_not_created() {
     assert_eq!(store.list(None, 100).len(), 3);
     put(&store, id(2, 1), &bytes_of(id(2, 1), 100)).unwrap();
     drop(store);
-    // Mounted again: all blocks are there.
+    // The disk `/b` is back: all blocks are there.
     assert_eq!(open(&disk, config(Spread::Spread, 2)).unwrap().list(None, 100).len(), 7);
     // If the directory is lost for good, the operator says so once, with `forget_missing`.
     drop(open(&disk, StoreConfig { forget_missing: true, ..moved.clone() }).unwrap());
@@ -151,8 +151,8 @@ fn a_disk_that_fails_at_open_is_left_out() {
     assert!(error.contains("/a") && error.contains("Input/output"), "{error}");
 }
 
-/// If a disk is read-only, the server starts and leaves that disk out. This happens when the system has
-/// remounted the disk read-only after errors. Its directory can then be listed and read, but not locked.
+/// If a disk is read-only, the server starts and leaves that disk out. The system may remount a disk
+/// read-only after errors. The directory on such a disk can be listed and read, but not locked.
 #[test]
 fn a_disk_that_is_read_only_at_open_is_left_out() {
     let disk = Arc::new(MemoryDisk::new());

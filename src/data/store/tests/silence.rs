@@ -16,8 +16,8 @@ fn await_return(store: &BlockStore, directory: usize) {
     }
 }
 
-/// When one of two directories is silent (a remote mount whose program has stopped), heartbeats and writes to
-/// the other one go on.
+/// One of two directories is silent, as a remote mount is when its program has stopped. The store still
+/// reports its space for heartbeats, and still writes to the other directory.
 #[test]
 fn a_silent_directory_fails_alone_and_comes_back_with_its_blocks() {
     let disk = Arc::new(MemoryDisk::new());
@@ -44,8 +44,9 @@ fn a_silent_directory_fails_alone_and_comes_back_with_its_blocks() {
     for index in 10..14 {
         put(&store, id(1, index), &data(index)).unwrap();
     }
-    // A block that is sent again is stored in the other directory, so it has two copies once the silent
-    // directory is back. A block that is deleted during the silence comes back with that directory.
+    // Both `again` and `gone` lie in the silent directory. `again` is sent a second time, and goes to the
+    // working directory: it will have two copies once the silent directory is back. `gone` is deleted, but
+    // will reappear when the silent directory is back.
     let (again, gone) = (id(1, there[0]), id(1, there[1]));
     put(&store, again, &data(again.index)).unwrap();
     assert!(store.delete(gone).unwrap());

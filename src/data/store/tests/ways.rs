@@ -29,8 +29,8 @@ fn a_whole_block_goes_through_the_page_cache_from_the_second_read_on() {
     assert_eq!(disk.direct_reads(), 3);
 }
 
-/// Readers of whole blocks take turns. But a reader waits only a moment for its turn, because the disk may
-/// hang in one read and still answer others.
+/// Readers of whole blocks take turns. But a reader waits only a moment for its turn, and then reads anyway.
+/// The reason is that a disk may hang in one read and still answer other reads.
 #[test]
 fn a_read_of_a_whole_block_waits_only_briefly_for_earlier_reads() {
     let disk = Arc::new(MemoryDisk::new());
