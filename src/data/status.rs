@@ -1,7 +1,7 @@
 //! Builds the status of a data server, and relays the cluster's status from a metadata server.
 //!
-//! Called by `http` and for `DataRequest::Status`. Holds: the server's own status never waits for another
-//! server.
+//! `http` calls this module, and so does the handler of `DataRequest::Status`. Holds: the server builds its
+//! own status without waiting for another server.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -22,10 +22,11 @@ use crate::wire::status::{
 
 /// Shortest time over which rates are computed.
 const RATE_SPAN: Duration = Duration::from_secs(2);
-/// Timeout for the status of the cluster: the metadata server first waits for its peers.
+/// Timeout for fetching the status of the cluster. Before it answers, the metadata server waits for the
+/// status of the other metadata servers.
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(3);
-/// Timeout for a report. To make a report, the metadata server may walk a directory tree for up to three
-/// seconds.
+/// Timeout for fetching a report from a metadata server. To make the report, that server may walk a directory
+/// tree for up to three seconds.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// How the configuration spreads blocks over the directories.

@@ -32,10 +32,10 @@ pub(super) fn of_whole(sectors: &[u32], len: usize) -> Checksum {
     Checksum(last.iter().fold(BY_SECTOR.join(full), append))
 }
 
-/// A CRC is linear: the checksum of two parts is the first part's checksum, shifted by the length of the
-/// second, XOR the second part's checksum. This table has the precomputed results of that shift for one fixed
-/// length, with one lookup for each byte of the checksum. Without the table, the shift for each sector would
-/// take as long to compute as the checksum itself.
+/// A table for joining checksums quickly. A CRC is linear, so the checksum of two consecutive parts A and B
+/// is `shift(crc(A)) ^ crc(B)`. The function `shift` depends only on the length of B. This table has its
+/// precomputed results for one such length; a shift is then one lookup for each of the four bytes of
+/// `crc(A)`. Without the table, the shift for a sector would take as long as computing the sector's checksum.
 struct Shift([[u32; 256]; 4]);
 
 impl Shift {

@@ -1,11 +1,12 @@
-//! The threads of one directory, so that no other thread ever waits for its filesystem.
+//! The threads that do all disk work of one directory, so that no other thread can hang in its filesystem.
 //!
-//! `directory` and `open` run all work that touches the disk on these threads. Holds: each call has a time
-//! limit. If a call takes longer, its caller stops waiting and is told that the directory is [`Silent`]. From
-//! then on no call begins until every hanging call has returned and [`Crew::resume`] was called. So a dead
-//! disk, or a mount whose program has stopped, blocks only a few threads of its directory. All other work
-//! goes on. A thread that hangs cannot be freed, because the system lets no thread out of such a call
-//! (decision 0024). If the disk has no threads (in a simulation), the caller does the work itself.
+//! `directory` and `open` run all work that touches the disk on these threads. One piece of such work is a
+//! *call*. Holds: each call has a time limit. If a call takes longer, its caller stops waiting and is told
+//! that the directory is [`Silent`]. New calls are then refused until every hanging call has returned and
+//! [`Crew::resume`] was called. So a dead disk, or a mount whose program has stopped, blocks only a few
+//! threads of its directory. All other work goes on. A hanging thread cannot be stopped, because the kernel
+//! does not interrupt its system call (decision 0024). If the disk allows no threads (in a simulation), the
+//! caller does the work itself.
 //! Not here: the work itself, and what happens to the blocks of a silent directory.
 
 use std::collections::VecDeque;
@@ -34,10 +35,10 @@ const SLOW_AFTER: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Silent;
 
-/// The threads of a directory. A thread in a hanging call outlives this struct.
+/// The threads of a directory. A thread that hangs in a call lives on after this struct is dropped.
 #[derive(Debug)]
 pub(super) struct Crew {
-    /// None: callers do the work themselves.
+    /// The state that the threads share. `None` if there are no threads: callers then do the work themselves.
     shared: Option<Arc<Shared>>,
     /// The process that watches the directory from outside, if one was started.
     watchdog: Mutex<Option<Arc<Watchdog>>>,
@@ -82,7 +83,7 @@ struct Running {
 trait Job: Send + Sync {
     fn patience(&self) -> Duration;
     fn run(&self);
-    /// Tells the caller that the directory is silent. The result of the call, should it come, is dropped.
+    /// Tells the caller that the directory is silent. If the call still finishes, its result is dropped.
     fn give_up(&self);
 }
 
@@ -176,8 +177,8 @@ impl<T> Ticket<T> {
     }
 }
 
-/// Awaiting a ticket does not call [`Crew::look`]. A hanging call is noticed all the same, because each
-/// heartbeat calls `look` when it asks for the free space.
+/// A task that awaits a ticket does not check for hanging calls ([`Crew::look`]). The heartbeats do that for
+/// a directory with a watchdog: each heartbeat asks for the free space, and `Directory::space` calls `look`.
 impl<T> Future for Ticket<T> {
     type Output = Result<T, Silent>;
 
@@ -195,7 +196,7 @@ impl<T> Future for Ticket<T> {
     }
 }
 
-// A ticket may move in memory between polls, because the state of its call lives in an `Arc`.
+// It is safe to move a ticket between polls: a running call keeps its state in an `Arc`, not in the ticket.
 impl<T> Unpin for Ticket<T> {}
 
 impl Crew {
@@ -226,7 +227,8 @@ impl Crew {
         drop(old);
     }
 
-    /// Runs `work` on a thread of the directory. The work may take up to `patience` from its start.
+    /// Hands `work` to a thread of the directory, and returns without waiting. The work may take up to
+    /// `patience`, counted from the moment when a thread starts it.
     pub(super) fn begin<T: Send + 'static>(
         &self,
         patience: Duration,
@@ -257,8 +259,8 @@ impl Crew {
         self.wait(self.begin(patience, work))
     }
 
-    /// Checks whether a call has taken too long, or the watchdog has had no answer from the directory for a
-    /// while. If so, the directory becomes silent.
+    /// Marks the directory as silent in two cases: a call has taken too long, or the watchdog has had no
+    /// answer from the directory for a while.
     pub(super) fn look(&self) {
         let Some(shared) = &self.shared else { return };
         let is_unseen = self.watchdog().is_some_and(|watchdog| watchdog.is_silent());
@@ -295,7 +297,8 @@ impl Crew {
         self.shared.as_ref().map_or(0, |shared| shared.state.lock().running.len())
     }
 
-    /// Allows calls again, if no call hangs and the watchdog sees the directory. True if calls are allowed.
+    /// Allows calls again, unless a call still hangs or the watchdog gets no answer from the directory.
+    /// Returns true if calls are allowed.
     pub(super) fn resume(&self) -> bool {
         if self.watchdog().is_some_and(|watchdog| watchdog.is_silent()) {
             return false;
@@ -308,7 +311,8 @@ impl Crew {
         !state.is_silent
     }
 
-    /// Begins no more calls, and ends the watchdog, which releases the lock of the directory.
+    /// Refuses all further calls, and ends the watchdog. This releases the directory's lock that the
+    /// watchdog holds.
     pub(super) fn close(&self) {
         if let Some(shared) = &self.shared {
             let mut state = shared.state.lock();
@@ -349,7 +353,8 @@ impl Shared {
         let started = thread::Builder::new().name("directory".to_owned()).spawn(move || shared.serve());
         if let Err(error) = started {
             state.thread_count -= 1;
-            // The existing threads will do the job. If there are none, the caller does the job itself.
+            // No new thread could be started, so the job waits for an existing thread. If there is no thread
+            // at all, the caller does the job itself.
             let job = if state.thread_count == 0 { state.waiting.pop_back() } else { None };
             drop(state);
             tracing::warn!(%error, "no thread for a directory");

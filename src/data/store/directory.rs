@@ -1,8 +1,8 @@
 //! One directory of a block store: writes, reads and unlinks the files of blocks.
 //!
-//! `BlockStore` decides which directories a block belongs to, and calls this. The threads of the directory
-//! (`crew`) do everything that touches the disk. A write takes five steps. The right column says what a crash
-//! after each step leaves:
+//! `BlockStore` decides which directories get a block, and calls this module. The threads of the directory
+//! (`crew`) do everything that touches the disk. A write takes five steps. The right column says what is on
+//! disk after a crash at each step:
 //!
 //! ```text
 //! create NAME.tmp        nothing, or a leftover that the next open removes
@@ -12,9 +12,9 @@
 //! fsync the folder       the whole block; only now is the put answered
 //! ```
 //!
-//! Holds: a file gets the name of a block only when it is whole and durable. Writers in the same folder share
-//! fsyncs: a writer that comes while one runs waits for the next. Unlinking is not synced: a block that a
-//! crash brings back is still unreferenced, and is deleted again.
+//! Holds: a file gets the name of a block only when it is whole and durable. Writers in a folder share
+//! fsyncs: a writer that arrives during an fsync waits for the next fsync. Unlinking is not synced: a block
+//! that a crash brings back is still unreferenced, and is deleted again.
 //! Not here: which blocks there are (`index`), what becomes of a put when this directory fails, and whether
 //! the directory may be used again later (`take_back`).
 
@@ -41,22 +41,22 @@ use crate::runtime::disk::{Disk, DiskFile, DiskLock, DiskSpace, Way};
 use crate::runtime::{BUFFER_KEPT_MIN, Buffer, Instant, now};
 use crate::types::{PAGE_LEN, SECTOR_LEN};
 
-/// The step that makes a name durable.
+/// What error messages call the last step of a write. That step makes the name of the new file durable.
 const SYNC_FOLDER: &str = "fsync of the folder";
-/// Why a silent directory is not used.
+/// The reason that is shown for a *silent* directory: one that has not answered in time.
 pub(super) const NO_ANSWER: &str = "does not answer: check its disk, or the program that serves its mount";
-/// Readers of whole blocks take turns; this is the longest wait for a turn. If blocks are read in parallel,
-/// they all arrive at once, and the disk is idle while they are checked and sent. If they are read in turn,
-/// one block is sent while the next is read. Turns do not help a disk that needs longer than this for one
-/// block. Such a disk is the bottleneck anyway, or works better with several requests at a time.
+/// Readers of whole blocks take turns, so that one block is checked and sent while the disk reads the next.
+/// Parallel reads would all finish at once, and leave the disk idle. A reader waits at most this long for its
+/// turn, and then reads anyway. A disk that needs longer for one block gains nothing from turns: it is the
+/// bottleneck in any case, or it works better with several requests at a time.
 const TURN_PATIENCE: Duration = Duration::from_millis(10);
-/// The timeout for a filesystem to report its space. A filesystem answers from memory, or asks the program
-/// that serves its mount.
+/// The timeout for a filesystem to report its space. It can be short, because a filesystem answers this from
+/// memory, or only has to ask the program that serves its mount.
 const SPACE_PATIENCE: Duration = Duration::from_secs(3);
 /// The timeout to read, write or delete a block on a busy disk. Clients try another server much sooner.
 pub(super) const BLOCK_PATIENCE: Duration = Duration::from_secs(10);
-/// Longest time for one step of opening a directory: reading some ten thousand names from a cold disk, or
-/// creating 256 folders.
+/// The timeout for one step of opening a directory. A step may read tens of thousands of names that are not
+/// cached, or create 256 folders.
 pub(super) const OPEN_PATIENCE: Duration = Duration::from_secs(60);
 /// Once a directory has been silent for this long, its blocks get new copies elsewhere. The time is long
 /// enough for a restart of the machine or program that serves the directory's mount.
@@ -97,7 +97,7 @@ struct Condition {
     again: Duration,
 }
 
-/// What the threads of a directory work with.
+/// The part of a [`Directory`] that its threads share and use for their work on the disk.
 #[derive(Debug)]
 pub(super) struct Files {
     path: PathBuf,
@@ -202,7 +202,7 @@ fn is_ours(error: &io::Error) -> bool {
         .any(|e| error.raw_os_error() == Some(e.raw_os_error()))
 }
 
-/// True if the error says that the directory is silent.
+/// True if the error says that the directory is silent: it has not answered in time.
 fn is_silence(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::TimedOut && error.raw_os_error().is_none()
 }
@@ -274,13 +274,13 @@ impl Directory {
         Ok(())
     }
 
-    /// Releases the lock, and begins no more calls.
+    /// Refuses all further calls to the disk, and releases the lock of the directory.
     pub(super) fn close(&self) {
         self.crew.close();
         self.lock.lock().take();
     }
 
-    /// Threads of this process that are in a call to the disk: the process cannot end before they return.
+    /// Counts this directory's threads that are in a disk call. The process cannot end until they return.
     pub(super) fn running_count(&self) -> usize {
         self.crew.running_count()
     }
@@ -306,7 +306,7 @@ impl Directory {
         }
     }
 
-    /// Returns true only once: at the first call after [`Directory::is_trusted`] has become false.
+    /// True once for each failure: at the first call after [`Directory::is_trusted`] has become false.
     pub(super) fn is_newly_failed(&self) -> bool {
         !self.is_trusted() && !self.distrusted.swap(true, Relaxed)
     }
@@ -320,9 +320,9 @@ impl Directory {
         self.files.sync_count.load(Relaxed)
     }
 
-    /// Returns the space of the filesystem, and the bytes that new blocks may take: free space less the
-    /// reserve and the writes that are under way. If the directory has a watchdog, the space is what the
-    /// watchdog saw last. A directory that does not report its space is taken out of use.
+    /// Returns the space of the filesystem, and the bytes that new blocks may take. These bytes are the free
+    /// space minus the reserve and minus unfinished writes. If the directory has a watchdog, its last report
+    /// is used. A directory that does not report its space is taken out of use.
     pub(super) fn space(&self) -> io::Result<(DiskSpace, u64)> {
         let Some(watchdog) = self.crew.watchdog() else { return self.space_now() };
         self.crew.look();
@@ -347,8 +347,8 @@ impl Directory {
         (space, space.free.saturating_sub(taken))
     }
 
-    /// Bytes that new blocks may take: an estimate from the last look at the filesystem. If the estimate is
-    /// below `need`, the filesystem is asked again.
+    /// Returns the bytes that new blocks may take. With a watchdog, this is an estimate from its last report;
+    /// if the estimate is below `need`, the filesystem is asked directly.
     pub(super) fn room_for(&self, need: u64) -> io::Result<u64> {
         let (space, room) = self.space()?;
         if self.crew.watchdog().is_none() {
@@ -373,7 +373,7 @@ impl Directory {
         }
     }
 
-    /// Takes the directory out of use, whatever the error: its contents are uncertain.
+    /// Takes the directory out of use, whatever the error. Call this when its contents are uncertain.
     pub(super) fn condemn(&self, what: &str, error: &io::Error) {
         let read_only = error.raw_os_error() == Some(Errno::ROFS.raw_os_error());
         let now = if read_only { DirectoryState::ReadOnly } else { DirectoryState::Failed };
@@ -418,7 +418,7 @@ impl Directory {
         condition.state != DirectoryState::Healthy && now() >= condition.again_at
     }
 
-    /// Makes the next attempt due now.
+    /// Ends the pause before the next attempt to use the directory.
     #[cfg(test)]
     pub(super) fn look_now(&self) {
         self.condition.lock().again_at = now();
@@ -445,13 +445,13 @@ impl Directory {
         self.distrusted.store(false, Relaxed);
     }
 
-    /// Allows calls again after a silence. If the watchdog has ended, starts another one with `program`.
-    /// False while the directory does not answer.
+    /// Allows calls to a silent directory again. If the watchdog has ended, starts a new watchdog with
+    /// `program`. Returns false if the directory still does not answer.
     pub(super) fn resume(&self, program: Option<&Path>) -> bool {
         if let Some(program) = program
             && self.crew.watchdog().is_some_and(|watchdog| watchdog.has_ended())
         {
-            // The old watchdog has ended, which released its lock. Keep the new watchdog even if the
+            // The old watchdog released the directory's lock when it ended. Keep the new watchdog even if the
             // directory is still silent: the watchdog will report when the directory answers.
             let Some(watchdog) = start_watchdog(program, &self.path) else { return false };
             let is_seen = watchdog.first_look().is_some();
@@ -497,7 +497,7 @@ impl Directory {
     pub(super) fn end_write(&self, writing: Writing) -> io::Result<()> {
         let written = self.crew.wait(writing).map_err(|Silent| self.fall_silent())?;
         written.map_err(|(what, error)| {
-            // After a failed fsync of a folder, it is unknown which names survive.
+            // After a failed fsync of a folder, nobody knows which of its names would survive a crash.
             if what == SYNC_FOLDER {
                 self.condemn(what, &error)
             } else {
@@ -540,7 +540,7 @@ impl Directory {
         })
     }
 
-    /// See [`pages::is_table_damaged`]. False if the file cannot be opened: the next read reports that.
+    /// Runs [`pages::is_table_damaged`]. False if the file cannot be opened; the next read will report that.
     pub(super) fn is_table_damaged(&self, head: &Head) -> bool {
         let has_table = format::page_table_len(head.block.len as usize) > 0;
         let (head, path) = (head.clone(), self.files.block_path(&head.block));
@@ -550,8 +550,8 @@ impl Directory {
         has_table && self.call(BLOCK_PATIENCE, look).unwrap_or(false)
     }
 
-    /// Removes a block; it is no error if the block is not there. If the directory does not answer, the call
-    /// succeeds and the block may stay. The store finds the block when it uses the directory again.
+    /// Removes a block; it is no error if the block is not there. Also succeeds if the directory does not
+    /// answer. The block may then remain, and the store finds it when it uses the directory again.
     pub(super) fn unlink(&self, block: &StoredBlock) -> io::Result<()> {
         if self.crew.is_silent() {
             return Ok(());
@@ -570,7 +570,7 @@ impl Directory {
         }
     }
 
-    /// True if the head of this block's file is whole. The store uses this if two files have the same id.
+    /// True if the head of this block's file is intact. Used to choose between two files with one block id.
     pub(super) fn head_is_whole(&self, block: &StoredBlock) -> bool {
         let (files, block) = (self.files.clone(), *block);
         let read = move || {
@@ -621,8 +621,8 @@ impl Files {
         file.sync().map_err(|e| ("fsync", e))
     }
 
-    /// Removes what a failed write left. If that fails too, no harm is done: the next open removes a
-    /// temporary file, and a file with its final name is whole.
+    /// Removes the file that a failed write left. If the removal fails too, no harm is done. A temporary file
+    /// is removed when the store next opens, and a file that already has its final name is complete.
     fn drop_debris(&self, path: &Path) {
         if let Err(error) = self.disk.unlink(path)
             && error.kind() != io::ErrorKind::NotFound

@@ -1,9 +1,9 @@
 //! Errors of the block store.
 //!
-//! Returned by the methods of `BlockStore`. Holds: each error names the block or the directory concerned, and
-//! says whether asking again may help ([`StoreError::retry`]). A `put` that failed may still have stored a
-//! whole copy. Sending the block again is harmless: ids are never reused, and the store recognizes a block
-//! that it already has.
+//! The methods of `BlockStore` return these errors. Holds: an error about one block or directory names that
+//! block or directory. Each error says whether asking again may help ([`StoreError::retry`]). A `put` that
+//! failed may still have stored a whole copy. Sending the block again is harmless: ids are never reused, and
+//! the store recognizes a block that it already has.
 
 use std::io;
 use std::path::PathBuf;
@@ -23,8 +23,8 @@ pub enum CopyFault {
     Short,
     /// The disk failed to read the file.
     Io,
-    /// The copy is whole, but its directory takes no more writes, and no other directory here could take the
-    /// block over. The block counts as damaged on this server.
+    /// The copy is intact, but its directory has failed, and the block could not be copied to another
+    /// directory of this server. The copy may soon be lost, so the block counts as damaged on this server.
     Stranded,
     /// The directory does not answer, so nothing is known of the copy.
     Silent,
@@ -52,7 +52,7 @@ impl std::fmt::Display for CopyFault {
     }
 }
 
-/// Why the block store did not do what it was asked. Codes are in the band 4xxx.
+/// Why the block store did not do what it was asked. The error codes have the form 4xxx.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// No such block here.
@@ -113,13 +113,13 @@ pub enum StoreError {
     /// No directory has room for the block without using its reserve.
     #[error("no directory of this data server has room for {len} bytes besides its reserve")]
     NoSpace {
-        /// The length that was wanted, in bytes.
+        /// Length of the block, in bytes.
         len: u32,
     },
     /// The store has reached its maximum number of blocks.
     #[error("this data server holds {0} blocks, the most it may hold (block_count_max)")]
     TooManyBlocks(usize),
-    /// No directory takes writes: each has failed, is read-only or missing.
+    /// No directory takes writes: each one is failed, read-only, missing or silent.
     #[error("no directory of this data server takes writes; its status page says why")]
     NoDirectory,
     /// The directory that holds the block does not answer now.
@@ -152,7 +152,7 @@ pub enum StoreError {
 }
 
 impl StoreError {
-    /// Error code on the wire and in JSON: band 4xxx.
+    /// The error code on the wire and in JSON; it has the form 4xxx.
     #[must_use]
     pub const fn code(&self) -> u16 {
         match self {

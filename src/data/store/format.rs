@@ -1,8 +1,7 @@
 //! The bytes of a stored block and the name of its file.
 //!
-//! `directory` writes and reads them. Holds: bytes that [`Head::decode`] accepts were written by
-//! [`Head::encode`], whole; a name that [`parse_name`] accepts is the one that [`block_name`] gives that
-//! block.
+//! `directory` writes and reads these files. Holds: [`Head::decode`] accepts only a complete head that
+//! [`Head::encode`] wrote. [`parse_name`] accepts only the exact names that [`block_name`] makes.
 //!
 //! ```text
 //! DIR/pohmelfs-data            identity of the directory (see identity.rs)
@@ -28,18 +27,22 @@
 //!      .   .  zeros up to a multiple of 4 KiB, never checked
 //! ```
 //!
-//! One checksum covers header, table and padding, so a change to any byte of the head is noticed. The head
-//! takes 512 bytes, not a whole page. The blocks of small files are only a few KiB long, so an extra page for
-//! each would need a third more disk space.
+//! The first 512 bytes are the *head* of the file. The checksum at offset 508 covers the rest of the head,
+//! including the zeros, so a change to any byte of the head is noticed. The head does not take a whole page,
+//! because the blocks of small files are only a few KiB long. With an extra page each, they would need a
+//! third more disk space.
 //!
-//! The name holds all that the index needs, so a store opens by listing directories, without reading files.
+//! The name of a file holds all that the store's index needs. So a store opens by listing folders, without
+//! reading the files of blocks.
 //!
-//! The fan-out folder is chosen by a hash of the session and of the index divided by 1024. So blocks that one
-//! writer uploads at the same time are in the same folder and share its fsyncs. After 1024 blocks the writer
-//! moves to another folder, so that no folder grows with one large file. ext4 places the inodes of files near
-//! their folder. When ext4 looks for a free inode, it spends time skipping each inode that was unlinked in
-//! the last seconds. With 256 folders, the blocks that a reclaim unlinks and the blocks being written are
-//! seldom in the same place.
+//! Blocks are spread over 256 folders: the *fan-out*. A block's folder is chosen by a hash of two numbers
+//! from its id: `session` and `index / 1024`. So blocks that one writer uploads at the same time are in the
+//! same folder and share its fsyncs. After 1024 blocks the writer moves to another folder, so that one large
+//! file does not fill a single folder.
+//!
+//! Having many folders also makes it faster to create files on ext4. ext4 looks for a free inode near the
+//! folder of the new file, and spends time skipping each inode that was unlinked in the last seconds. With
+//! 256 folders, new blocks seldom go to the place where a reclaim has just unlinked blocks.
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -71,9 +74,9 @@ const _: () =
 const _: () =
     assert!(HEAD_LEN == HEAD_ROOM, "what is received to be stored leaves room for the head in its page");
 
-/// If a block has at least this length, its file ends with a page table and then zeros up to a whole page.
-/// Only whole pages can be written with direct I/O (`direct`). The zeros cost no disk space, because a partly
-/// filled page takes as much room as a full one.
+/// If a block has at least this length, its file ends with a page table (a checksum for each page), followed
+/// by zeros that fill the last page. The zeros are needed because direct I/O can only write whole pages. They
+/// cost no disk space, because a partly filled page takes as much room as a full one.
 const LARGE_LEN_MIN: usize = 256 << 10;
 
 /// Length of the page table of a block of `len` bytes.
@@ -173,7 +176,7 @@ impl Head {
     }
 }
 
-/// Number of the folder of a block: 0 to 255.
+/// Returns the number of the folder that holds this block: 0 to 255.
 pub(super) fn fanout(id: BlockId) -> usize {
     let mut key = [0; 16];
     key[..8].copy_from_slice(&id.session.0.to_le_bytes());
@@ -201,14 +204,14 @@ pub(super) fn parse_name(name: &str) -> Option<StoredBlock> {
         len: u32::try_from(number()?).ok().filter(|len| (1..=BLOCK_LEN_MAX).contains(len))?,
         checksum: Checksum(u32::try_from(number()?).ok()?),
     };
-    // Only the exact spelling counts: a name with a sign, a capital letter or a fifth part is not the name of
-    // a block.
+    // The parsing above also accepts a `+` sign, capital letters and a fifth part. Refuse such names: only
+    // the spelling of `block_name` counts.
     (block_name(&block) == name).then_some(block)
 }
 
-/// Makes a valid head from any bytes: cuts or pads them to [`HEAD_LEN`], and sets magic, version and
-/// checksum. Returns the head, and the block that the head names. For a fuzzer, which cannot guess these
-/// fields.
+/// Makes a head from any bytes, for a fuzzer. Cuts or pads the bytes to [`HEAD_LEN`], and sets the magic, the
+/// version and the checksum, because a fuzzer cannot guess these fields. Returns the head, and the block that
+/// the head names.
 pub(super) fn reseal(bytes: &[u8]) -> ([u8; HEAD_LEN], StoredBlock) {
     let mut head = [0; HEAD_LEN];
     let len = bytes.len().min(HEAD_LEN);
@@ -221,8 +224,8 @@ pub(super) fn reseal(bytes: &[u8]) -> ([u8; HEAD_LEN], StoredBlock) {
     let u64_at = |at: usize| u64::from(u32_at(at)) | u64::from(u32_at(at + 4)) << 32;
     let block = StoredBlock {
         id: BlockId { session: SessionId(u64_at(16)), index: u64_at(24) },
-        // Clamp the length as the store would see it: the store takes the length from the file name, and
-        // `parse_name` accepts only this range.
+        // The store never passes a length outside this range to `Head::decode`: it takes the length from the
+        // file name, and `parse_name` accepts only this range.
         len: u32_at(12).clamp(1, BLOCK_LEN_MAX),
         checksum: Checksum(u32_at(32)),
     };

@@ -20,7 +20,8 @@ pub(crate) fn block(input: &[u8]) {
     }
 }
 
-/// Decodes bytes as an identity file, and as the record within a valid file of either version.
+/// Decodes `input` as an identity file. Then wraps `input` in a valid file of each version, as its record,
+/// and decodes these files too.
 pub(crate) fn identity(input: &[u8]) {
     drop(identity::decode(input));
     for version in 1..=2 {

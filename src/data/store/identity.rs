@@ -1,8 +1,9 @@
 //! The identity file of a data directory: which server and which cluster it belongs to.
 //!
-//! `open` reads it before it touches anything else; `BlockStore::adopt` adds the cluster. Holds: the file is
-//! replaced as a whole (temporary file, fsync, rename, fsync of the directory), so after a crash it has its
-//! old or its new contents. A damaged file is an error; it is never replaced by a new identity.
+//! `open` reads this file before it touches anything else in the directory; `BlockStore::adopt` adds the
+//! cluster id. Holds: the file is replaced as a whole (temporary file, fsync, rename, fsync of the
+//! directory), so after a crash it has its old or its new contents. A damaged file is an error; it is never
+//! replaced by a new identity.
 //!
 //! ```text
 //! DIR/pohmelfs-data
@@ -13,8 +14,8 @@
 //!      .   4  crc32c of all before
 //! ```
 //!
-//! Version 2 is written once the directory has moved to another cluster by a restore from a dump. Its record
-//! is followed by the earlier clusters.
+//! A restore from a dump makes a new cluster, and the directory then *moves* to that cluster. After such a
+//! move, the file has version 2. In version 2, the ids of the directory's earlier clusters follow the record.
 
 use std::io;
 use std::path::Path;
@@ -38,15 +39,15 @@ const VERSION_MOVED: u32 = 2;
 const RECORD_AT: usize = 16;
 /// The maximum length of an identity file, in bytes. It has room for 16 members with paths of 4 KiB.
 const LEN_MAX: usize = 128 << 10;
-/// Maximum number of earlier clusters that are remembered.
+/// Maximum number of earlier clusters that [`Record::formerly`] keeps.
 const LIVES_MAX: usize = 16;
 
 /// One directory of the set that makes up a store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Member {
-    /// Its id, drawn at random when it was created.
+    /// The id of the directory, drawn at random when the directory was created.
     pub directory: u128,
-    /// Its path when it joined the store; for messages only.
+    /// The path that the directory had when it joined the store; for messages only.
     pub path: String,
 }
 
@@ -61,10 +62,10 @@ pub(super) struct Record {
     pub directory: u128,
     /// All directories of the store, including this one, in the order in which they joined.
     pub members: Vec<Member>,
-    /// Earlier clusters, the newest last: the state of each was restored into the next. If another directory
-    /// still names one of them as its cluster, that directory belongs to this server but has missed a move.
-    /// Either it was away when the server moved, or the machine stopped before the id of the new cluster was
-    /// written into it.
+    /// The earlier clusters of this directory, the newest last. Each was dumped and restored into the next.
+    /// If another directory still names one of them as its cluster, that directory belongs to this server but
+    /// has missed a move to a new cluster. Either the directory was out of use during the move, or the
+    /// machine stopped before the new cluster id was written into the directory.
     #[serde(skip)]
     pub formerly: Vec<ClusterId>,
 }
@@ -89,10 +90,12 @@ impl Record {
     }
 }
 
-/// Returns the record that has followed the server's moves between clusters furthest. Records can differ: a
-/// directory still names an old cluster if the server could not write to that directory during a move. Record
-/// A is ahead of record B if A's `formerly` contains B's cluster. The record that is ahead of the most others
-/// wins. The length of `formerly` only breaks a tie, because that length stops growing at [`LIVES_MAX`].
+/// Returns the record that names the server's newest cluster. Records can differ: a directory still names an
+/// old cluster if the server could not write to that directory during a move to a new cluster.
+///
+/// Record A is ahead of record B if A's `formerly` contains B's cluster. The record that is ahead of the most
+/// other records wins. The length of `formerly` cannot decide alone, because it stops growing at
+/// [`LIVES_MAX`]; it only breaks a tie.
 pub(super) fn furthest<'r>(records: impl Iterator<Item = &'r Record> + Clone) -> Option<&'r Record> {
     let clusters = records.clone().filter_map(|record| record.cluster);
     records.max_by_key(|record| {
@@ -220,7 +223,7 @@ mod tests {
     }
 
     /// `furthest` never picks the record of a directory that missed the server's move to another cluster.
-    /// This holds however often the server has moved before.
+    /// This is true no matter how many moves came before.
     #[test]
     fn the_furthest_record_is_found_after_any_number_of_moves() {
         let new = Record {

@@ -1,8 +1,9 @@
-//! The stored blocks and the directories that hold them: in memory, in the order of their ids.
+//! The index: a table in memory of all stored blocks, ordered by id, with the directories that hold each.
 //!
-//! `BlockStore` fills it from the names of files when it opens, and changes it after each change on disk.
-//! Holds: a block in the index is durable in each directory that its entry names. Bounded: at most
-//! `block_count_max` entries of about [`INDEX_BYTES_PER_BLOCK`] bytes; a put beyond that is refused.
+//! `BlockStore` fills the index from the names of files when the store opens, and updates the index after
+//! each change on disk. Holds: a block in the index is durable in each directory that its entry names. An
+//! entry takes about [`INDEX_BYTES_PER_BLOCK`] bytes. Once the index has `block_count_max` entries, puts of
+//! new blocks are refused.
 //! Not here: the disk.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,9 +12,10 @@ use std::ops::Bound;
 use super::StoredBlock;
 use crate::types::{BlockId, Checksum};
 
-/// Memory that the index takes for each block, in bytes. Key and entry take 28 bytes in a leaf of the B-tree,
-/// and leaves are only half full when ids arrive in order. The rest is the block's share of the tree's inner
-/// nodes. One million blocks take 64 MB of index, and hold up to 4 TiB.
+/// Memory that the index takes for each block, in bytes. Key and entry take 28 bytes in a leaf of the B-tree.
+/// That doubles to 56 bytes, because leaves are only half full when ids arrive in order. The other 8 bytes
+/// are the block's share of the tree's inner nodes. One million blocks take 64 MB of index, and hold up to
+/// 4 TiB of data.
 pub const INDEX_BYTES_PER_BLOCK: usize = 64;
 
 /// A set of directories, by position: bit `i` is directory `i`.
@@ -28,7 +30,7 @@ pub(super) struct Entry {
     pub checksum: Checksum,
     /// Directories that hold a copy.
     pub copies: DirectorySet,
-    /// Those of `copies` that are damaged, or in a failed directory.
+    /// The directories in `copies` that have failed, or whose copy is damaged.
     pub bad: DirectorySet,
 }
 
@@ -93,7 +95,8 @@ impl Index {
         self.corrupt.contains(&id)
     }
 
-    /// Marks all copies in a directory as bad until they are read again. Returns the number of marked copies.
+    /// Marks all copies in a directory as bad, and returns their number. A copy loses the mark when its
+    /// directory is taken back into use.
     pub(super) fn distrust(&mut self, directory_index: usize) -> u64 {
         let bit: DirectorySet = 1 << directory_index;
         let mut count = 0;

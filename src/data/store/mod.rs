@@ -4,8 +4,8 @@
 //! of threads may call at once.
 //!
 //! Holds:
-//! - A put that returned is durable: file fsynced, renamed to its name, folder fsynced (steps in
-//!   `directory`).
+//! - After a successful put, the block is durable: its file was fsynced and renamed, and its folder was
+//!   fsynced (`directory` lists the steps).
 //! - Returned bytes were verified against the checksum of each sector they come from.
 //! - A block never changes: other bytes under the same id are refused.
 //! - With `Mirror(n)` each block is kept in n directories; a bad copy is rewritten from a good one.
@@ -76,8 +76,8 @@ pub enum Spread {
     /// Each block is stored in one directory. The directories get blocks in proportion to their free space.
     #[default]
     Spread,
-    /// Each block is stored in this many directories, at least 1. Slow directories (remote mounts) belong at
-    /// the end of the list: reads take the first directory that has the block.
+    /// Each block is stored in this many directories, at least 1. List slow directories, such as remote
+    /// mounts, last in the configuration: a read uses the first directory that has the block.
     Mirror(u8),
 }
 
@@ -112,9 +112,9 @@ pub struct StoreConfig {
     pub block_count_max: usize,
     /// Threads for each directory.
     pub threads: usize,
-    /// The program that runs a process to watch each directory (`crate::runtime::disk::Watchdog`). None: the
-    /// threads of the directory watch it themselves, and a directory that hangs keeps this process from
-    /// ending.
+    /// The program that is started as the watchdog of each directory (`crate::runtime::disk::Watchdog`). With
+    /// `None`, the directory's own threads check that it answers. If the directory then hangs, these threads
+    /// hang too, and this process cannot end.
     pub watchdog: Option<PathBuf>,
 }
 
@@ -188,25 +188,25 @@ fn each_at_once<T: Sync, R: Send>(disk: &dyn Disk, items: &[T], work: impl Fn(&T
     })
 }
 
-/// The block store; the head of this module describes it.
+/// The block store. The comment at the top of this module describes it.
 #[derive(Debug)]
 pub struct BlockStore {
     config: StoreConfig,
     disk: Arc<dyn Disk>,
     /// The configured directories, in their order, whether in use or not.
     directories: Vec<Directory>,
-    /// Identities as they are on disk, in the order of `directories`. None: the directory has not been in use
-    /// yet.
+    /// The contents of each directory's identity file, in the order of `directories`. `None` for a directory
+    /// that has not been in use yet.
     records: Mutex<Vec<Option<Record>>>,
     /// Held while identities are written.
     changing: Mutex<()>,
     /// The directories that are being drained or are retired, as a [`DirectorySet`].
     leaving: AtomicU16,
-    /// Maps a leaving directory to its successor, if it has one. The successor is the directory that gets the
-    /// blocks.
+    /// A drain may name one directory that gets the blocks of the leaving directory: its *successor*. This
+    /// maps the index of the leaving directory to the index of its successor.
     successors: Mutex<BTreeMap<usize, usize>>,
-    /// The directories whose blocks are in the index. Any other directory may hold blocks that the index does
-    /// not know.
+    /// The directories whose blocks have been entered into the index, as a [`DirectorySet`]. Any other
+    /// directory may hold blocks that the index does not know.
     listed: AtomicU16,
     /// Held while a drain begins or ends.
     ordering: Mutex<()>,
@@ -218,7 +218,8 @@ pub struct BlockStore {
     counters: Counters,
 }
 
-/// The blocks that a put, delete or repair is working on. Only one of these runs for a block at a time.
+/// The blocks that a put, delete or repair is working on. Two such operations never work on the same block at
+/// the same time.
 #[derive(Debug, Default)]
 struct Busy {
     blocks: Mutex<HashSet<BlockId>>,
@@ -285,8 +286,8 @@ impl BlockStore {
                     blocks.into_iter().for_each(|block| store.add_copy(index, block));
                     store.note_listed(index);
                 }
-                // Blocks listed before the error are not used: without the fsync of their folder, they may
-                // not be durable.
+                // Blocks that the scan found before the error are ignored too. The scan may not have fsynced
+                // their folder, so they may not be durable.
                 Some(Err(error)) => store.directories[index].condemn("scan", &error),
                 None => {}
             }
@@ -336,7 +337,8 @@ impl BlockStore {
         block_count >= self.config.block_count_max
     }
 
-    /// How long to wait before the next call, if the disk simulates its latency; see [`Disk::latency`].
+    /// How long the caller should sleep before it uses the store, to simulate the latency of a disk. Zero for
+    /// real disks; see [`Disk::latency`].
     #[must_use]
     pub fn latency(&self) -> Duration {
         self.disk.latency()
@@ -364,7 +366,8 @@ impl BlockStore {
         furthest.map_or_else(Vec::new, |record| record.formerly.iter().rev().copied().collect())
     }
 
-    /// Durably writes the cluster id from the registration into the directories. Later calls change nothing.
+    /// Durably writes `cluster` into the identity file of each directory. The server learns this id when it
+    /// registers with the metadata servers. Later calls change nothing.
     ///
     /// # Errors
     /// If the directories belong to another cluster, or if no directory could be written.
@@ -382,12 +385,12 @@ impl BlockStore {
         })
     }
 
-    /// Durably records that the directories now belong to `cluster`, which was restored from a dump of their
-    /// present cluster. If this is interrupted, it is completed when the store is next opened, or when
+    /// Durably records that the directories now belong to `cluster`. That cluster was restored from a dump of
+    /// their present cluster. An interrupted move is completed when the store is next opened, or when
     /// `move_to` is called again.
     ///
     /// # Errors
-    /// If the directories have left `cluster` earlier, or if no directory could be written.
+    /// If `cluster` is one of the directories' earlier clusters, or if no directory could be written.
     pub fn move_to(&self, cluster: ClusterId) -> Result<(), StoreError> {
         self.change_records(|record, directory| {
             if record.formerly.contains(&cluster) {
@@ -482,9 +485,9 @@ impl BlockStore {
         self.index.lock().corrupt(limit)
     }
 
-    /// Releases the locks of all directories and begins no more calls. Waits a moment for running calls, and
-    /// returns the directories in which a call still hangs. Until those calls return, no signal can end the
-    /// process.
+    /// Waits a moment for running disk calls. Then refuses all further calls, and releases the locks of all
+    /// directories. Returns the directories in which a call still hangs. The process cannot end while a call
+    /// hangs, not even by a signal.
     pub fn close(&self) -> Vec<PathBuf> {
         let is_busy = |directory: &&Directory| directory.running_count() > 0;
         let began = runtime::now();
