@@ -5,8 +5,9 @@
 //!   compare with the store -> fetch each missing one from another server -> verify -> put
 //! ```
 //!
-//! Runs after registration, after the server was away, when one of its groups changed, when the leader asks,
-//! when damage was found, and every ten minutes, in case writers stored blocks without this server.
+//! A pass runs after registration, after the server was away, when one of its groups has changed, when the
+//! leader asks, and when damage was found. A pass also runs every ten minutes, in case writers have stored
+//! blocks without this server.
 //! Holds: a block is stored only if it has the length and checksum that the namespace names; a damaged block
 //! stays in place until good bytes are at hand; few fetches run at once, at a bounded rate, so that clients
 //! hardly notice. A paused worker still compares, so that the status names the missing replicas.
@@ -34,7 +35,7 @@ use crate::wire::RpcError;
 use crate::wire::message::{MetaReply, MetaRequest, ReplicaState};
 use crate::wire::upkeep::Comparison;
 
-/// Blocks that the metadata server scans for one page.
+/// The metadata server lists this server's blocks in pages. It scans this many blocks for one page.
 const PAGE: u32 = 1024;
 /// Timeout for one page: the metadata server has to scan the extents of [`PAGE`] blocks.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -91,7 +92,8 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
                 worker.say(format!(
                     "waits; last pass compared {compared} blocks, fetched {fetched}, {failed} failed"
                 ));
-                // Blocks that no server has stay missing: the pauses between attempts grow.
+                // If every fetch has failed, double the pause: a block that no server has will fail again in
+                // the next pass.
                 retry = if failed == 0 || fetched > 0 { RETRY_PAUSE } else { (retry * 2).min(PERIOD) };
                 if failed > 0 { retry } else { PERIOD }
             }
@@ -208,7 +210,8 @@ async fn fetch(core: &Core, whole: BlockRef) -> Result<(), String> {
     let Some(block) = core.map().share(whole, core.node) else {
         return Err(format!("block={} step=fetch reason=its group has just changed", whole.id));
     };
-    // Fetch nothing if the block can still be read on this server, or if no directory has room for it.
+    // Skip the fetch in two cases: no directory has room for the block, or this server's replica turns out to
+    // be good.
     let look = move |store: &BlockStore| {
         store.has_place(block.id, block.len).then(|| {
             store.verify(block.id).is_ok() && replica_state(store, &block, false) == ReplicaState::Good
@@ -250,7 +253,8 @@ async fn fetch(core: &Core, whole: BlockRef) -> Result<(), String> {
     }
 }
 
-/// Copies a shard from the member that kept it before, or else computes it from the other shards.
+/// Fetches a shard from a member of the group that still has it, such as its former keeper. If that fails,
+/// computes the shard from the other shards. As a last resort, searches the servers outside the group.
 async fn fetch_shard(core: &Core, block: BlockRef, shard: BlockRef) -> Result<(), String> {
     let (members, rest) = search::others(core, &core.map(), shard);
     if let Ok(Some(data)) = search::find(core, members, shard, 0, shard.len).await {
@@ -280,8 +284,8 @@ fn book(core: &Core, len: u32) -> runtime::Instant {
 
 /// Stores a block that was fetched.
 async fn store(core: &Core, block: BlockRef, data: Bytes, from: &str) -> Result<(), String> {
-    // Enforce the rate limit: this fetch does not end before `due`, the moment when the limit allows its
-    // bytes. That delays later fetches, because only `FETCHES_MAX` fetches run at a time.
+    // Enforce the rate limit: this fetch waits until `due`, the moment when it would end if it ran at that
+    // rate. That delays later fetches, because only `FETCHES_MAX` fetches run at a time.
     let due = book(core, block.len);
     let stored = core.with_store("catch-up", move |store| match store.put(block.id, block.checksum, &data) {
         Err(StoreError::Conflict { .. }) => {

@@ -2,7 +2,7 @@
 //! other servers, counters.
 //!
 //! Holds: a call into the store that has begun runs to its end, even if its caller was cancelled. Not here:
-//! decisions.
+//! decisions about blocks; the workers make them.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -51,10 +51,11 @@ pub(super) struct Core {
     pub server: Server,
     pub guard: Guard,
     /// Limits how many store calls run at a time; each call blocks one thread of the runtime. There is a
-    /// permit for each request that may be in flight, plus [`WORKERS`], up to [`THREADS_MAX`] in all. So
-    /// calls to a slow directory do not use up the permits that other requests need.
+    /// permit for each request that may be in flight, plus [`WORKERS`], up to [`THREADS_MAX`] in all. With
+    /// one permit per request, the requests that wait for a slow directory leave permits for the other
+    /// requests.
     threads: Arc<Semaphore>,
-    /// Permits to gather shards from other servers.
+    /// Limits how many reads of coded blocks fetch shards from other servers at a time.
     pub gathers: Semaphore,
     pub meta: MetaChannels,
     map: RwLock<Arc<ClusterMap>>,
@@ -74,15 +75,15 @@ pub(super) struct Core {
     /// The moment when all fetches so far would end if they ran exactly at the rate limit.
     pub fetches_due: Mutex<Instant>,
     pub reclaimed: AtomicU64,
-    /// Blocks kept for the grace period after a restore, as counted by the last sweep of `reclaim`. None: no
-    /// grace period runs, or no sweep has ended since the period began.
+    /// The amount that this server keeps only because of the grace period after a restore. The last sweep of
+    /// `reclaim` has counted it. `None` if no grace period is running, or if no sweep has counted it yet.
     pub kept: Mutex<Option<Kept>>,
-    /// `new_store_check` has searched other servers for this server's blocks up to this id.
+    /// The block id after which the next attempt of `new_store_check` continues its search.
     pub looked_for: Mutex<Option<BlockId>>,
     pub fetched: AtomicU64,
     pub whole: Mutex<Whole>,
-    /// One trouble for each other data server that does not answer at its address. The module `troubles`
-    /// fills this list.
+    /// The other data servers that do not answer at their addresses, with one `Trouble` for each server. The
+    /// module `troubles` fills this list.
     pub uncallable: Mutex<Vec<Trouble>>,
     pub started: Instant,
     pub rates: Mutex<Rates>,
@@ -120,10 +121,10 @@ impl Standing {
 /// What the catch-up passes have found out: whether this server holds all blocks that belong on it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Whole {
-    /// How often the server was away. If this number grows during a catch-up pass, the result of that pass is
-    /// ignored.
+    /// Counts the absences of this server: the times when it may have missed or lost blocks. If this number
+    /// grows during a catch-up pass, the result of that pass is ignored.
     pub absences: u64,
-    /// A pass has compared all blocks since the last absence.
+    /// True if a pass has compared all blocks since the last absence.
     pub compared: bool,
     /// Blocks that are missing or damaged here, among those compared so far.
     pub lacking: u64,
@@ -134,13 +135,15 @@ pub(super) struct Whole {
 }
 
 impl Whole {
-    /// Notes that writers may have stored blocks without this server.
+    /// Counts one absence, and forgets the results of earlier passes: writers may have stored blocks without
+    /// this server meanwhile, or one of its directories was out of use.
     pub(super) fn was_away(&mut self) {
         *self = Self { absences: self.absences + 1, ..Self::default() };
     }
 
     /// Notes that a pass found `lacking` blocks missing or damaged. `all` is true if the pass compared every
-    /// block. The server had been away `absences` times when the pass began.
+    /// block. `absences` is the value of `self.absences` when the pass began; if that count has grown since,
+    /// the call does nothing.
     pub(super) fn found(&mut self, absences: u64, lacking: u64, all: bool) {
         if self.absences == absences && (all || !self.compared || lacking > self.lacking) {
             self.lacking = lacking;
@@ -149,8 +152,8 @@ impl Whole {
     }
 }
 
-/// The last measurement of the bytes read and written per second. It includes its time and the byte counters
-/// at that time, because the next measurement starts from them.
+/// The last measurement of the bytes read and written per second. The struct also keeps the time of that
+/// measurement and the byte counters at that time, because the next measurement starts from these values.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Rates {
     pub at: Instant,
@@ -230,9 +233,9 @@ impl Core {
         self.map.read().clone()
     }
 
-    /// Adopts `map`, unless a newer one is known. Starts a catch-up if this server joined a group, if one of
-    /// its groups changed, or if another member of its groups is up again. Starts a hand-over if this server
-    /// may have left a group.
+    /// Makes `map` the current cluster map, unless this server knows a newer map. Starts a catch-up if this
+    /// server joined a group, if one of its groups changed, or if another member of its groups is up again.
+    /// Starts a hand-over if this server may have left a group.
     pub(super) fn learn(&self, map: ClusterMap) {
         let old = self.map();
         if map.cluster == old.cluster && map.epoch < old.epoch {
@@ -293,7 +296,7 @@ impl Core {
         [&self.catch_up, &self.reclaim, &self.scrub, &self.hand_over, &self.shift]
     }
 
-    /// The time that `len` bytes take at the rate that background work may use.
+    /// Returns how long a transfer of `len` bytes takes at the rate limit for background work.
     pub(super) fn time_for(&self, len: u32) -> Duration {
         Duration::from_nanos(
             u64::from(len) * 1_000_000_000 / self.rate_max.load(Relaxed).max(Orders::RATE_MIN),
@@ -335,8 +338,8 @@ pub(super) fn rpc_error(error: StoreError, address: &NodeAddress) -> RpcError {
     match error {
         StoreError::NotFound(block) => RpcError::BlockNotFound { block },
         StoreError::BlockCorrupt { block, .. } => RpcError::BlockCorrupt { block },
-        // Answer `TooMany`, because the failure is temporary: one directory is silent, but the rest of this
-        // server works.
+        // Answer `TooMany`, which tells the caller to try this server again. The failure is temporary: one
+        // directory is silent, but the rest of this server works.
         StoreError::Silent { .. } => RpcError::TooMany { peer: address.clone(), reason },
         StoreError::BadChecksum { .. } => RpcError::BadFrame { peer: address.clone(), reason },
         StoreError::NoSpace { .. } | StoreError::TooManyBlocks(_) => RpcError::NoSpace,

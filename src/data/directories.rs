@@ -1,8 +1,8 @@
-//! Checks each directory every second. If a directory was away and works again, puts it back into use.
+//! Checks each directory every second. Puts a directory back into use when it works again after a failure.
 //!
-//! Each directory has its own task, so that a slow directory delays no other. Holds: after a directory came
-//! back, its blocks are compared with those that this server should hold. Not here: how a directory is taken
-//! back (`store`).
+//! Each directory has its own task, so that a slow directory delays no other. Holds: after a directory has
+//! come back, `catch_up` compares the stored blocks with those that this server should hold. Not here: how a
+//! directory is put back into use (`store`).
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -20,8 +20,8 @@ use crate::wire::rights::{Denial, RightsRequest, Trust};
 
 /// Time between two questions to the metadata servers. A revoked key may still be served for this long.
 const ASK_PERIOD: Duration = Duration::from_secs(1);
-/// Shortest pause between two questions to the metadata servers. A token with an unknown signing key causes
-/// such a question, and forged tokens must not cause many.
+/// Shortest pause between two questions to the metadata servers. A token that names an unknown signing key
+/// makes this server ask at once. The pause keeps forged tokens from causing a flood of questions.
 const ASK_PAUSE: Duration = Duration::from_millis(50);
 
 /// Which keys and tokens are valid, as the metadata servers last said.
@@ -66,8 +66,9 @@ impl Guard {
         judge(&trust, key, request, token)
     }
 
-    /// Asks the metadata servers which keys and tokens are valid, unless another task has begun to ask while
-    /// this call waited for its turn.
+    /// Asks the metadata servers which keys and tokens are valid. Only one task asks at a time. If another
+    /// task began to ask while this call was waiting, that task's answer is fresh enough, and this call does
+    /// not ask.
     async fn ask(&self, meta: &MetaChannels) {
         let called = runtime::now();
         let mut asked = self.asked.lock().await;
@@ -121,8 +122,8 @@ fn judge(trust: &Trust, key: &KeyInfo, request: &DataRequest, token: Option<&Tok
     let scope = || scope().map(|token| token.scope);
     let lacking = match request {
         _ if key.role != KeyRole::Client => None,
-        // Generation 0 means that the cluster has no signing key yet, and so issues no tokens. That is always
-        // so below format level 3.
+        // Generation 0 means that the cluster has no signing key yet, and so issues no tokens. Below format
+        // level 3, the generation is always 0.
         DataRequest::Put { .. } if trust.generation == 0 && !key.is_confined() => None,
         DataRequest::Put { id, .. } => (scope() != Some(Scope::Session(id.session))).then_some(*id),
         // This key may read every file, so a token would protect nothing.

@@ -7,9 +7,9 @@
 //! Holds: if a block is in use and should have N replicas, this server deletes its replica only after N other
 //! servers have each read their own replica to the last byte. Before this server asks them, it marks its
 //! replica, and from then on reports that replica as missing. So two servers never rely on each other's
-//! replica, however old their maps are (decision 0027). An unpublished block normally stays. If this server
-//! is being drained, it copies such a block to other servers and then deletes its own replica. A shard is
-//! deleted in the same way, after the shard's keeper has read its own copy.
+//! replica, however old their maps are (decision 0027). A shard that belongs elsewhere is deleted only after
+//! its keeper has read its own copy. An unpublished block normally stays here. But if this server is being
+//! drained, it copies such a block to other servers and then deletes its own replica.
 //! Not here: copying to stayers. A stayer fetches a block when it is asked for a replica that it lacks.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,14 +31,15 @@ use crate::wire::RpcError;
 use crate::wire::message::{DataReply, DataRequest, MetaReply, MetaRequest, ReplicaState};
 use crate::wire::upkeep::Home;
 
-/// Blocks per question to a metadata server, and the longest wait for the answer.
+/// One question to a metadata server names at most `PAGE` blocks, and times out after `PAGE_TIMEOUT`.
 const PAGE: usize = 1024;
 const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Blocks that a stayer reads for one request: at most 32 MiB.
+/// One request asks a stayer to verify at most this many blocks. So the stayer reads at most 32 MiB for it.
 const BATCH: usize = 8;
 /// Time between two passes, unless the worker is called earlier.
 const PERIOD: Duration = Duration::from_secs(600);
-/// Time between two passes while blocks wait for their stayers.
+/// Time between two passes after an error, or while stayers still lack blocks that this server wants to
+/// delete.
 const RETRY_PERIOD: Duration = Duration::from_secs(20);
 
 /// Runs this task until the server stops.
@@ -72,7 +73,8 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
     }
 }
 
-/// Looks at every stored block. Returns the number of blocks that should go but had to stay.
+/// Looks at every stored block, and hands over those that belong elsewhere. Returns the number of blocks that
+/// this server should delete but could not delete yet.
 async fn pass(core: &Core) -> Result<u64, RpcError> {
     let mut pass = Pass { core, cluster: core.store.cluster(), silent: BTreeSet::new() };
     let map = core.map();
@@ -125,7 +127,8 @@ async fn pass(core: &Core) -> Result<u64, RpcError> {
 
 struct Pass<'c> {
     core: &'c Core,
-    /// The cluster that the answers come from.
+    /// This server's cluster when the pass began. If the server moves to another cluster, the pass deletes no
+    /// more blocks.
     cluster: Option<ClusterId>,
     /// Servers that failed to answer. The pass waits for each such server only once.
     silent: BTreeSet<NodeId>,
@@ -186,7 +189,8 @@ async fn good_on(
 }
 
 /// Copies an unpublished block to `replica_count` other servers, and returns these servers. Prefers servers
-/// that already have the block. They get a put too, which repairs their replica if it is damaged.
+/// that already have the block. The block is sent even to such a server, because the put repairs that
+/// server's replica if the replica is damaged.
 async fn lodge(core: &Core, block: BlockRef) -> Result<Vec<NodeId>, String> {
     let map = core.map();
     let wanted = usize::from(map.layout.replica_count);

@@ -3,7 +3,7 @@
 //! One task. Holds: the server never stops trying, whichever servers are unreachable. It sends no heartbeats
 //! while another server is registered under its id. It writes the id of its cluster into its directories,
 //! durably, before it counts as registered; after that it moves to another cluster only if a dump of its own
-//! cluster was restored there. After an absence it catches up.
+//! cluster was restored there. After an absence it fetches the blocks that it has missed.
 //! Not here: how the cluster reacts to a heartbeat.
 
 use std::sync::Arc;
@@ -21,8 +21,7 @@ use crate::wire::RpcError;
 use crate::wire::message::{MetaReply, MetaRequest, Reading};
 
 /// Longest pause between two attempts to register: when a cluster comes back, its data servers join within
-/// this time. If another server has taken this server's id, `take_back` checks this often whether that server
-/// is down.
+/// this time. `take_back` uses the same pause between its checks of a server that has taken this server's id.
 const REGISTER_PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// Why a registration or a heartbeat failed.
@@ -156,7 +155,7 @@ async fn register(core: &Core) -> Result<(), Problem> {
 }
 
 /// Called after another data server has registered under this server's id. Waits until that server is down,
-/// then registers again. While it waits, it tells the cluster that two servers have one id.
+/// then registers again. Meanwhile, keeps telling the cluster that two servers have the same id.
 async fn take_back(core: &Core) {
     let two = MetaRequest::Replaced { node: core.node, address: core.address.clone() };
     loop {
@@ -164,8 +163,9 @@ async fn take_back(core: &Core) {
             tracing::debug!(%error, "cannot tell the cluster that two data servers have one id");
         }
         runtime::sleep(REGISTER_PAUSE_MAX).await;
-        // The map's entry for this server's id now describes the other data server. Believe its state only if
-        // the map is fresh: if no metadata server answers, keep waiting.
+        // The map's entry for this server's id now describes the other data server. Trust a `Down` in that
+        // entry only if a metadata server has just answered. Otherwise the map may be out of date, so keep
+        // waiting.
         let is_answered = fetch_map(core, core.map().epoch).await.is_ok();
         let is_down = core.map().data.get(&core.node).is_some_and(|own| own.state == NodeState::Down);
         // If the registration fails, check the other server again: it may be back by then.
@@ -182,8 +182,8 @@ async fn capacity(core: &Core) -> Capacity {
     let look = move || (store.capacity(), store.distrust_failed());
     let (capacity, has_failed) = runtime::blocking("capacity", look).await;
     if has_failed {
-        // The blocks of a failed directory count as lacking until `catch_up` has fetched them from other
-        // servers.
+        // Treat the failure of a directory like an absence: this server now lacks the blocks of that
+        // directory, until `catch_up` has fetched them from other servers.
         core.whole.lock().was_away();
         core.catch_up.call();
     }
@@ -214,7 +214,7 @@ async fn heartbeat(core: &Core) -> Result<(), Problem> {
     let was_away = |state| matches!(state, Some(NodeState::Suspect | NodeState::Down));
     if before != state {
         tracing::info!(from = ?before, to = ?state, "the cluster changed the state of this server");
-        // Writers may have stored blocks without this server while it counted as away.
+        // While this server was `Suspect` or `Down`, writers may have stored blocks without it.
         if was_away(before) || was_away(state) {
             note_absence(core);
             core.catch_up.call();
@@ -227,9 +227,9 @@ async fn heartbeat(core: &Core) -> Result<(), Problem> {
         fetch_map(core, core.map().epoch).await?;
     }
     // The map is at least as new as this server's registration, so a different address in the map means that
-    // another server has registered later. This server must then stop its heartbeats. The leader cannot tell
-    // two servers with one id apart, so the reports of one server would hide from the leader that the other
-    // server lacks blocks.
+    // another server has registered later. This server must then stop its heartbeats. The reason: the leader
+    // cannot tell two servers with the same id apart. If this server reported that it has all its blocks, the
+    // leader would believe the same of the other server, which may lack them.
     let own = core.map().data.get(&core.node).map(|own| own.address.clone());
     if let Some(address) = own.filter(|address| *address != core.address) {
         return Err(Problem::Replaced { node: core.node, address });

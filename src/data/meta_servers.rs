@@ -6,7 +6,8 @@
 //! address is dropped once its server was removed from the cluster. This data server turns to another cluster
 //! only when no server of its own cluster answers, and the only request that it sends there is a
 //! registration.
-//! Not here: what is asked and how often. A request may reach the metadata servers twice.
+//! A request may reach the metadata servers twice.
+//! Not here: what is asked and how often.
 
 use std::time::Duration;
 
@@ -153,8 +154,8 @@ impl MetaChannels {
         let channels = self.state.lock().channels.clone();
         let mut last = RpcError::NoLeader;
         // `foreign` collects the servers of other clusters. `own` is the error of a metadata server that
-        // might belong to this data server's cluster. If `own` is set, that cluster may still exist, so the
-        // caller is not told of the other clusters.
+        // might belong to this data server's cluster. If `own` is set, that cluster may still exist, and this
+        // server must not move to another cluster. So `foreign` is returned only if `own` is `None`.
         let (mut foreign, mut own) = (Vec::new(), None);
         for channel in channels {
             let error = match call(&channel, request, timeout).await {
@@ -196,8 +197,8 @@ impl MetaChannels {
 /// A round in which no server gave an answer.
 struct Failed {
     error: RpcError,
-    /// Servers of other clusters, with their cluster ids. Empty if one of the errors might have come from a
-    /// server of this data server's own cluster.
+    /// The metadata servers of other clusters that the round has reached, with their cluster ids. The list is
+    /// left empty if the round may also have reached this data server's own cluster.
     strangers: Vec<(NodeAddress, ClusterId)>,
 }
 

@@ -1,4 +1,4 @@
-//! Tells whether an empty store is a new disk, or only the mount point of a disk that is not mounted. This
+//! Tells whether an empty store is on a new disk, or only looks empty because its disk is not mounted. This
 //! matters if the cluster already expects blocks on a server with this id.
 //!
 //! `membership` runs this check before it registers a store that belongs to no cluster yet. After a power
@@ -20,15 +20,15 @@ use crate::types::{BlockId, BlockRef, ClusterMap, DataNode, Group, NodeId, codec
 use crate::wire::RpcError;
 use crate::wire::message::{BLOCKS_MAX, DataReply, DataRequest, MetaReply, MetaRequest, ReplicaState, kind};
 
-/// Blocks that the metadata server scans for one page.
+/// The metadata server lists this server's blocks in pages. It scans this many blocks for one page.
 const PAGE: u32 = 1024;
-/// One attempt searches other servers for the blocks of at most this many pages. The next attempt continues
-/// with the following pages. If it started over, and the first blocks were lost for good, no attempt would
-/// ever find a block.
+/// One call of [`is_new`] handles at most this many pages of the listing of this server's blocks. The next
+/// call continues with the following pages. So the check reaches the later blocks even if all blocks of the
+/// first pages are lost for good.
 const PAGES: usize = 16;
-/// In each page, the check searches for the shards of at most this many coded blocks.
+/// The check looks for the shards of at most this many coded blocks from each page of the listing.
 const CODED_MAX: usize = 8;
-/// Timeout for fetching one page, and for the answer of another data server.
+/// Timeout for fetching one page of the listing, and for the answer of another data server.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 
 /// True if the empty store may be treated as a new disk. The cluster map must be known.
@@ -97,11 +97,12 @@ async fn has_shards(core: &Core, map: &ClusterMap, block: BlockRef) -> bool {
         >= block.group.class().needed()
 }
 
-/// True if `node` was a member before the group began to move. A stayer added by a repair takes new blocks at
-/// once, so finding blocks on that stayer does not prove that the group's older blocks still exist.
+/// True if `node` was a member before the group began to move. Only such a member proves that the group's
+/// older blocks still exist. A stayer that a repair has added proves nothing, because it takes new blocks at
+/// once, before it has any of the older ones.
 fn is_old_member(map: &ClusterMap, group: &Group, node: NodeId) -> bool {
     let (stayers, leavers) = group.members.split_at(map.stayers(group).len());
-    // Each move has added one leaver, and one new stayer at the end of the stayers. So the last
+    // Each move turns one member into a leaver, and appends one new server to the stayers. So the last
     // `leavers.len()` stayers are new: skip them.
     leavers.contains(&node) || stayers.iter().rev().skip(leavers.len()).any(|stayer| *stayer == node)
 }

@@ -8,7 +8,7 @@
 //! The queue holds blocks whose last reference was removed. The sweep finds blocks that were uploaded and
 //! never published, copies that a crash brought back, and leftovers of groups that this server has left.
 //! Holds: a block is deleted only if a metadata server answered that nothing refers to it and nothing ever
-//! will, and if that answer comes from a linearizable read made after the block was listed here. A block
+//! will. That answer must come from a linearizable read, made after this server listed the block. A block
 //! stays while the session of its writer lives (`Pending`). After a restore, blocks that are older than the
 //! restore stay for a grace period, and are counted. Without an answer nothing is deleted. An answer is
 //! ignored if it comes from a cluster that this server has left meanwhile.
@@ -25,7 +25,8 @@ use crate::types::{BlockId, ClusterId, Unreferenced};
 use crate::wire::RpcError;
 use crate::wire::message::{BlockFate, Grace, Kept, MetaReply, MetaRequest};
 
-/// Blocks per question: a fraction of what a request may carry, so that each answer comes quickly.
+/// Number of blocks in one question to a metadata server. A request could carry several times as many, but a
+/// small question is answered quickly.
 const PAGE: usize = 1024;
 /// The number of unlinks between two pauses. Long runs of unlinks slow down the creation of files in the same
 /// folders.
@@ -36,8 +37,9 @@ const UNLINK_PAUSE: Duration = Duration::from_millis(2);
 const QUEUE_PERIOD: Duration = Duration::from_secs(30);
 /// Shortest time between two looks at the queue.
 const HINT_PAUSE: Duration = Duration::from_secs(1);
-/// The pause after a pass that deleted nothing. The pause goes on even if the answer to a heartbeat says that
-/// the queue has blocks: those blocks stay in the queue until another server has deleted its replicas.
+/// The pause after a pass that deleted nothing. The worker does not cut this pause short when the answer to a
+/// heartbeat says that the queue has blocks. The queue may only be waiting for another server to delete its
+/// replicas.
 const IDLE_PAUSE: Duration = Duration::from_secs(15);
 /// Time between two sweeps. It can be long: a sweep seldom finds garbage, and garbage costs only space.
 const SWEEP_PERIOD: Duration = Duration::from_secs(600);
@@ -73,8 +75,8 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
         };
         let outcome = tokio::select! {
             () = stop.stopped() => return,
-            // Blocks that were deleted but not reported are still in the queue; the next pass reports them as
-            // absent.
+            // An interrupted pass may have deleted blocks without reporting them. These blocks stay in the
+            // queue, so the next pass finds that they are gone, and reports them.
             outcome = work => outcome,
         };
         let quiet = match outcome {
@@ -101,7 +103,7 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
     }
 }
 
-/// Deletes the blocks in the reclaim queue and returns how many were stored here.
+/// Deletes this server's replicas of the blocks in the reclaim queue. Returns how many it has deleted.
 pub(super) async fn queue(core: &Core) -> Result<u64, RpcError> {
     let mut after = None;
     let mut count = 0;
@@ -171,8 +173,8 @@ pub(super) async fn sweep(core: &Core) -> Result<u64, RpcError> {
     let mut kept = Kept::default();
     loop {
         if core.standing.lock().registered_with.is_none() {
-            // Stop the sweep: until this server has registered again, an answer may come from another
-            // cluster.
+            // Stop the sweep: this server may be moving to another cluster. Until it has registered again, it
+            // cannot be sure which cluster an answer comes from.
             return Err(RpcError::NotReady { reason: "this server is no longer registered".into() });
         }
         let page = core.store.list(after, PAGE);
@@ -192,8 +194,9 @@ pub(super) async fn sweep(core: &Core) -> Result<u64, RpcError> {
         for (block, fate) in page.into_iter().zip(fates) {
             match fate {
                 BlockFate::Garbage => garbage.push(block.id),
-                // This block is older than the restore, and its writer's session ended with the old cluster.
-                // So only the grace period keeps the block.
+                // `Pending` normally means that the writer's session is alive. But this block is older than
+                // the restore, so that session ended with the old cluster. The block is kept only because of
+                // the grace period.
                 BlockFate::Pending if in_grace.is_some_and(|grace| grace.covers(block.id)) => {
                     kept.block_count += 1;
                     kept.len += u64::from(block.len);

@@ -1,8 +1,10 @@
 //! Tells the leader how far the background work has come. The answer contains this server's duties: the rate
 //! limit, the paused jobs, and whether a catch-up pass is due.
 //!
-//! Holds: the server reports that it is empty only while it refuses new blocks and no earlier put is still
-//! running. Not here: heartbeats, which metadata servers of every release understand (`membership`).
+//! Holds: the server reports that it is empty only if it already refuses new blocks and all earlier puts have
+//! ended.
+//! Not here: heartbeats (`membership`). Metadata servers of every release understand heartbeats, but older
+//! releases refuse reports.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};

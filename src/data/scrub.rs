@@ -14,10 +14,11 @@ use crate::runtime::StopSignal;
 
 /// Block ids taken from the index at a time.
 const PAGE: usize = 256;
-/// Longest pause between two blocks. So if there are few blocks, a pass takes less than the configured time.
+/// Longest pause between two blocks. Because of this limit, a pass over few blocks takes less than the
+/// configured time (`timers.scrub_ms`).
 const PAUSE_MAX: Duration = Duration::from_secs(60);
-/// Shortest pause between two blocks. Even with the smallest blocks, the scrub then keeps a thread busy for
-/// at most half of the time.
+/// Shortest pause between two blocks. Without it, a scrub of many tiny blocks would keep a thread busy all
+/// the time. With it, the thread is busy for at most half of the time.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 
 /// The pause before each block, so that `count` blocks take `period`.
@@ -61,8 +62,8 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
                     (was_known, Err(error)) => {
                         bad += 1;
                         worker.failed(&error);
-                        // If the damage was known, `catch_up` is already fetching the block, or no server has
-                        // the block.
+                        // Call `catch_up` only for new damage. For known damage a call would not help: either
+                        // `catch_up` is already fetching the block, or no server has it.
                         if !was_known {
                             core.catch_up.call();
                         }

@@ -1,9 +1,10 @@
 //! Reads blocks from other data servers, and finds blocks that are not where the map says.
 //!
 //! The map can mislead in three cases: the block was uploaded under an older map, its reader has an older
-//! map, or an older map was restored from a dump. `catch_up` searches in order to fetch a block, `service` to
-//! answer a client, and `hand_over` to count replicas. Holds: a search causes no further search. A server
-//! that lacks a requested block searches for it only if the request came from a client.
+//! map, or an older map was restored from a dump. `catch_up` searches in order to fetch a block. `service`
+//! searches in order to answer a client. `hand_over` searches for other replicas of an unpublished block.
+//! Holds: a search causes no further search. A server that lacks a requested block searches for it only if
+//! the request came from a client.
 
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ use crate::wire::message::{DataReply, DataRequest, kind};
 
 /// Longest wait for a server to say whether it has a block. It answers from memory.
 const STAT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Servers that are asked at a time.
+/// At most this many servers are asked at a time whether they have a block.
 const STATS_MAX: usize = 64;
 
 /// Sends a request to another data server.
@@ -75,7 +76,8 @@ pub(super) fn ask_around(
     stream::iter(servers).map(ask).buffer_unordered(STATS_MAX)
 }
 
-/// Reads a range of the block from any of `servers` that has it. None: no server has good bytes.
+/// Reads a range of the block from any of `servers` that has it. Returns `None` if none of these servers has
+/// that range intact.
 ///
 /// # Errors
 /// If no server supplied the bytes, and a server that might have the block did not answer.
@@ -117,8 +119,8 @@ pub(super) async fn relay(
     let map = core.map();
     let (members, rest) = others(core, &map, block);
     let mut outcome = Ok(None);
-    // Ask the members a second time, because the block may move to a member while the other servers are
-    // asked.
+    // Ask the members of the group, then the other servers, and then the members again: the block may have
+    // moved to a member in the meantime.
     let again = if rest.is_empty() { Vec::new() } else { members.clone() };
     for (servers, is_astray) in [(members, false), (rest, true), (again, false)] {
         match find(core, servers, block, offset, len).await {

@@ -53,7 +53,7 @@ impl DataServer {
     /// blocks it has, whether or not a metadata server can be reached.
     ///
     /// # Errors
-    /// If the directories or the address cannot be used. The message names them and says what to do.
+    /// If the directories, the key or the address cannot be used. The message names them and says what to do.
     pub async fn start(config: DataConfig) -> Result<Self, StartError> {
         Self::start_on(Arc::new(RealDisk), config).await
     }
@@ -144,8 +144,8 @@ impl DataServer {
             key: key.clone(),
             ..Limits::default()
         };
-        // `Core` can be made only after the socket is bound, but requests need `Core`. So they are refused
-        // until `late` is set.
+        // `Core` can be made only after the socket is bound, but requests need `Core`. So requests are
+        // refused until `late` is set.
         let late = Arc::new(OnceLock::new());
         let listen = NodeAddress(config.listen.clone());
         let server = Server::bind(&listen, hello, LateEntrance(late.clone()), limits, tasks)
@@ -195,7 +195,7 @@ impl DataServer {
         Arc::new(DataStatusSource(self.core.clone()))
     }
 
-    /// Stops all tasks. A put that has reached the store either completes or is not acknowledged. Afterwards
+    /// Stops all tasks. A put that is under way is acknowledged only if it completes. When this call returns,
     /// the ports and directories are free. The exception is a directory that hangs: the process cannot end
     /// until that directory answers, and the log says so.
     pub async fn stop(self) {
@@ -223,7 +223,8 @@ impl DataServer {
         self.core.store.list(None, usize::MAX).into_iter().map(|b| b.id).collect()
     }
 
-    /// Polls until `found` returns a value: the server does not announce these changes.
+    /// Polls until `found` returns a value. Tests have to poll, because the server does not signal changes of
+    /// its state.
     async fn wait_for<T>(&self, what: &str, found: impl Fn(&Core) -> Option<T>) -> T {
         let poll = async {
             loop {

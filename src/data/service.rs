@@ -2,8 +2,8 @@
 //!
 //! `net` calls [`Entrance`] for each request. Holds: bytes are verified before they are sent. A reader names
 //! the length and checksum of the block, so it never gets a different block that has the same id. A put is
-//! answered when it is durable; the store alone verifies its bytes. A request holds at most one block (4 MiB)
-//! in memory, and `net` limits the number of requests in flight.
+//! answered when its block is durable. The bytes of a put are verified by the store, not by `net`. A request
+//! holds at most one block (4 MiB) in memory, and `net` limits the number of requests in flight.
 //! Not here: deleting. No request can delete a block; `reclaim` asks the metadata servers which ones may go.
 
 use std::sync::atomic::Ordering::SeqCst;
@@ -92,8 +92,8 @@ async fn answer(
                 called.puts.fetch_sub(1, SeqCst);
                 stored
             };
-            // A server that is being taken out answers `NoSpace`, because that makes clients fetch the new
-            // map.
+            // A server that is draining or removed refuses the put with `NoSpace`. That error makes the
+            // client fetch the new cluster map.
             core.with_store("put", put).await.ok_or(RpcError::NoSpace)?.map_err(refused)?;
             DataReply::Stored
         }
@@ -107,8 +107,8 @@ async fn answer(
                     reason: format!("{len} bytes at offset {offset} are not a valid range"),
                 });
             };
-            // The fast path for most reads. If it does not apply, the code below reads the block or finds the
-            // error.
+            // Most reads take this fast path, which tries only one copy of the block. If it returns no bytes,
+            // the code below reads the block in the ordinary way, and returns the error if that fails too.
             if core.store.stat(block.id).is_ok_and(|stored| is_meant(&stored, &block))
                 && let Some(bytes) = core.store.get_first(block.id, offset..end).await
             {
@@ -118,9 +118,10 @@ async fn answer(
             let get = move |store: &BlockStore| {
                 let was_known = store.is_corrupt(block.id);
                 let bytes = read(store, block, offset, end);
-                // Wake the catch-up worker here, in the store's thread. The code after the `await` may never
-                // run, because the reader may cancel the request if the disk is slow. Do not wake the worker
-                // for known damage: either it is already fetching that block, or no server has the block.
+                // If the read has found new damage, wake the catch-up worker. Do so here, in the store's
+                // thread: if the disk is slow, the reader may cancel the request, and then the code after the
+                // `await` never runs. Known damage needs no call: either the worker is already fetching that
+                // block, or no server has the block.
                 if !was_known && matches!(bytes, Err(StoreError::BlockCorrupt { .. })) {
                     called.catch_up.call();
                 }
@@ -159,7 +160,7 @@ async fn answer(
     Ok((reply, Bytes::new()))
 }
 
-/// True if the stored block is the one that the reference means.
+/// True if `stored` has the length and the checksum that `wanted` names.
 pub(super) fn is_meant(stored: &StoredBlock, wanted: &BlockRef) -> bool {
     (stored.len, stored.checksum) == (wanted.len, wanted.checksum)
 }
@@ -184,8 +185,8 @@ async fn verify(core: &Core, blocks: Vec<BlockRef>, deep: bool) -> Result<Vec<Re
     let blocks: Vec<_> =
         blocks.into_iter().map(|block| map.share(block, core.node).unwrap_or(block)).collect();
     // `hand_over` marks a replica, deletes it, and then removes the mark. So read the marks before the
-    // replicas. In the other order, this call could see a replica just before its deletion, and then find no
-    // mark.
+    // replicas. In the other order, this call could see a replica just before its deletion, find no mark
+    // afterwards, and report a deleted replica as good.
     let marked = core.marked.lock().clone();
     let mut states = Vec::with_capacity(blocks.len());
     let batch_len = if deep { DEEP_BATCH } else { BLOCKS_MAX };
@@ -203,15 +204,16 @@ async fn verify(core: &Core, blocks: Vec<BlockRef>, deep: bool) -> Result<Vec<Re
     Ok(blocks.iter().zip(states).map(told).collect())
 }
 
-/// States of the replicas of `blocks` on this server, and whether there may be something to fetch.
+/// Returns the state of this server's replica of each of `blocks`. The second result is true if `catch_up`
+/// may have blocks to fetch.
 pub(super) fn look(store: &BlockStore, blocks: &[BlockRef], deep: bool) -> (Vec<ReplicaState>, bool) {
     // A directory may have failed since the last check.
     let mut to_fetch = store.distrust_failed();
     let state = |block: &BlockRef| {
         let was_known = store.is_corrupt(block.id);
         let state = replica_state(store, block, deep);
-        // Missing blocks are fetched as well as damaged ones: a writer may have left out this server without
-        // anybody noticing.
+        // A missing replica calls for a fetch, just as a damaged replica does. The block's writer may have
+        // skipped this server, and nobody may have noticed until now.
         let lacks = replica_state(store, block, false) != ReplicaState::Good;
         // Damage that was known before is worth another fetch, because some server may have a good replica by
         // now. But try again only if this server has room for the block.

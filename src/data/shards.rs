@@ -4,7 +4,7 @@
 //! the shards with the wanted bytes -> other shards, and decode -> look for shards on all servers
 //! ```
 //!
-//! Each step begins when the previous one fails or takes long.
+//! A read tries these three steps in order. Each step begins when the previous one fails or takes long.
 //! Holds: the bytes of each shard are verified by the server that stores it; a whole block is compared with
 //! its checksum, so a shard is never rebuilt from wrong bytes.
 //! Not here: storing, scrubbing and handing over shards: the rest of the server treats a shard as an ordinary
@@ -30,7 +30,7 @@ use crate::wire::RpcError;
 /// fraction of this time.
 const HEDGE: Duration = Duration::from_millis(250);
 
-/// `len` bytes of a coded block from `offset`.
+/// Reads `len` bytes of a coded block, starting at `offset`.
 pub(super) async fn read(core: &Core, block: BlockRef, offset: u32, len: u32) -> Result<Bytes, RpcError> {
     let is_valid = len > 0 && block.len <= BLOCK_LEN_MAX && offset.saturating_add(len) <= block.len;
     let Some(code) = block.code().filter(|_| is_valid) else {
@@ -111,9 +111,10 @@ async fn gather(
     {
         return Ok([(wanted.start, bytes)].into());
     }
-    // This server handles only `limits.in_flight` requests at a time, and readers that wait for a permit
-    // count among them. Other servers need half of that limit to ask this server for its shards. So if more
-    // than half is in use, refuse a reader that would have to wait.
+    // This server handles only `limits.in_flight` requests at a time, and a read that waits for a permit of
+    // `core.gathers` counts as one of them. Waiting reads must leave room for the requests of other servers,
+    // which need this server's shards. So once more than half of the limit is in use, refuse a read that
+    // would have to wait.
     if core.gathers.available_permits() == 0
         && 2 * core.server.in_flight() > core.config.limits.in_flight as usize
     {
@@ -155,9 +156,10 @@ async fn gather(
     Ok(known)
 }
 
-/// Chooses the error for the reader after one more shard has failed. Damage ranks highest, because that error
-/// makes the reader try smaller ranges. A missing shard ranks lowest. Any other failure, such as a silent
-/// server, ranks in between, and makes the reader ask again.
+/// Chooses the error for the reader when several shards fail: returns the worse of `so_far` and the new
+/// `error`. Damage ranks highest, because `BlockCorrupt` makes the reader try smaller ranges. A missing shard
+/// ranks lowest. Any other failure, such as a silent server, ranks in between, and makes the reader ask
+/// again.
 fn worse(core: &Core, block: BlockRef, so_far: RpcError, error: &RpcError) -> RpcError {
     match (&so_far, error) {
         (RpcError::BlockCorrupt { .. }, _) | (_, RpcError::BlockNotFound { .. }) => so_far,

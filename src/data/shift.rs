@@ -1,5 +1,5 @@
-//! The worker that moves blocks between the directories of this server. This module also takes the orders to
-//! drain a directory.
+//! The worker that moves blocks between the directories of this server. This module also carries out an
+//! operator's orders for a directory, such as a drain.
 //!
 //! Holds: the worker moves one block at a time, at the rate that the leader allows for fetches. Not here:
 //! which copies move, and how (`store/shift`).
@@ -117,8 +117,8 @@ async fn pass(core: &Core, shift: Shift) -> u64 {
         runtime::yield_now().await;
     }
     if shift.to.is_some() && moved == 0 {
-        // Nothing could move, so reset the progress. With mirrors, the target directory may already have a
-        // copy of every block of the source.
+        // No block could move. That can happen with mirrors: the target directory may already have a copy of
+        // every block of the source. Reset the progress, so that the status shows no work left.
         worker.begin();
     }
     match core.with_store("retire", move |store| store.retire(shift.from)).await {
