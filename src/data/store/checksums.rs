@@ -20,12 +20,12 @@ pub(super) fn of_pages(data: &[u8]) -> Vec<u32> {
     data[..full].chunks(PAGE_LEN as usize).map(crc32c::crc32c).collect()
 }
 
-/// The checksum of each full sector, computed from those of its pages.
+/// Computes the checksum of each full sector from the page checksums in `pages`.
 pub(super) fn of_sectors(pages: &[u32]) -> impl Iterator<Item = u32> {
     pages.chunks_exact(SECTOR_PAGES).map(|pages| BY_PAGE.join(pages))
 }
 
-/// The checksum of `len` bytes, computed from those of their sectors.
+/// Computes the checksum of a block of `len` bytes from the sector checksums in `sectors`.
 pub(super) fn of_whole(sectors: &[u32], len: usize) -> Checksum {
     let (full, last) = sectors.split_at(len / SECTOR_LEN as usize);
     let append = |sum, &sector| crc32c::crc32c_combine(sum, sector, len % SECTOR_LEN as usize);

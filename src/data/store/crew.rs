@@ -136,7 +136,7 @@ impl<T: Send> Job for Call<T> {
     }
 
     fn run(&self) {
-        // The work is gone if the call was given up before its turn came.
+        // `self.work` is `None` if `give_up` was called before a thread started this call.
         let Some(work) = self.work.lock().take() else { return };
         self.set_result(Ok(catch_unwind(AssertUnwindSafe(work))));
     }
@@ -157,7 +157,7 @@ enum Begun<T> {
 }
 
 impl<T> Ticket<T> {
-    /// Waits for the answer, and calls `look` after every [`LOOK_PERIOD`].
+    /// Waits for the answer. Meanwhile calls `look` once per [`LOOK_PERIOD`], to check for hanging calls.
     fn wait_with(self, look: impl Fn()) -> Result<T, Silent> {
         let call = match self.0 {
             Begun::Done(result) => return result.unwrap_or(Err(Silent)),
@@ -177,8 +177,9 @@ impl<T> Ticket<T> {
     }
 }
 
-/// A task that awaits a ticket does not check for hanging calls ([`Crew::look`]). The heartbeats do that for
-/// a directory with a watchdog: each heartbeat asks for the free space, and `Directory::space` calls `look`.
+/// Unlike a waiting thread, a task that awaits a ticket does not call [`Crew::look`] to check for hanging
+/// calls. If the directory has a watchdog, the check still happens at each heartbeat: the server asks
+/// `Directory::space` for the free space, and that function calls `look`.
 impl<T> Future for Ticket<T> {
     type Output = Result<T, Silent>;
 
@@ -221,7 +222,7 @@ impl Crew {
         self.watchdog.lock().clone()
     }
 
-    /// Replaces the watchdog. The old one releases the lock that it holds.
+    /// Replaces the watchdog. If the old watchdog holds the directory's lock, the lock is released.
     pub(super) fn set_watchdog(&self, watchdog: Option<Watchdog>) {
         let old = std::mem::replace(&mut *self.watchdog.lock(), watchdog.map(Arc::new));
         drop(old);
@@ -279,7 +280,8 @@ impl Crew {
         }
     }
 
-    /// True from the first call that took too long until [`Crew::resume`].
+    /// True once [`Crew::look`] has marked the directory as silent. Stays true until [`Crew::resume`]
+    /// succeeds.
     pub(super) fn is_silent(&self) -> bool {
         self.shared.as_ref().is_some_and(|shared| shared.state.lock().is_silent)
     }
@@ -292,7 +294,7 @@ impl Crew {
         state.running.iter().any(|running| now.saturating_sub(running.began) > SLOW_AFTER)
     }
 
-    /// Threads that are in a call.
+    /// The number of threads that are in a call.
     pub(super) fn running_count(&self) -> usize {
         self.shared.as_ref().map_or(0, |shared| shared.state.lock().running.len())
     }
@@ -311,8 +313,7 @@ impl Crew {
         !state.is_silent
     }
 
-    /// Refuses all further calls, and ends the watchdog. This releases the directory's lock that the
-    /// watchdog holds.
+    /// Refuses all further calls, and ends the watchdog, which then no longer holds the directory's lock.
     pub(super) fn close(&self) {
         if let Some(shared) = &self.shared {
             let mut state = shared.state.lock();

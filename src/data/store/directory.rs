@@ -41,19 +41,20 @@ use crate::runtime::disk::{Disk, DiskFile, DiskLock, DiskSpace, Way};
 use crate::runtime::{BUFFER_KEPT_MIN, Buffer, Instant, now};
 use crate::types::{PAGE_LEN, SECTOR_LEN};
 
-/// What error messages call the last step of a write. That step makes the name of the new file durable.
+/// Names the last step of a write in error messages. That step makes the name of the new file durable.
 const SYNC_FOLDER: &str = "fsync of the folder";
 /// The reason that is shown for a *silent* directory: one that has not answered in time.
 pub(super) const NO_ANSWER: &str = "does not answer: check its disk, or the program that serves its mount";
 /// Readers of whole blocks take turns, so that one block is checked and sent while the disk reads the next.
-/// Parallel reads would all finish at once, and leave the disk idle. A reader waits at most this long for its
-/// turn, and then reads anyway. A disk that needs longer for one block gains nothing from turns: it is the
-/// bottleneck in any case, or it works better with several requests at a time.
+/// Without turns, all reads would end together, and the disk would be idle while their blocks are sent. A
+/// reader waits at most this long for its turn, and then reads anyway. If one block takes longer, turns do
+/// not help: the disk is the bottleneck in any case, or it works better with several requests at a time.
 const TURN_PATIENCE: Duration = Duration::from_millis(10);
 /// The timeout for a filesystem to report its space. It can be short, because a filesystem answers this from
 /// memory, or only has to ask the program that serves its mount.
 const SPACE_PATIENCE: Duration = Duration::from_secs(3);
-/// The timeout to read, write or delete a block on a busy disk. Clients try another server much sooner.
+/// The timeout to read, write or delete a block. It is long enough for a busy disk. Clients do not wait this
+/// long: they try another server much sooner.
 pub(super) const BLOCK_PATIENCE: Duration = Duration::from_secs(10);
 /// The timeout for one step of opening a directory. A step may read tens of thousands of names that are not
 /// cached, or create 256 folders.
@@ -138,7 +139,7 @@ struct Folder {
 struct FolderState {
     /// Renames done in this folder.
     renamed: u64,
-    /// How many of these renames are durable.
+    /// How many of the renames in `renamed` are durable.
     synced: u64,
     running: bool,
     /// The errno of an fsync that failed. The renames before that fsync may be lost, even if a later fsync
@@ -285,7 +286,7 @@ impl Directory {
         self.crew.running_count()
     }
 
-    /// The state of the directory, and why it is not healthy.
+    /// The state of the directory, and the reason if the directory is not healthy.
     pub(super) fn state(&self) -> (DirectoryState, Option<String>) {
         let condition = self.condition.lock();
         (condition.state, condition.reason.clone())
@@ -365,15 +366,14 @@ impl Directory {
     }
 
     /// Takes the directory out of use after an error, except in three cases: the disk is full, this process
-    /// has run out of a resource such as file descriptors, or the directory is silent. A silence is noted
-    /// elsewhere.
+    /// has run out of a resource such as file descriptors, or the directory is silent (see `fall_silent`).
     pub(super) fn note_error(&self, what: &str, error: &io::Error) {
         if !is_full(error) && !is_ours(error) && !is_silence(error) {
             self.condemn(what, error);
         }
     }
 
-    /// Takes the directory out of use, whatever the error. Call this when its contents are uncertain.
+    /// Takes the directory out of use, whatever the error. Call this if the directory's files are in doubt.
     pub(super) fn condemn(&self, what: &str, error: &io::Error) {
         let read_only = error.raw_os_error() == Some(Errno::ROFS.raw_os_error());
         let now = if read_only { DirectoryState::ReadOnly } else { DirectoryState::Failed };
@@ -451,8 +451,8 @@ impl Directory {
         if let Some(program) = program
             && self.crew.watchdog().is_some_and(|watchdog| watchdog.has_ended())
         {
-            // The old watchdog released the directory's lock when it ended. Keep the new watchdog even if the
-            // directory is still silent: the watchdog will report when the directory answers.
+            // The old watchdog has ended, so it no longer holds the directory's lock. Keep the new watchdog
+            // even if the directory is still silent: the watchdog will report when the directory answers.
             let Some(watchdog) = start_watchdog(program, &self.path) else { return false };
             let is_seen = watchdog.first_look().is_some();
             self.crew.set_watchdog(Some(watchdog));
@@ -492,8 +492,8 @@ impl Directory {
     }
 
     /// Waits for a write. On success the block is durable, and has replaced any earlier copy in this
-    /// directory. A failed write leaves nothing behind, unless the directory fell silent: in that case the
-    /// store finds the outcome of the write when it takes the directory back.
+    /// directory. A failed write leaves nothing behind, unless the directory fell silent. In that case the
+    /// block may have been stored, and the store finds it when it uses the directory again.
     pub(super) fn end_write(&self, writing: Writing) -> io::Result<()> {
         let written = self.crew.wait(writing).map_err(|Silent| self.fall_silent())?;
         written.map_err(|(what, error)| {
@@ -507,7 +507,7 @@ impl Directory {
         })
     }
 
-    /// Stores a block, durably, replacing a copy of the same block.
+    /// Stores a block durably. Replaces any earlier copy of the block in this directory.
     pub(super) fn write(&self, head: &Head, data: &Bytes) -> io::Result<()> {
         self.end_write(self.begin_write(head, data))
     }
@@ -540,7 +540,8 @@ impl Directory {
         })
     }
 
-    /// Runs [`pages::is_table_damaged`]. False if the file cannot be opened; the next read will report that.
+    /// True if the page table in the block's file is damaged ([`pages::is_table_damaged`]). False if the file
+    /// cannot be opened; the next read will report that fault.
     pub(super) fn is_table_damaged(&self, head: &Head) -> bool {
         let has_table = format::page_table_len(head.block.len as usize) > 0;
         let (head, path) = (head.clone(), self.files.block_path(&head.block));
@@ -652,8 +653,8 @@ impl Files {
         let (from, to) = (first * SECTOR_LEN, end.next_multiple_of(SECTOR_LEN).min(block.len));
         let len = (to - from) as usize;
         let (head, sectors) = if first == 0 {
-            // Head and data are next to each other in the file, so one read gets both.
             let turn = if way == Way::Direct { self.turn.try_lock_for(TURN_PATIENCE) } else { None };
+            // Head and data are next to each other in the file, so one read gets both.
             let bytes = read_bytes(&*file, 0, HEAD_LEN + len, way).map_err(fault)?;
             drop(turn);
             let head = Head::decode(&bytes, block)?;

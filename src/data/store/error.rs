@@ -66,7 +66,8 @@ pub enum StoreError {
         /// What is wrong with the copy that was tried last.
         fault: CopyFault,
     },
-    /// Other bytes are stored under this id. Ids are never reused, so one of the two writers is wrong.
+    /// A block with this id is already stored, but with different bytes. Ids are never reused, so either the
+    /// earlier writer or this one is wrong.
     #[error(
         "block {block} is stored with len={have_len} checksum={have}; refused other bytes with checksum={sent}"
     )]
@@ -85,7 +86,7 @@ pub enum StoreError {
     BadChecksum {
         /// Which block.
         block: BlockId,
-        /// What the sender announced.
+        /// The checksum that came with the bytes.
         sent: Checksum,
         /// Checksum of the bytes that arrived.
         computed: Checksum,

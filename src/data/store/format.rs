@@ -53,9 +53,9 @@ use crate::types::{BLOCK_LEN_MAX, BlockId, Checksum, PAGE_LEN, SECTOR_LEN, Sessi
 
 /// Name of the folder of blocks in a directory.
 pub(super) const BLOCKS: &str = "blocks";
-/// The end of the name of a file that is being written.
+/// The name of a file has this suffix while the file is being written.
 pub(super) const TEMP_SUFFIX: &str = ".tmp";
-/// Folders in [`BLOCKS`].
+/// The number of folders in [`BLOCKS`].
 pub(super) const FANOUT_COUNT: usize = 1 << u8::BITS;
 /// This many consecutive blocks of one session share a folder.
 const FANOUT_RUN: u64 = 1024;
@@ -84,7 +84,7 @@ pub(super) fn page_table_len(len: usize) -> usize {
     if len < LARGE_LEN_MIN { 0 } else { len / SECTOR_LEN as usize * checksums::SECTOR_PAGES * 4 }
 }
 
-/// Length of the page table and the zeros at the end of the file, for a block of `len` bytes.
+/// Length of what follows the data in the file of a block of `len` bytes: the page table and the zeros.
 fn tail_len(len: usize) -> usize {
     let end = HEAD_LEN + len;
     if len < LARGE_LEN_MIN {
@@ -99,7 +99,7 @@ pub(super) fn file_len(len: usize) -> u64 {
     (HEAD_LEN + len + tail_len(len)) as u64
 }
 
-/// Sectors of a block of `len` bytes.
+/// The number of sectors in a block of `len` bytes.
 pub(super) const fn sector_count(len: u32) -> u32 {
     len.div_ceil(SECTOR_LEN)
 }
@@ -111,12 +111,13 @@ pub(super) struct Head {
     pub block: StoredBlock,
     /// crc32c of each sector.
     pub sectors: Vec<u32>,
-    /// crc32c of each page, kept for [`Head::tail`]. A head that was read from a file has none.
+    /// crc32c of each page, kept so that [`Head::tail`] need not compute the page table again. `None` if the
+    /// head was read from a file.
     pages: Option<Vec<u32>>,
 }
 
 impl Head {
-    /// The head for `data`. `None` if no block can have its length.
+    /// The head for `data`. `None` if `data` is empty, or too long for a block.
     pub(super) fn of(id: BlockId, data: &[u8]) -> Option<Self> {
         let len = u32::try_from(data.len()).ok().filter(|len| (1..=BLOCK_LEN_MAX).contains(len))?;
         let pages = checksums::of_pages(data);
@@ -195,7 +196,7 @@ pub(super) fn block_name(block: &StoredBlock) -> String {
     format!("{:016x}-{:016x}-{len:06x}-{checksum}", id.session.0, id.index)
 }
 
-/// The block whose file has this name; none if no block's file can have it.
+/// The block whose file has this name. `None` if `name` is not a valid name for a block's file.
 pub(super) fn parse_name(name: &str) -> Option<StoredBlock> {
     let mut parts = name.split('-');
     let mut number = || u64::from_str_radix(parts.next()?, 16).ok();
@@ -224,8 +225,8 @@ pub(super) fn reseal(bytes: &[u8]) -> ([u8; HEAD_LEN], StoredBlock) {
     let u64_at = |at: usize| u64::from(u32_at(at)) | u64::from(u32_at(at + 4)) << 32;
     let block = StoredBlock {
         id: BlockId { session: SessionId(u64_at(16)), index: u64_at(24) },
-        // The store never passes a length outside this range to `Head::decode`: it takes the length from the
-        // file name, and `parse_name` accepts only this range.
+        // Clamp the length, because the store passes only valid lengths to `Head::decode`. The store takes
+        // the length from the file name, and `parse_name` has checked it.
         len: u32_at(12).clamp(1, BLOCK_LEN_MAX),
         checksum: Checksum(u32_at(32)),
     };

@@ -4,8 +4,8 @@ use super::format::{Head, block_name, parse_name, reseal};
 use super::identity::{self, Member, Record};
 use crate::types::{BlockId, ClusterId, NodeId, SessionId, codec};
 
-/// Decodes `input` in three ways: as the name of a block's file, as the head of that file, and as a head
-/// after `reseal` has made its checksum valid.
+/// Decodes `input` as the name of a block's file, and as the head of such a file. Then gives `input` a valid
+/// checksum with `reseal`, and decodes the result as a head too.
 pub(crate) fn block(input: &[u8]) {
     if let Ok(name) = std::str::from_utf8(input)
         && let Some(block) = parse_name(name)
@@ -20,8 +20,8 @@ pub(crate) fn block(input: &[u8]) {
     }
 }
 
-/// Decodes `input` as an identity file. Then wraps `input` in a valid file of each version, as its record,
-/// and decodes these files too.
+/// Decodes `input` as an identity file. Then, for each version of the file format, puts a valid header and
+/// checksum around `input`, and decodes the result too.
 pub(crate) fn identity(input: &[u8]) {
     drop(identity::decode(input));
     for version in 1..=2 {

@@ -15,7 +15,8 @@
 //! ```
 //!
 //! A restore from a dump makes a new cluster, and the directory then *moves* to that cluster. After such a
-//! move, the file has version 2. In version 2, the ids of the directory's earlier clusters follow the record.
+//! move, the file has version 2, which also stores the ids of the directory's earlier clusters. These ids
+//! come right after the [`Record`].
 
 use std::io;
 use std::path::Path;
@@ -71,8 +72,8 @@ pub(super) struct Record {
 }
 
 impl Record {
-    /// Returns this record, changed for a move to the cluster `to`. That cluster was restored from a dump of
-    /// the record's present cluster.
+    /// Returns the record that the directory has after a move to the cluster `to`. That cluster was restored
+    /// from a dump of `self.cluster`.
     pub(super) fn moved(&self, to: ClusterId) -> Self {
         let mut formerly = self.formerly.clone();
         formerly.extend(self.cluster);
@@ -153,7 +154,8 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Record, String> {
     Ok(Record { formerly, ..record })
 }
 
-/// Builds an identity file from the encoded record `body`. Returns `None` if the file would be too long.
+/// Builds an identity file around `body`, an encoded [`Record`]. Returns `None` if the file would be too
+/// long.
 pub(super) fn seal(version: u32, body: &[u8]) -> Option<Vec<u8>> {
     let record_len = u32::try_from(body.len()).ok().filter(|_| body.len() + RECORD_AT + 4 <= LEN_MAX)?;
     let mut bytes = Vec::with_capacity(RECORD_AT + body.len() + 4);

@@ -13,7 +13,7 @@ use super::StoredBlock;
 use crate::types::{BlockId, Checksum};
 
 /// Memory that the index takes for each block, in bytes. Key and entry take 28 bytes in a leaf of the B-tree.
-/// That doubles to 56 bytes, because leaves are only half full when ids arrive in order. The other 8 bytes
+/// Leaves are only half full when ids arrive in order, so each block costs 56 bytes there. The other 8 bytes
 /// are the block's share of the tree's inner nodes. One million blocks take 64 MB of index, and hold up to
 /// 4 TiB of data.
 pub const INDEX_BYTES_PER_BLOCK: usize = 64;
@@ -95,7 +95,7 @@ impl Index {
         self.corrupt.contains(&id)
     }
 
-    /// Marks all copies in a directory as bad, and returns their number. A copy loses the mark when its
+    /// Marks all copies in a directory as bad, and returns how many there are. A copy loses the mark when its
     /// directory is taken back into use.
     pub(super) fn distrust(&mut self, directory_index: usize) -> u64 {
         let bit: DirectorySet = 1 << directory_index;
@@ -110,7 +110,7 @@ impl Index {
         count
     }
 
-    /// The bytes of all blocks, each counted once.
+    /// The total length of all blocks. A block with several copies counts once.
     pub(super) fn block_bytes(&self) -> u64 {
         self.blocks.values().map(|entry| u64::from(entry.len)).sum()
     }

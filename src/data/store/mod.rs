@@ -1,7 +1,7 @@
 //! The block store of a data server: immutable blocks in one or several directories.
 //!
-//! The data server calls it from threads that may block: a put or a get takes as long as the disk. Any number
-//! of threads may call at once.
+//! A put or a get waits for the disk, so the data server calls the store from threads that are allowed to
+//! block. Any number of threads may call at once.
 //!
 //! Holds:
 //! - After a successful put, the block is durable: its file was fsynced and renamed, and its folder was
@@ -82,7 +82,7 @@ pub enum Spread {
 }
 
 impl Spread {
-    /// Copies of each block.
+    /// The number of copies of each block.
     #[must_use]
     pub const fn copy_count(self) -> u8 {
         match self {
@@ -99,8 +99,8 @@ pub struct StoreConfig {
     pub directories: Vec<PathBuf>,
     /// How blocks are distributed over the directories.
     pub mode: Spread,
-    /// Bytes that stay free on each filesystem, so that its other users and the store's own renames never
-    /// meet a full disk.
+    /// Bytes that the store leaves free on each filesystem. They are needed by other programs, and by the
+    /// store's own renames.
     pub reserve_bytes: u64,
     /// If true, data directories are created at paths that do not exist or are empty. If false, such paths
     /// are refused: an empty directory is often the mount point of a disk that is not mounted.
@@ -176,7 +176,7 @@ struct Lacking {
     reason: String,
 }
 
-/// The result of `work` for each of `items`; computed in parallel if the disk allows threads.
+/// Runs `work` on each of `items`, and returns the results. Works in parallel if the disk allows threads.
 fn each_at_once<T: Sync, R: Send>(disk: &dyn Disk, items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
     if items.len() < 2 || !disk.has_threads() {
         return items.iter().map(work).collect();
@@ -198,7 +198,7 @@ pub struct BlockStore {
     /// The contents of each directory's identity file, in the order of `directories`. `None` for a directory
     /// that has not been in use yet.
     records: Mutex<Vec<Option<Record>>>,
-    /// Held while identities are written.
+    /// Held while the identity files of the directories are written.
     changing: Mutex<()>,
     /// The directories that are being drained or are retired, as a [`DirectorySet`].
     leaving: AtomicU16,
@@ -249,9 +249,8 @@ impl BlockStore {
     /// Opens the store on the disks of this machine. Reads the names of block files, not their contents.
     ///
     /// # Errors
-    /// [`StoreError::Directory`] names a directory that cannot be used, and what to do;
-    /// [`StoreError::Config`] says what is wrong with the configuration; any other error is a failure of the
-    /// disk.
+    /// [`StoreError::Directory`] if a directory cannot be used; the error says what to do.
+    /// [`StoreError::Config`] if the configuration is wrong. Any other error is a failure of the disk.
     pub fn open(config: StoreConfig, identity: Identity) -> Result<Self, StoreError> {
         Self::open_on(Arc::new(RealDisk), config, identity)
     }
@@ -366,8 +365,8 @@ impl BlockStore {
         furthest.map_or_else(Vec::new, |record| record.formerly.iter().rev().copied().collect())
     }
 
-    /// Durably writes `cluster` into the identity file of each directory. The server learns this id when it
-    /// registers with the metadata servers. Later calls change nothing.
+    /// Durably writes `cluster` into the identity file of each directory. The server learns the cluster's id
+    /// when it registers with the metadata servers. A file that already has this id is not written again.
     ///
     /// # Errors
     /// If the directories belong to another cluster, or if no directory could be written.
@@ -453,7 +452,7 @@ impl BlockStore {
         self.index.lock().get(id).map(|entry| entry.block(id)).ok_or(StoreError::NotFound(id))
     }
 
-    /// Blocks stored, each counted once.
+    /// The number of stored blocks. A block with several copies counts once.
     #[must_use]
     pub fn block_count(&self) -> u64 {
         self.index.lock().len() as u64
@@ -479,7 +478,7 @@ impl BlockStore {
         self.index.lock().is_corrupt(id)
     }
 
-    /// Up to `limit` blocks without a good copy here: to be fetched from another data server.
+    /// Up to `limit` blocks that have no good copy here. They must be fetched from another data server.
     #[must_use]
     pub fn corrupt(&self, limit: usize) -> Vec<BlockId> {
         self.index.lock().corrupt(limit)
