@@ -52,7 +52,7 @@ const FAILURES_TOLD: u64 = 10;
 /// or a reader finds one damaged block, it soon finds more.
 const GATHER: Duration = Duration::from_millis(100);
 
-/// Blocks compared, fetched and failed in one pass.
+/// How many blocks one pass has compared, has fetched, and has failed to fetch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Pass {
     pub compared: u64,
@@ -68,7 +68,8 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
     loop {
         match worker.rest(pause, &stop).await {
             Woken::Stop => return,
-            // Something has changed: blocks that could not be fetched may be available now.
+            // The worker was woken because something has changed. Blocks that could not be fetched may be
+            // available now, so go back to the shortest pause between retries.
             Woken::Called => retry = RETRY_PAUSE,
             Woken::Time => {}
         }
@@ -285,7 +286,8 @@ fn book(core: &Core, len: u32) -> runtime::Instant {
 /// Stores a block that was fetched.
 async fn store(core: &Core, block: BlockRef, data: Bytes, from: &str) -> Result<(), String> {
     // Enforce the rate limit: this fetch waits until `due`, the moment when it would end if it ran at that
-    // rate. That delays later fetches, because only `FETCHES_MAX` fetches run at a time.
+    // rate. While it waits, it counts as one of the `FETCHES_MAX` running fetches, and so holds back later
+    // ones.
     let due = book(core, block.len);
     let stored = core.with_store("catch-up", move |store| match store.put(block.id, block.checksum, &data) {
         Err(StoreError::Conflict { .. }) => {

@@ -51,9 +51,8 @@ pub(super) struct Core {
     pub server: Server,
     pub guard: Guard,
     /// Limits how many store calls run at a time; each call blocks one thread of the runtime. There is a
-    /// permit for each request that may be in flight, plus [`WORKERS`], up to [`THREADS_MAX`] in all. With
-    /// one permit per request, the requests that wait for a slow directory leave permits for the other
-    /// requests.
+    /// permit for each request that may be in flight, plus [`WORKERS`], up to [`THREADS_MAX`] in all. So
+    /// requests that wait for a slow directory do not use up the permits of other requests.
     threads: Arc<Semaphore>,
     /// Limits how many reads of coded blocks fetch shards from other servers at a time.
     pub gathers: Semaphore,
@@ -75,8 +74,9 @@ pub(super) struct Core {
     /// The moment when all fetches so far would end if they ran exactly at the rate limit.
     pub fetches_due: Mutex<Instant>,
     pub reclaimed: AtomicU64,
-    /// The amount that this server keeps only because of the grace period after a restore. The last sweep of
-    /// `reclaim` has counted it. `None` if no grace period is running, or if no sweep has counted it yet.
+    /// How many blocks and bytes this server keeps only because of the grace period after a restore, as
+    /// counted by the last sweep of `reclaim`. `None` if no grace period is running, or if no sweep has
+    /// counted yet.
     pub kept: Mutex<Option<Kept>>,
     /// The block id after which the next attempt of `new_store_check` continues its search.
     pub looked_for: Mutex<Option<BlockId>>,
@@ -124,19 +124,19 @@ pub(super) struct Whole {
     /// Counts the absences of this server: the times when it may have missed or lost blocks. If this number
     /// grows during a catch-up pass, the result of that pass is ignored.
     pub absences: u64,
-    /// True if a pass has compared all blocks since the last absence.
+    /// True if a catch-up pass has compared all blocks since `absences` last grew.
     pub compared: bool,
     /// Blocks that are missing or damaged here, among those compared so far.
     pub lacking: u64,
-    /// The epoch of the cluster map when the newest pass began.
+    /// The epoch of the cluster map when the newest catch-up pass began.
     pub begun: Epoch,
-    /// The result of the last pass that has ended.
+    /// The result of the last catch-up pass that ran to its end.
     pub comparison: Option<Comparison>,
 }
 
 impl Whole {
-    /// Counts one absence, and forgets the results of earlier passes: writers may have stored blocks without
-    /// this server meanwhile, or one of its directories was out of use.
+    /// Notes that this server may have missed or lost blocks, because it was away or one of its directories
+    /// was out of use. Forgets the results of earlier catch-up passes.
     pub(super) fn was_away(&mut self) {
         *self = Self { absences: self.absences + 1, ..Self::default() };
     }
@@ -260,9 +260,9 @@ impl Core {
         let has_moved = |g: &&Group| map.groups.get(&g.group).is_some_and(|new| new.members != g.members);
         let moved = old.groups.values().filter(|g| g.members.contains(&self.node)).filter(has_moved);
         let (stays, left): (Vec<&Group>, Vec<&Group>) = moved.partition(|g| now.contains(&g.group));
-        // Start a hand-over also if this server's state has changed, because the server may have been away.
-        // During that absence its groups may have been split, and the new groups may have moved to other
-        // servers.
+        // A change of this server's state also starts a hand-over, because the server may have been away.
+        // Meanwhile its groups may have been split, and the new groups may have moved to other servers.
+        // `left` would miss those groups, because the old map does not have them.
         let state = |map: &ClusterMap| map.data.get(&self.node).map(|own| (own.state, own.since));
         // If the members of a coded group have changed, this server may now be the keeper of a different
         // shard. Then it has to hand over its old shard, although it stays in the group.

@@ -18,7 +18,8 @@ use crate::wire::message::{DataRequest, MetaReply, MetaRequest};
 use crate::wire::needs::Need;
 use crate::wire::rights::{Denial, RightsRequest, Trust};
 
-/// Time between two questions to the metadata servers. A revoked key may still be served for this long.
+/// Time between two questions to the metadata servers. After a key is revoked, this server may still accept
+/// it for this long.
 const ASK_PERIOD: Duration = Duration::from_secs(1);
 /// Shortest pause between two questions to the metadata servers. A token that names an unknown signing key
 /// makes this server ask at once. The pause keeps forged tokens from causing a flood of questions.
@@ -67,8 +68,8 @@ impl Guard {
     }
 
     /// Asks the metadata servers which keys and tokens are valid. Only one task asks at a time. If another
-    /// task began to ask while this call was waiting, that task's answer is fresh enough, and this call does
-    /// not ask.
+    /// task began to ask while this call was waiting for its turn, this call does not ask: the other task's
+    /// answer is fresh enough.
     async fn ask(&self, meta: &MetaChannels) {
         let called = runtime::now();
         let mut asked = self.asked.lock().await;
@@ -97,7 +98,8 @@ impl Guard {
         }
     }
 
-    /// If this server has a key, polls the metadata servers for valid keys and tokens until the server stops.
+    /// Keeps asking the metadata servers which keys and tokens are valid, until this server stops. Returns at
+    /// once if this server has no key.
     pub(super) async fn follow(&self, meta: &MetaChannels, stop: StopSignal) {
         while self.own.is_some() {
             let round = async {
@@ -122,8 +124,8 @@ fn judge(trust: &Trust, key: &KeyInfo, request: &DataRequest, token: Option<&Tok
     let scope = || scope().map(|token| token.scope);
     let lacking = match request {
         _ if key.role != KeyRole::Client => None,
-        // Generation 0 means that the cluster has no signing key yet, and so issues no tokens. Below format
-        // level 3, the generation is always 0.
+        // Generation 0 means that the cluster has no signing key yet, and so issues no tokens. That is always
+        // the case below format level 3. A key that is not confined may then put without a token.
         DataRequest::Put { .. } if trust.generation == 0 && !key.is_confined() => None,
         DataRequest::Put { id, .. } => (scope() != Some(Scope::Session(id.session))).then_some(*id),
         // This key may read every file, so a token would protect nothing.

@@ -36,7 +36,7 @@ const PAGE: usize = 1024;
 const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// One request asks a stayer to verify at most this many blocks. So the stayer reads at most 32 MiB for it.
 const BATCH: usize = 8;
-/// Time between two passes, unless the worker is called earlier.
+/// Time between two passes, unless the worker is woken earlier.
 const PERIOD: Duration = Duration::from_secs(600);
 /// Time between two passes after an error, or while stayers still lack blocks that this server wants to
 /// delete.
@@ -52,8 +52,8 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
         }
         let outcome = tokio::select! {
             () = stop.stopped() => return,
-            // If the pass is interrupted, its blocks stay in `core.marked`, because their deletion may still
-            // be running.
+            // An interrupted pass leaves blocks in `core.marked`. That is intended: their deletion may still
+            // be running, so no other server may rely on them.
             outcome = pass(&core) => outcome,
         };
         pause = match outcome {
@@ -130,7 +130,7 @@ struct Pass<'c> {
     /// This server's cluster when the pass began. If the server moves to another cluster, the pass deletes no
     /// more blocks.
     cluster: Option<ClusterId>,
-    /// Servers that failed to answer. The pass waits for each such server only once.
+    /// Servers that failed to answer during this pass. The pass does not ask them again to verify replicas.
     silent: BTreeSet<NodeId>,
 }
 
@@ -146,9 +146,10 @@ impl Pass<'_> {
         core.hand_over.say("gives up blocks that belong elsewhere");
         core.marked.lock().extend(blocks.iter().map(|block| block.id));
         let mut proven = blocks.to_vec();
-        // Each stayer is asked three times, and reads its replicas only the second time. The first question
-        // rules out the blocks that some stayer still lacks, so that the other stayers do not read them in
-        // vain. The third question rules out replicas that are readable but lie in a failed directory.
+        // Ask each stayer three times whether its replicas are good:
+        // 1. From memory. If one stayer lacks a block, the others need not read it in step 2.
+        // 2. By reading the replicas (`deep`). A readable replica passes even if its directory has failed.
+        // 3. From memory again. This rules out the replicas in failed directories.
         for deep in [false, true, false] {
             if proven.is_empty() {
                 break;
@@ -171,7 +172,7 @@ impl Pass<'_> {
     }
 }
 
-/// The ids of the `blocks` for which `server` has a good, unmarked replica.
+/// The ids of the `blocks` for which `server` has a good replica that it is not about to delete.
 async fn good_on(
     core: &Core,
     server: &DataNode,
@@ -225,7 +226,8 @@ mod tests {
     use super::super::testing::{Caller, Fake, block, config};
     use super::*;
 
-    /// Each of two servers believes that the other one keeps the block, as after a move and a move back.
+    /// Two servers each believe that the block belongs on the other one. That can happen after a group has
+    /// moved and then moved back.
     #[tokio::test]
     async fn two_servers_never_both_hand_a_block_over_to_each_other() {
         let place = tempfile::tempdir().unwrap();

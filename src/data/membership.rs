@@ -1,9 +1,9 @@
 //! Keeps the server registered and sends its heartbeats, for as long as it runs.
 //!
-//! One task. Holds: the server never stops trying, whichever servers are unreachable. It sends no heartbeats
-//! while another server is registered under its id. It writes the id of its cluster into its directories,
-//! durably, before it counts as registered; after that it moves to another cluster only if a dump of its own
-//! cluster was restored there. After an absence it fetches the blocks that it has missed.
+//! A single task does both. Holds: the server never stops trying, whichever servers are unreachable. It sends
+//! no heartbeats while another server is registered under its id. It writes the id of its cluster into its
+//! directories, durably, before it counts as registered; after that it moves to another cluster only if a
+//! dump of its own cluster was restored there. After an absence it fetches the blocks that it has missed.
 //! Not here: how the cluster reacts to a heartbeat.
 
 use std::sync::Arc;
@@ -21,7 +21,8 @@ use crate::wire::RpcError;
 use crate::wire::message::{MetaReply, MetaRequest, Reading};
 
 /// Longest pause between two attempts to register: when a cluster comes back, its data servers join within
-/// this time. `take_back` uses the same pause between its checks of a server that has taken this server's id.
+/// this time. If another server has taken this server's id, `take_back` also checks at this interval whether
+/// that server is down.
 const REGISTER_PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// Why a registration or a heartbeat failed.

@@ -6,7 +6,7 @@
 //! address is dropped once its server was removed from the cluster. This data server turns to another cluster
 //! only when no server of its own cluster answers, and the only request that it sends there is a
 //! registration.
-//! A request may reach the metadata servers twice.
+//! A request may reach the metadata servers twice, because it is sent to the next server after a timeout.
 //! Not here: what is asked and how often.
 
 use std::time::Duration;
@@ -114,9 +114,9 @@ impl MetaChannels {
         self.round(request, timeout).await.map_err(|failed| failed.error)
     }
 
-    /// Registers this server, which belongs to `cluster` now and belonged to the clusters in `formerly`
-    /// earlier. If no server of `cluster` answers and the known addresses lead to another cluster, asks the
-    /// other cluster to admit this server. The other cluster agrees if it was restored from a dump of
+    /// Registers this server. `cluster` is its current cluster, and `formerly` lists its earlier clusters. If
+    /// no server of `cluster` answers, the known addresses may lead to another cluster. The function then
+    /// asks that cluster to admit this server. That cluster agrees if it was restored from a dump of
     /// `cluster`, or of a cluster in `formerly`. This server never returns to a cluster in `formerly`.
     ///
     /// # Errors
@@ -198,7 +198,7 @@ impl MetaChannels {
 struct Failed {
     error: RpcError,
     /// The metadata servers of other clusters that the round has reached, with their cluster ids. The list is
-    /// left empty if the round may also have reached this data server's own cluster.
+    /// empty if any server that the round reached might belong to this data server's own cluster.
     strangers: Vec<(NodeAddress, ClusterId)>,
 }
 
@@ -234,8 +234,8 @@ mod tests {
         }
     }
 
-    /// A running data server finds moved metadata servers at their new addresses in the map, even if all of
-    /// them move, one after the other.
+    /// When a metadata server moves, a running data server finds the new address in the map. This works even
+    /// if all metadata servers move, one after the other.
     #[tokio::test]
     async fn a_server_that_moved_is_asked_at_its_address_in_the_map() {
         let tasks = Tasks::new();

@@ -22,16 +22,16 @@ use crate::wire::message::{BLOCKS_MAX, DataReply, DataRequest, MetaReply, MetaRe
 
 /// The metadata server lists this server's blocks in pages. It scans this many blocks for one page.
 const PAGE: u32 = 1024;
-/// One call of [`is_new`] handles at most this many pages of the listing of this server's blocks. The next
-/// call continues with the following pages. So the check reaches the later blocks even if all blocks of the
-/// first pages are lost for good.
+/// One call of [`is_new`] searches for the blocks on at most this many pages of the metadata server's
+/// listing. The next call continues from there. So the search gets past the first pages even if no server has
+/// any of their blocks.
 const PAGES: usize = 16;
 /// The check looks for the shards of at most this many coded blocks from each page of the listing.
 const CODED_MAX: usize = 8;
 /// Timeout for fetching one page of the listing, and for the answer of another data server.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 
-/// True if the empty store may be treated as a new disk. The cluster map must be known.
+/// True if the empty store may be treated as a new disk. The caller must have fetched the cluster map.
 ///
 /// # Errors
 /// If no metadata server answers.

@@ -6,12 +6,13 @@
 //! ```
 //!
 //! The queue holds blocks whose last reference was removed. The sweep finds blocks that were uploaded and
-//! never published, copies that a crash brought back, and leftovers of groups that this server has left.
+//! never published, deleted copies that reappeared after a crash, and leftovers of groups that this server
+//! has left.
 //! Holds: a block is deleted only if a metadata server answered that nothing refers to it and nothing ever
-//! will. That answer must come from a linearizable read, made after this server listed the block. A block
-//! stays while the session of its writer lives (`Pending`). After a restore, blocks that are older than the
-//! restore stay for a grace period, and are counted. Without an answer nothing is deleted. An answer is
-//! ignored if it comes from a cluster that this server has left meanwhile.
+//! will. That answer must come from a linearizable read, made after this server listed the block. An
+//! unpublished block stays while the session of its writer lives (`Pending`). After a restore, older blocks
+//! that the namespace does not know stay for a grace period, and are counted. Without an answer nothing is
+//! deleted. An answer is ignored if it comes from a cluster that this server has left meanwhile.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -28,18 +29,19 @@ use crate::wire::message::{BlockFate, Grace, Kept, MetaReply, MetaRequest};
 /// Number of blocks in one question to a metadata server. A request could carry several times as many, but a
 /// small question is answered quickly.
 const PAGE: usize = 1024;
-/// The number of unlinks between two pauses. Long runs of unlinks slow down the creation of files in the same
-/// folders.
+/// The worker pauses after deleting this many blocks. Deleting many files without a pause would slow down the
+/// creation of new files in the same folders.
 const UNLINK_BATCH: usize = 64;
-/// Pause between two batches of unlinks.
+/// Pause between two batches of deletions.
 const UNLINK_PAUSE: Duration = Duration::from_millis(2);
-/// Time between two looks at the queue if no heartbeat says that it has blocks.
+/// Time between two looks at the reclaim queue. The worker looks sooner if the answer to a heartbeat says
+/// that the queue has blocks.
 const QUEUE_PERIOD: Duration = Duration::from_secs(30);
-/// Shortest time between two looks at the queue.
+/// Shortest time between two looks at the reclaim queue.
 const HINT_PAUSE: Duration = Duration::from_secs(1);
-/// The pause after a pass that deleted nothing. The worker does not cut this pause short when the answer to a
-/// heartbeat says that the queue has blocks. The queue may only be waiting for another server to delete its
-/// replicas.
+/// The pause after a pass that deleted nothing. The worker waits this long even if the answer to a heartbeat
+/// says that the queue has blocks. Those blocks may be in the queue only because another server has yet to
+/// delete its replicas.
 const IDLE_PAUSE: Duration = Duration::from_secs(15);
 /// Time between two sweeps. It can be long: a sweep seldom finds garbage, and garbage costs only space.
 const SWEEP_PERIOD: Duration = Duration::from_secs(600);

@@ -3,8 +3,8 @@
 //!
 //! Holds: the server reports that it is empty only if it already refuses new blocks and all earlier puts have
 //! ended.
-//! Not here: heartbeats (`membership`). Metadata servers of every release understand heartbeats, but older
-//! releases refuse reports.
+//! Not here: heartbeats (`membership`). A report is a separate request, because metadata servers of older
+//! releases understand heartbeats but refuse reports.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};

@@ -1,7 +1,7 @@
 //! The worker that re-reads every stored block within the configured time and compares checksums.
 //!
 //! Holds: the worker reads one block at a time, and spreads the reads evenly over that time. It repairs bad
-//! copies from mirrors. For each block without a good copy, it calls `catch_up` once. When the server starts,
+//! copies from mirrors. For each block without a good copy, it wakes `catch_up` once. When the server starts,
 //! a new pass begins.
 
 use std::sync::Arc;
@@ -12,10 +12,10 @@ use super::store::{BlockStore, StoreError};
 use super::worker::Woken;
 use crate::runtime::StopSignal;
 
-/// Block ids taken from the index at a time.
+/// The worker lists this many stored blocks at a time.
 const PAGE: usize = 256;
-/// Longest pause between two blocks. Because of this limit, a pass over few blocks takes less than the
-/// configured time (`timers.scrub_ms`).
+/// Longest pause between two blocks. The pauses normally stretch a pass over the time `timers.scrub_ms`. If
+/// the store has only a few blocks, this limit makes the pass end sooner.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// Shortest pause between two blocks. Without it, a scrub of many tiny blocks would keep a thread busy all
 /// the time. With it, the thread is busy for at most half of the time.
@@ -62,7 +62,7 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
                     (was_known, Err(error)) => {
                         bad += 1;
                         worker.failed(&error);
-                        // Call `catch_up` only for new damage. For known damage a call would not help: either
+                        // Wake `catch_up` only for new damage. For known damage that would not help: either
                         // `catch_up` is already fetching the block, or no server has it.
                         if !was_known {
                             core.catch_up.call();

@@ -55,7 +55,8 @@ pub(super) async fn get(
     }
 }
 
-/// Returns the other servers that may answer, in two lists: the members of the block's group, and the rest.
+/// Returns the other data servers that are `Up`, `Draining` or `Suspect`, in two lists: the members of the
+/// block's group, and the rest.
 pub(super) fn others(core: &Core, map: &ClusterMap, block: BlockRef) -> (Vec<DataNode>, Vec<DataNode>) {
     let may_answer = |server: &&DataNode| server.state.answers() || server.state == NodeState::Suspect;
     let others = map.data.values().filter(may_answer).filter(|server| server.node != core.node);

@@ -53,7 +53,8 @@ impl DataServer {
     /// blocks it has, whether or not a metadata server can be reached.
     ///
     /// # Errors
-    /// If the directories, the key or the address cannot be used. The message names them and says what to do.
+    /// If the directories, the key or the address cannot be used. The message names the one that failed, and
+    /// says what to do.
     pub async fn start(config: DataConfig) -> Result<Self, StartError> {
         Self::start_on(Arc::new(RealDisk), config).await
     }

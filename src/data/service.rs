@@ -48,8 +48,8 @@ impl Handler for Entrance {
         }
         let (asked, tokens) = detach(&request.meta)?;
         self.0.guard.admit(&self.0.meta, from, &asked, tokens.first()).await?;
-        // For a whole block, the checksum of the payload is that of the block, which the store has just
-        // verified.
+        // If the reply carries a whole block, reuse the block's checksum as the checksum of the payload. That
+        // is safe, because the read verifies the bytes.
         let payload_crc = match &asked {
             DataRequest::Get { block, offset: 0, len } if *len == block.len => Some(block.checksum.0),
             _ => None,
@@ -120,8 +120,8 @@ async fn answer(
                 let bytes = read(store, block, offset, end);
                 // If the read has found new damage, wake the catch-up worker. Do so here, in the store's
                 // thread: if the disk is slow, the reader may cancel the request, and then the code after the
-                // `await` never runs. Known damage needs no call: either the worker is already fetching that
-                // block, or no server has the block.
+                // `await` never runs. For known damage, do not wake the worker: either it is already fetching
+                // that block, or no server has the block.
                 if !was_known && matches!(bytes, Err(StoreError::BlockCorrupt { .. })) {
                     called.catch_up.call();
                 }
@@ -184,9 +184,9 @@ async fn verify(core: &Core, blocks: Vec<BlockRef>, deep: bool) -> Result<Vec<Re
     let map = core.map();
     let blocks: Vec<_> =
         blocks.into_iter().map(|block| map.share(block, core.node).unwrap_or(block)).collect();
-    // `hand_over` marks a replica, deletes it, and then removes the mark. So read the marks before the
-    // replicas. In the other order, this call could see a replica just before its deletion, find no mark
-    // afterwards, and report a deleted replica as good.
+    // `hand_over` marks a replica in `core.marked`, deletes the replica, and then removes the mark. So read
+    // the marks first, and look at the replicas afterwards. In the other order, this call could see a replica
+    // just before its deletion, find no mark afterwards, and report a deleted replica as good.
     let marked = core.marked.lock().clone();
     let mut states = Vec::with_capacity(blocks.len());
     let batch_len = if deep { DEEP_BATCH } else { BLOCKS_MAX };
@@ -207,7 +207,7 @@ async fn verify(core: &Core, blocks: Vec<BlockRef>, deep: bool) -> Result<Vec<Re
 /// Returns the state of this server's replica of each of `blocks`. The second result is true if `catch_up`
 /// may have blocks to fetch.
 pub(super) fn look(store: &BlockStore, blocks: &[BlockRef], deep: bool) -> (Vec<ReplicaState>, bool) {
-    // A directory may have failed since the last check.
+    // If a directory has failed since the last check, its blocks need new copies.
     let mut to_fetch = store.distrust_failed();
     let state = |block: &BlockRef| {
         let was_known = store.is_corrupt(block.id);
@@ -215,8 +215,8 @@ pub(super) fn look(store: &BlockStore, blocks: &[BlockRef], deep: bool) -> (Vec<
         // A missing replica calls for a fetch, just as a damaged replica does. The block's writer may have
         // skipped this server, and nobody may have noticed until now.
         let lacks = replica_state(store, block, false) != ReplicaState::Good;
-        // Damage that was known before is worth another fetch, because some server may have a good replica by
-        // now. But try again only if this server has room for the block.
+        // Fetch the block even if its damage was already known, because some server may have a good replica
+        // by now. But in that case, fetch only if this server has room for the block.
         to_fetch = to_fetch || (lacks && (!was_known || store.has_place(block.id, block.len)));
         state
     };

@@ -111,10 +111,9 @@ async fn gather(
     {
         return Ok([(wanted.start, bytes)].into());
     }
-    // This server handles only `limits.in_flight` requests at a time, and a read that waits for a permit of
-    // `core.gathers` counts as one of them. Waiting reads must leave room for the requests of other servers,
-    // which need this server's shards. So once more than half of the limit is in use, refuse a read that
-    // would have to wait.
+    // This server handles only `limits.in_flight` requests at a time. Reads that wait for a permit of
+    // `core.gathers` count towards that limit, and could crowd out other servers that ask for this server's
+    // shards. So if more than half of the limit is in use, refuse a read that would have to wait.
     if core.gathers.available_permits() == 0
         && 2 * core.server.in_flight() > core.config.limits.in_flight as usize
     {

@@ -15,7 +15,7 @@ use crate::runtime::{self, StopSignal};
 use crate::wire::RpcError;
 use crate::wire::upkeep::{DirectoryDrain, DirectoryOrder};
 
-/// Block ids taken from the index at a time.
+/// The worker lists this many stored blocks at a time.
 const PAGE: usize = 1024;
 /// Pause between two passes: long enough for the directories to report their space again.
 const PAUSE: Duration = Duration::from_secs(2);
