@@ -32,8 +32,8 @@ pub(super) struct Namespace {
     pub(super) queue: BTreeSet<BlockId>,
     pub(super) pending: BTreeSet<BlockId>,
     pub(super) reclaimed: Vec<BlockId>,
-    /// `grace` is the grace period after a restore. `kept` is the last report of a data server on the blocks
-    /// that it keeps because of that period.
+    /// The grace period after a restore. Data servers report how many blocks they keep because of this
+    /// period; `kept` is the last such report.
     pub(super) grace: Option<Grace>,
     pub(super) kept: Option<Kept>,
     /// Clusters whose state was restored into this one.
@@ -230,8 +230,8 @@ pub(super) fn block(index: u64, len: usize) -> (BlockRef, Bytes) {
     (BlockRef { id, group: GROUP, len, checksum: Checksum::of(&data) }, data)
 }
 
-/// Flips one bit in the last byte of every block file in the first directory of a server. In a small block,
-/// that byte is data. Returns the number of files.
+/// Flips one bit in the last byte of every block file in the first directory of a server, and returns the
+/// number of files. Use it with small blocks: their files end with data, not with a page table.
 pub(super) fn damage(config: &DataConfig) -> usize {
     let mut count = 0;
     for folder in std::fs::read_dir(config.directories[0].join("blocks")).unwrap() {

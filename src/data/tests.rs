@@ -35,7 +35,7 @@ async fn a_data_server_serves_without_any_metadata_server() {
     };
     assert_eq!((blocks, capacity.block_count), (vec![(one.id, one.len, one.checksum)], 1));
 
-    // Requests that do not fit the stored blocks are refused, each with its own error.
+    // Bad requests are refused, each with the error for its kind of mistake.
     let wrong = super::testing::block(1, 10).0;
     assert_eq!(
         caller.get(wrong, 0, 1).await,
@@ -107,8 +107,8 @@ async fn a_data_server_registers_with_any_server_that_answers_and_keeps_its_clus
 }
 
 /// If two running servers have the same id, only the server that registered last sends heartbeats. The other
-/// server waits, and takes over when the active server is down. Otherwise the cluster could use neither of
-/// them.
+/// server waits, and takes over when the active server is down. If both were active, the cluster could use
+/// neither.
 #[tokio::test]
 async fn of_two_servers_with_one_id_only_the_last_to_register_is_active() {
     let place = tempfile::tempdir().unwrap();
@@ -133,7 +133,8 @@ async fn of_two_servers_with_one_id_only_the_last_to_register_is_active() {
     server.registered().await;
     assert_eq!(address(), server.core().address);
 
-    // The other server takes the id again. Then this server restarts and registers, so it is the active one.
+    // The server at `elsewhere:7101` takes the id again. Then the server under test restarts. It has now
+    // registered last, so it is active.
     is_elsewhere(NodeState::Up);
     server.problem("elsewhere:7101").await;
     server.stop().await;
@@ -184,14 +185,14 @@ async fn a_data_server_moves_into_the_cluster_that_its_own_was_restored_into() {
     assert_eq!(cluster(), Some(ClusterId(0xc2)));
     reclaim::sweep(server.core()).await.unwrap();
     assert_eq!(server.stored(), [kept.id]);
-    // The lost cluster's order to delete a block arrives late. The server has left that cluster, so it
+    // A late order to delete a block arrives from the old cluster. The server has left that cluster, so it
     // deletes nothing.
     let deleted = reclaim::delete(server.core(), Some(ClusterId(0xc1)), vec![kept.id]).await;
     assert_eq!((deleted, server.stored()), ((Vec::new(), 0), vec![kept.id]));
     assert!(foreign.namespace.lock().map.data.is_empty());
     server.stop().await;
 
-    // The new cluster is lost too. A dump of the first cluster is restored again, this time into `sibling`.
+    // The cluster `new` is lost too. A dump of `old` is restored again, this time into `sibling`.
     let mut sibling = Fake::start(0xc4).await;
     sibling.namespace.lock().formerly.push(ClusterId(0xc1));
     sibling.refer(kept);
@@ -254,7 +255,7 @@ async fn only_unreferenced_blocks_are_deleted() {
     assert_eq!(stored().len(), 6);
 
     // The reclaim queue names block 3, which is stored, and block 9, which was never here. Block 5 stays
-    // pending. Block 4 is no longer pending, because its writer is gone.
+    // pending: its writer may still publish it. Block 4 is no longer pending, because its writer is gone.
     {
         let mut n = fake.namespace.lock();
         n.queue.extend([id(3), id(9)]);
@@ -328,7 +329,7 @@ async fn missing_and_damaged_blocks_are_fetched_from_the_group() {
         assert_eq!(&caller.get(*block, 0, 70_000).await.unwrap(), data);
     }
 
-    // A damaged sector is answered with an error, and the block is repaired.
+    // A read of a damaged sector fails. The next catch-up repairs the block.
     assert_eq!(damage(&second_config), 5);
     let (wanted, data) = &blocks[3];
     assert_eq!(caller.get(*wanted, 0, 70_000).await, Err(RpcError::BlockCorrupt { block: wanted.id }));
@@ -364,10 +365,11 @@ async fn missing_and_damaged_blocks_are_fetched_from_the_group() {
     fake.tasks.stop().await;
 }
 
-/// A directory takes no more writes. Its replicas do not count as good, because they cannot stay there. But
-/// as long as they can be read, `check --deep` does not report them as lost. The first check that finds such
-/// a replica asks for a catch-up. Later checks do not ask again, because the server has no place for a new
-/// copy.
+/// A directory takes no more writes. A plain check reports the replicas in it as corrupt, because they need a
+/// copy elsewhere. But `check --deep` reports them as good, as long as they can be read.
+///
+/// The first check that finds such a replica asks for a catch-up. Later checks do not ask again, because the
+/// server has no place for a new copy.
 #[tokio::test]
 async fn replicas_on_a_disk_that_takes_no_more_writes_do_not_count_and_are_not_lost() {
     let disk = Arc::new(MemoryDisk::new());
@@ -419,9 +421,10 @@ async fn a_server_that_was_away_catches_up_by_itself() {
     fake.tasks.stop().await;
 }
 
-/// When a check finds that a block is missing, the server starts a catch-up. This matters if only the writer
-/// of the block could not reach the server. The cluster has then never seen the server as away, so no
-/// catch-up has started. Without the check, the server would notice the missing block only ten minutes later.
+/// When a check finds that a block is missing, the server starts a catch-up. This matters if the writer of
+/// the block could not reach the server, but everyone else could. The cluster has then never seen the server
+/// as away, so no catch-up has started. Without the check, the server would notice the missing block only ten
+/// minutes later.
 #[tokio::test]
 async fn blocks_that_a_check_misses_are_fetched() {
     let place = tempfile::tempdir().unwrap();
@@ -443,8 +446,8 @@ async fn blocks_that_a_check_misses_are_fetched() {
     fake.tasks.stop().await;
 }
 
-/// A server sends heartbeats, but cannot be reached at its address. The other data servers report it, because
-/// no client could store or read a block there.
+/// A server sends heartbeats, but cannot be reached at its address. So no client can store or read a block
+/// there. The other data servers report this trouble.
 #[tokio::test]
 async fn an_unreachable_data_server_is_reported_by_the_others() {
     let place = tempfile::tempdir().unwrap();

@@ -67,7 +67,8 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
         };
         tokio::select! {
             () = stop.stopped() => return,
-            // If the stop interrupts a report, the server sends the report again after its next start.
+            // A stop may interrupt `work` before the troubles are sent. The server then reports them after
+            // its next start.
             () = work => {}
         }
     }
@@ -104,7 +105,7 @@ fn of_directory(server: &str, usage: &DirectoryUsage) -> Option<Trouble> {
 }
 
 /// The data servers that this server calls: those that are up and share a group with it. If there are none,
-/// this server calls itself at its advertised address.
+/// this server calls itself, to test its own advertised address.
 fn others(map: &ClusterMap, own: NodeId) -> Vec<&DataNode> {
     let shares = |node: NodeId| {
         map.groups.values().any(|group| group.members.contains(&own) && group.members.contains(&node))

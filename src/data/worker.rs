@@ -164,8 +164,8 @@ impl Worker {
     /// Waits until [`Self::call`] wakes the worker or `stop` is signalled, but no longer than `pause`.
     pub(super) async fn rest(&self, pause: Duration, stop: &StopSignal) -> Woken {
         let pause = pause.min(*self.echo.lock());
-        // A call is not lost if the stop or the timer wins the `select!` below: that call then ends the next
-        // rest.
+        // A wake-up from `call` is not lost if the stop or the timer wins the `select!` below. The wake-up
+        // then ends the next rest.
         self.resting.store(true, SeqCst);
         let woken = tokio::select! {
             () = stop.stopped() => Woken::Stop,

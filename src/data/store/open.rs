@@ -162,8 +162,7 @@ pub(super) fn open(disk: &Arc<dyn Disk>, config: &StoreConfig, who: &Identity) -
     Ok(Opened { directories, records, node, missing })
 }
 
-/// The reason shown for an empty directory that stays unused because another directory of the store is
-/// missing.
+/// While a directory of the store is missing, an empty directory stays unused. This message says why.
 const NOT_MOUNTED: &str = "empty, while a directory of this store is missing: probably a disk that is not mounted, so \
                            nothing is created there";
 

@@ -48,8 +48,8 @@ impl BlockStore {
             return Err(StoreError::TooManyBlocks(self.config.block_count_max));
         }
 
-        // Damaged copies are first replaced where they are, which takes no more room. The other copies go
-        // where there is free space.
+        // First replace damaged copies where they are, because that takes no extra room. If the block needs
+        // more copies, write them into directories with free space.
         let damaged = known.map_or(0, |entry| entry.copies);
         let mut copies: DirectorySet = 0;
         for (index, directory) in self.holders(damaged).filter(|(_, directory)| directory.takes_writes()) {
@@ -155,8 +155,8 @@ impl BlockStore {
         ranked.into_iter().map(|(.., index)| index).collect()
     }
 
-    /// Deletes a block; true if it was here. A crash may bring the block back: then it is listed again, and
-    /// the caller deletes it again.
+    /// Deletes a block, and returns true if it was here. A crash may undo the deletion. The caller then finds
+    /// the block in the store's listing, and deletes it again.
     ///
     /// # Errors
     /// If a directory fails to delete its copy. Even then the block is no longer served.

@@ -52,8 +52,8 @@ impl BlockStore {
     }
 
     /// As [`BlockStore::get`], but for an async task: it does not block the caller's thread. Reads only the
-    /// copy that `get` would try first. Returns `None` if that copy cannot be read, or if the disk has no
-    /// threads to do the read. The caller should then call `get`.
+    /// copy that `get` would try first. Returns `None` if that copy cannot be read, or if the disk allows no
+    /// threads (`Disk::has_threads`). The caller should then call `get`.
     pub async fn get_first(&self, id: BlockId, range: Range<u32>) -> Option<Bytes> {
         let entry = self.index.lock().get(id)?;
         let Range { start, end } = range;
@@ -166,7 +166,8 @@ impl BlockStore {
             "bad copy of a block");
     }
 
-    /// Repairs a block after a reader has got good bytes from it. If the repair fails, the scrub tries again.
+    /// Repairs a block after a read has found a bad copy and a good one. If the repair fails, the scrub tries
+    /// again.
     fn mend(&self, id: BlockId) {
         let _guard = self.busy.enter(id);
         let Some(entry) = self.index.lock().get(id) else { return };
@@ -243,9 +244,9 @@ impl BlockStore {
             surplus = self.holders(good).skip(wanted).fold(0, |set, (index, _)| set | 1 << index);
             (copies, good) = (copies & !surplus, good & !surplus);
         }
-        // A copy in a failed directory stays marked as bad even if its bytes are intact. A block counts as
-        // damaged when all its copies are marked. So if the directories of the other copies fail later, the
-        // block counts as damaged at once.
+        // A copy in a failed directory stays marked as bad even if its bytes are intact. The mark matters if
+        // the block's other copies go bad later: then all copies are marked, so the block at once counts as
+        // damaged.
         self.index.lock().set(id, Entry { copies, bad: copies & !sound, ..entry });
         for (_, directory) in self.holders(surplus) {
             if let Err(error) = directory.unlink(&block) {

@@ -30,8 +30,8 @@ use crate::types::{BLOCK_LEN_MAX, BlockId, Storage, fitting};
 const MARKER: &str = "pohmelfs-data.drain";
 /// Maximum length of a marker file: the longest path that Linux takes.
 const MARKER_LEN_MAX: usize = 4096;
-/// Copies move from one directory to another if the first is fuller by more than 1/25 (4 percentage points).
-/// The rebalance between servers uses the same threshold.
+/// Copies move from a fuller directory to an emptier one if their fullness differs by more than
+/// `1 / GAP_PARTS` (4 percentage points). The rebalance between servers uses the same threshold.
 const GAP_PARTS: u128 = 25;
 /// Maximum number of bytes that one shift moves before the free space is measured again.
 const STEP_MAX: u64 = 1 << 30;
@@ -206,10 +206,11 @@ impl BlockStore {
         successor.map_or_else(Vec::new, |index| self.directories[index].path.as_os_str().as_bytes().into())
     }
 
-    /// Called when a directory is put into use. Looks for the marker file: if the file is there, the
-    /// directory is leaving. If the store already knows that the directory is leaving, this function writes
-    /// the marker instead. The marker may be missing then, because the drain may have begun while the
-    /// directory took no writes.
+    /// Called when a directory is put into use. If the directory has a marker file, notes that the directory
+    /// is leaving.
+    ///
+    /// If the store already knows that the directory is leaving, writes the marker instead of reading it. The
+    /// reason: a drain that began while the directory took no writes has left no marker.
     pub(super) fn read_marker(&self, index: usize) -> io::Result<()> {
         if self.is_leaving(index) {
             return write_marker(&self.directories[index], Some(self.marker(self.successor(index))));
@@ -231,8 +232,8 @@ impl BlockStore {
         Ok(())
     }
 
-    /// Retires a leaving directory if it is empty: removes it from the list of members in the identity file
-    /// of each directory.
+    /// Retires a leaving directory if it is empty. Each directory has an identity file that lists all
+    /// directories of the store. This function removes the leaving directory from these lists.
     ///
     /// # Errors
     /// If none of these files could be written.
@@ -305,8 +306,8 @@ impl BlockStore {
     /// Moves the copy of a block, if `shift` applies to it.
     ///
     /// # Errors
-    /// If no copy is good, or if no directory takes the new copy. In both cases the old copy stays. Also if
-    /// the file of the old copy cannot be deleted after the move.
+    /// - If no copy is good, or if no directory takes the new copy. The old copy then stays.
+    /// - If the file of the old copy cannot be deleted after the move.
     pub fn shift(&self, id: BlockId, shift: Shift) -> Result<(), StoreError> {
         let _guard = self.busy.enter(id);
         if !self.is_to_move(id, shift) {

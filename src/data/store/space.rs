@@ -33,8 +33,8 @@ pub(super) struct Taken {
 }
 
 impl Taken {
-    /// `number` is the number of the watchdog's newest measurement of the free space. `ended` is the total
-    /// bytes of all writes that have ended by now.
+    /// Works out which writes the watchdog's newest measurement of the free space includes. `number`
+    /// identifies that measurement. `ended` is the total size of all writes that have ended by now.
     ///
     /// If `number` is new, the watchdog has measured since the previous call of this function. So the
     /// measurement includes all writes that had ended by the time of that call.
@@ -45,8 +45,8 @@ impl Taken {
         self.last = ended;
     }
 
-    /// The written bytes that the watchdog's newest measurement of the free space may have missed. `given` is
-    /// the total bytes of all writes that were begun in the directory.
+    /// Returns how many written bytes may be missing from the watchdog's newest measurement of the free
+    /// space. `given` is the total size of all writes that were begun in the directory.
     pub(super) const fn since_look(&self, given: u64) -> u64 {
         given.saturating_sub(self.before)
     }

@@ -11,33 +11,33 @@ use serde::{Deserialize, Serialize};
 pub enum DirectoryState {
     /// Takes reads and writes.
     Healthy,
-    /// The system refuses writes; blocks are still read from it.
+    /// The system refuses writes to the directory. Its blocks are still read.
     ReadOnly,
     /// A write failed. The directory takes no writes until it passes a new check. Blocks are still read from
     /// it.
     Failed,
-    /// Belongs to this server, but is not there.
+    /// The directory belongs to this server, but was not found.
     Missing,
-    /// Does not answer, and is not used until it does.
+    /// The directory does not answer. It is not used until it answers again.
     Silent,
 }
 
 /// One directory of a data server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct DirectoryUsage {
-    /// The path where it is, or was last seen.
+    /// The path where the directory is, or was last seen.
     pub path: String,
-    /// Whether it can be used.
+    /// Whether the directory can be used.
     pub state: DirectoryState,
-    /// Why it is not healthy.
+    /// Why the directory is not healthy.
     pub error: Option<String>,
-    /// Size of its filesystem, in bytes.
+    /// Size of the directory's filesystem, in bytes.
     pub total: u64,
     /// Bytes that new blocks may still take: free space less the reserve.
     pub free: u64,
-    /// Copies of blocks in it.
+    /// Copies of blocks in the directory.
     pub block_count: u64,
-    /// Bytes of data in these copies. The header of each block's file is not counted.
+    /// Bytes of data in the directory's blocks. The header of each block's file is not counted.
     pub block_bytes: u64,
 }
 

@@ -3,9 +3,9 @@
 //!
 //! The data server calls [`BlockStore::look_after`] every second, in a task for each directory.
 //! Holds: a directory must pass the same checks as at a start. It must belong to this server, be locked and
-//! take writes. Its blocks are listed and made durable. The store may have given up writes and deletes while
-//! the directory was silent. It need not remember them, because the listing shows which blocks the directory
-//! really has.
+//! take writes. Its blocks are listed and made durable. Writes and deletes that timed out while the directory
+//! was silent may have taken effect or not. The store need not remember these calls, because the listing
+//! shows which blocks the directory really has.
 //! Not here: creating directories. If a directory of the store is missing and its path is empty, that path is
 //! most likely the mount point of a disk that is not mounted. So nothing is created there. An operator can
 //! declare the disk lost for good, but only when the server starts.
@@ -81,7 +81,8 @@ impl BlockStore {
         let who = Identity { cluster: self.cluster(), node: Some(self.node), random: 0 };
         let (_, cluster, formerly) = open::agree(&paths, &known, &who).map_err(told)?;
         open::lock(directory).map_err(told)??;
-        // Other directories may have joined the store while this one was away. Add them to its record.
+        // Other directories may have joined the store while this directory was away. Add them to the members
+        // in its identity file.
         for member in known.iter().flat_map(|(_, record)| &record.members) {
             if !record.members.iter().any(|m| m.directory == member.directory) {
                 record.members.push(member.clone());

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::*;
 use crate::data::store::{CrashKeeps, DirectoryState, Put};
 
-/// The calls that the tests interrupt: records a cluster id with `adopt`, then puts and deletes blocks.
+/// Does the work that the tests interrupt: stores a cluster id with `adopt`, then puts and deletes blocks.
 /// Collects the acknowledged blocks in `acked`, and all blocks in `touched`.
 fn story(store: &BlockStore, acked: &mut BTreeMap<BlockId, Bytes>, touched: &mut BTreeMap<BlockId, Bytes>) {
     let _ = store.adopt(crate::types::ClusterId(9));

@@ -1,5 +1,5 @@
-//! Full, failing and read-only disks: errors are clean, nothing is left behind, and the other directories
-//! keep working.
+//! If a disk is full, failing or read-only, calls return errors and leave no stray files. The other
+//! directories keep working.
 
 use rustix::io::Errno;
 
@@ -115,7 +115,7 @@ fn a_failed_directory_takes_no_blocks_and_the_others_go_on() {
     assert_eq!(still_read, 3, "a failed directory is still read from");
 }
 
-/// When a directory fails, its blocks at once count as lacking on this server, and get a copy elsewhere.
+/// When a directory fails, its blocks at once count as damaged, and get a copy in another directory.
 /// Otherwise nobody would repair these blocks until a read found the loss. Meanwhile two more disks could
 /// fail, and destroy the remaining replicas.
 #[test]
@@ -158,7 +158,7 @@ fn blocks_of_a_failed_directory_are_stored_elsewhere_and_once_when_it_is_back() 
 }
 
 /// If a disk can still be read but takes no writes, its blocks move to another directory, without the
-/// network. If there is no other directory, the blocks count as lacking on this server.
+/// network. If there is no other directory, the blocks count as damaged, but are still served.
 #[test]
 fn blocks_that_can_still_be_read_are_moved_if_there_is_room() {
     for directories in [1, 2] {

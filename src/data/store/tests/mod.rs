@@ -31,8 +31,8 @@ pub(super) fn bytes_of(id: BlockId, len: usize) -> Bytes {
     (0..len).map(|i| ((i * 31 + i / 251) as u64 ^ id.index ^ id.session.0 << 3).to_le_bytes()[0]).collect()
 }
 
-/// A disk for which no threads are started: each call runs in the caller's thread. For tests with very many
-/// calls.
+/// A disk for tests that make very many calls. No threads are started for it: each call runs in the caller's
+/// thread.
 pub(super) fn plain_disk() -> Arc<MemoryDisk> {
     let disk = Arc::new(MemoryDisk::new());
     disk.set_threads(false);
@@ -53,7 +53,7 @@ pub(super) fn put(store: &BlockStore, id: BlockId, data: &Bytes) -> Result<super
     store.put(id, Checksum::of(data), data)
 }
 
-/// The one file of a block below `dir`.
+/// The path of the only block file in the data directory `dir`.
 pub(super) fn block_file(disk: &MemoryDisk, dir: &str) -> PathBuf {
     let files = disk.files_below(&Path::new(dir).join("blocks"));
     assert_eq!(files.len(), 1, "{files:?}");

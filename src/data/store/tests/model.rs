@@ -44,8 +44,8 @@ fn run(mode: Spread, steps: Vec<Step>) {
     let mut deleted: BTreeMap<BlockId, Bytes> = BTreeMap::new();
     // At most one file is damaged at a time, so that a mirrored block always has a good copy.
     let mut damaged: Option<BlockId> = None;
-    // The blocks whose reads are allowed to fail because they were once deleted: a crash may bring back just
-    // one copy of a deleted block, and that copy may be damaged.
+    // Blocks that were once deleted. Their reads are allowed to fail: a crash may bring back just one copy of
+    // a deleted block, and that copy may be damaged.
     let mut doubtful: BTreeSet<BlockId> = BTreeSet::new();
     for step in steps {
         match step {

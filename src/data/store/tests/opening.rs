@@ -151,8 +151,8 @@ fn a_disk_that_fails_at_open_is_left_out() {
     assert!(error.contains("/a") && error.contains("Input/output"), "{error}");
 }
 
-/// If a disk is read-only, the server starts and leaves that disk out. The system may remount a disk
-/// read-only after errors. The directory on such a disk can be listed and read, but not locked.
+/// After errors, the system may remount a disk read-only. A directory on such a disk can be listed and read,
+/// but not locked. The server then starts without that directory.
 #[test]
 fn a_disk_that_is_read_only_at_open_is_left_out() {
     let disk = Arc::new(MemoryDisk::new());

@@ -46,7 +46,7 @@ fn a_drain_outlasts_a_power_cut_at_every_call() {
     }
 }
 
-/// One call to the disk fails, at the start of the store or during a drain. If the new copy of the block
+/// One call to the disk fails, either while the store opens or during a drain. If the new copy of the block
 /// cannot be read back, the old copy must stay. If the drained directory cannot be listed, it must not count
 /// as empty.
 #[test]

@@ -16,8 +16,8 @@ fn await_return(store: &BlockStore, directory: usize) {
     }
 }
 
-/// One of two directories is silent, as a remote mount is when its program has stopped. The store still
-/// reports its space for heartbeats, and still writes to the other directory.
+/// One of two directories stops answering, like a remote mount whose program has stopped. The store can still
+/// report free space for heartbeats, and still writes to the other directory.
 #[test]
 fn a_silent_directory_fails_alone_and_comes_back_with_its_blocks() {
     let disk = Arc::new(MemoryDisk::new());
@@ -66,8 +66,9 @@ fn a_silent_directory_fails_alone_and_comes_back_with_its_blocks() {
     assert_eq!(store.list(None, 99).len(), 14, "the deleted block is back, until it is deleted again");
 }
 
-/// The store gives up a write because the directory has fallen silent. If the disk completes that write
-/// later, no harm is done: the store uses the copy that replaced it.
+/// The store stops waiting for a write because the directory has fallen silent. No harm is done if the disk
+/// completes that write later. Once the directory is back, the block has both its copies, and no stray file
+/// is left.
 #[test]
 fn an_abandoned_write_does_no_harm() {
     let disk = Arc::new(MemoryDisk::new());
@@ -79,8 +80,8 @@ fn an_abandoned_write_does_no_harm() {
         while !store.directories[1].is_slow() {
             std::thread::sleep(Duration::from_millis(5));
         }
-        // `capacity` asks the directory for its space. That call hangs too, but times out sooner than the
-        // write.
+        // The write to `/b` hangs. Now `capacity` asks `/b` for its free space. That call hangs too, but
+        // times out sooner than the write.
         disk.hang_below(Path::new("/b"), true);
         assert!(store.capacity().block_count <= 1, "the write may end meanwhile");
         writing.join().unwrap().unwrap();
