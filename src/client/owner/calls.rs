@@ -92,6 +92,12 @@ impl Client {
         self.core.owner.has(inode)
     }
 
+    /// True after a successful [`Client::start_write_back`].
+    #[must_use]
+    pub fn writes_back(&self) -> bool {
+        self.core.owner.is_on()
+    }
+
     /// Statistics of this client's write-back mode.
     #[must_use]
     pub fn write_back_use(&self) -> WriteBackUse {

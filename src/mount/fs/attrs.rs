@@ -1,57 +1,21 @@
-//! Operations on attributes: stat, chmod, chown, utimens, truncate, access, extended attributes, statfs.
+//! Operations on attributes: stat, chmod, chown, utimens, truncate, access, extended attributes.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::super::fuse::{Answer, Caller, Errno, SetAttr as KernelSet, Statfs, XattrMode as KernelMode};
+use super::super::fuse::{Answer, Caller, Errno, SetAttr as KernelSet, XattrMode as KernelMode};
 use super::convert::errno;
 use super::known::Owner;
 use super::{MountFs, TTL, caller};
 use crate::client::{ClientError, File};
-use crate::types::{
-    Access, Attr, Cred, FsError, FsTotals, InodeId, MODE_BITS, SetAttr, SetTime, Timestamp, XattrMode,
-};
+use crate::types::{Access, Attr, Cred, FsError, InodeId, MODE_BITS, SetAttr, SetTime, Timestamp, XattrMode};
 
 /// The attribute that holds the access list of an inode.
 pub(super) const ACCESS_LIST: &[u8] = b"system.posix_acl_access";
 /// The attribute that holds the access list which new files in a directory inherit.
 const DEFAULT_LIST: &[u8] = b"system.posix_acl_default";
 
-/// The smallest unit of statfs.
-const STATFS_UNIT_MIN: u64 = 4096;
-/// The largest count that a 32-bit program without large-file support can receive. With a larger count, the
-/// program's `statfs(2)` fails.
-const COUNT_32_MAX: u64 = u32::MAX as u64;
-/// The number of free inodes that is reported if the metadata servers name no limit. The true number is
-/// larger, but it could overflow when a program adds to it.
-const FILES_FREE: u64 = 1 << 48;
-
 /// The capabilities of a program (`setcap(8)`).
 const CAPABILITY: &[u8] = b"security.capability";
-
-/// The answer to `statfs(2)`. The unit is chosen so that the counts fit into 32 bits, if possible.
-fn statfs_of(totals: &FsTotals, files_free: Option<u64>) -> Statfs {
-    let most = totals.total.max(totals.free);
-    let unit = (most / COUNT_32_MAX + 1).next_power_of_two().clamp(STATFS_UNIT_MIN, 1 << 31);
-    let free = totals.free / unit;
-    let unit_bytes = u32::try_from(unit).unwrap_or(u32::MAX);
-    let used = totals.inode_count;
-    let mut files_free = files_free.unwrap_or(FILES_FREE).min(FILES_FREE);
-    // Limit the total number of inodes to 32 bits only while the used inodes fill at most half of that range.
-    // With more inodes, the limit would make the filesystem look nearly full.
-    if used <= COUNT_32_MAX / 2 {
-        files_free = files_free.min(COUNT_32_MAX - used);
-    }
-    Statfs {
-        blocks: totals.total / unit,
-        blocks_free: free,
-        blocks_available: free,
-        files: used.saturating_add(files_free),
-        files_free,
-        block_size: unit_bytes,
-        fragment_size: unit_bytes,
-        name_len_max: u32::try_from(crate::types::NAME_LEN_MAX).unwrap_or(u32::MAX),
-    }
-}
 
 /// The new modification time, if the change sets nothing else.
 fn only_mtime(set: &SetAttr) -> Option<Timestamp> {
@@ -214,13 +178,6 @@ impl MountFs {
         may.map(|_| Answer::Done).map_err(|e| errno(&e))
     }
 
-    pub(super) async fn statfs(&self) -> Result<Answer, Errno> {
-        let client = &self.shared.client;
-        let (totals, files_free) =
-            tokio::try_join!(client.statfs(), client.files_free()).map_err(|e| errno(&e))?;
-        Ok(Answer::Statfs(statfs_of(&totals, files_free)))
-    }
-
     /// The open file of an inode, if it has unpublished writes. Publishing these writes removes the file's
     /// capabilities (`security.capability`); until then the cluster still has that attribute.
     fn unpublished(&self, inode: InodeId) -> Option<File> {
@@ -310,24 +267,5 @@ impl MountFs {
             }
         };
         removed.map(|()| Answer::Done).map_err(|e| errno(&e))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn counts_of_statfs_fit_into_32_bits() {
-        for (total, unit) in [(0, 4096), (15 << 40, 4096), (16 << 40, 8192), (1 << 62, 1 << 31)] {
-            let told = statfs_of(&FsTotals { total, free: total / 2, used: 0, inode_count: 7 }, None);
-            assert_eq!((u64::from(told.block_size), told.blocks), (unit, total / unit));
-            assert!(told.blocks <= COUNT_32_MAX && told.files <= COUNT_32_MAX, "{told:?}");
-            assert_eq!(told.files - told.files_free, 7);
-        }
-        let bounded = statfs_of(&FsTotals { inode_count: 7, ..FsTotals::default() }, Some(100));
-        assert_eq!((bounded.files, bounded.files_free), (107, 100));
-        let told = statfs_of(&FsTotals { inode_count: 1 << 40, ..FsTotals::default() }, None);
-        assert_eq!((told.files - told.files_free, told.files_free), (1 << 40, FILES_FREE));
     }
 }

@@ -1,8 +1,8 @@
 //! The filesystem that the kernel sees: each operation becomes calls of the client library.
 //!
 //! The transport calls [`MountFs::call`]. Reading order: `caller`, `convert`, `open_files`, then one file for
-//! each family of operations: `names` (with `askers`), `attrs` (with `known`), `opening`, `data`, `dirs`
-//! (with `places`), `locks` (with `owners` and `late_unlocks`). `mapped` keeps mappings fresh;
+//! each family of operations: `names` (with `askers`), `attrs` (with `known`), `space`, `opening`, `data`,
+//! `dirs` (with `places`), `locks` (with `owners` and `late_unlocks`). `mapped` keeps mappings fresh;
 //! `background_flush` and `access_times` run in the background.
 //!
 //! Holds: a query about names and attributes gets the answer that the cluster would give, mostly from records
@@ -28,6 +28,7 @@ mod names;
 mod open_files;
 mod opening;
 mod places;
+mod space;
 #[cfg(test)]
 mod tests;
 
@@ -50,6 +51,7 @@ use self::dirs::OpenDir;
 use self::known::Known;
 use self::locks::owners::Owners;
 use self::open_files::{Handles, OpenFile, OpenInodes};
+use self::space::LastSpace;
 
 /// How long the kernel may keep names and attributes without a lease: not at all.
 const TTL: Duration = Duration::ZERO;
@@ -113,6 +115,7 @@ struct Shared {
     known: Known,
     askers: Askers,
     accesses: AccessTimes,
+    space: LastSpace,
 }
 
 impl MountFs {
@@ -129,6 +132,7 @@ impl MountFs {
             known: Known::default(),
             askers: Askers::default(),
             accesses: AccessTimes::default(),
+            space: LastSpace::default(),
             inodes: OpenInodes::default(),
             files: Handles::default(),
             owners: Owners::default(),

@@ -39,7 +39,7 @@ fn usual() -> FsOptions {
     }
 }
 
-async fn mounted(fake: &Fake) -> MountFs {
+pub(super) async fn mounted(fake: &Fake) -> MountFs {
     MountFs::new(fake.client().await, usual(), Notifier::default())
 }
 
