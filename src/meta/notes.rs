@@ -29,7 +29,7 @@ pub(super) fn of_times(newest: Timestamp, clock: Timestamp) -> Option<String> {
     (ahead > AHEAD_MIN).then(|| {
         format!(
             "the newest time of a file is {} ahead of the clock, because the clock of a metadata server was ahead: \
-             times of changes go on from there at half the pace until the clock has caught up",
+             new file times continue from that time at half speed until the clock has caught up",
             seconds(ahead)
         )
     })

@@ -403,8 +403,8 @@ pub(super) async fn run(pulses: Arc<Pulses>, consensus: Consensus, peers: Arc<Pe
         if let Some((_, ahead)) = ahead.filter(|_| !was_odd) {
             tracing::warn!(
                 ahead = %seconds(ahead),
-                "the clock of this machine is off, compared with those of the other metadata servers: set it (NTP). While this server leads, files \
-                 get their times from it"
+                "the clock of this machine differs from those of the other metadata servers: set the clock \
+                 (NTP). While this server leads, files get their times from this clock"
             );
         }
         was_odd = ahead.is_some();

@@ -146,7 +146,10 @@ impl Trustee {
                 // If a change is dropped here, the next leader proposes it again.
                 () = stop.stopped() => return,
                 looked = look => if let Err(error) = looked {
-                    tracing::debug!(%error, "cannot check or replace the signing key: tried again later");
+                    tracing::debug!(
+                        %error,
+                        "cannot check or replace the signing key: the leader will try again"
+                    );
                 },
             }
         }

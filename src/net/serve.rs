@@ -414,7 +414,7 @@ impl<H: Handler> Side for Callee<H> {
             return Ok(());
         }
         if header.flags.has(Flags::RESPONSE) {
-            return Err(FrameError::OutOfPlace("a client sends requests only"));
+            return Err(FrameError::OutOfPlace("a reply from a client"));
         }
         if header.kind == KIND_HELLO {
             return Err(FrameError::OutOfPlace("a second hello"));
@@ -510,7 +510,7 @@ impl<H: Handler> Callee<H> {
         let (id, kind, version) = (header.id, header.kind, self.version);
         let answered = !header.flags.has(Flags::ONE_WAY);
         if self.open.contains_key(&id) || self.running.tasks.lock().contains_key(&id) {
-            return Err(FrameError::OutOfPlace("a request id that is in flight"));
+            return Err(FrameError::OutOfPlace("its request id is already in use"));
         }
         let waits = header.flags.has(Flags::WAITS);
         if waits && (version < WAITS_SINCE || self.peer.class == Class::Bulk) {

@@ -111,8 +111,9 @@ pub enum RestoreRefusal {
     },
     /// The final step came before all parts had arrived, or the records are not those of the dump.
     #[error(
-        "{records} records have come and do not add up to the {wanted} of the dump: run `pohmelfs restore` again with the same file; if that \
-         does not help, stop the metadata servers, and start them with empty directories"
+        "the {records} records that arrived differ from the {wanted} records of the dump: run `pohmelfs \
+         restore` again with the same file; if that does not help, stop the metadata servers, and start \
+         them with empty directories"
     )]
     Incomplete {
         /// Number of records that have arrived.

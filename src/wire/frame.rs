@@ -113,7 +113,7 @@ pub enum FrameError {
     #[error("its flags {0:#x} are not valid")]
     Flags(u16),
     /// The `meta` part is longer than allowed.
-    #[error("its meta of {len} bytes is longer than the {max} allowed for kind {kind:#x}")]
+    #[error("the frame's meta part has {len} bytes, but kind {kind:#x} allows at most {max}")]
     MetaTooLong {
         /// Kind of the frame.
         kind: u16,
@@ -123,7 +123,7 @@ pub enum FrameError {
         max: u32,
     },
     /// The payload is longer than allowed.
-    #[error("its payload of {len} bytes is longer than the {max} allowed for kind {kind:#x}")]
+    #[error("the frame's payload has {len} bytes, but kind {kind:#x} allows at most {max}")]
     PayloadTooLong {
         /// Kind of the frame.
         kind: u16,
@@ -133,13 +133,13 @@ pub enum FrameError {
         max: u32,
     },
     /// The `meta` part was changed on its way.
-    #[error("the checksum of its meta is wrong")]
+    #[error("the checksum of the frame's meta part is wrong")]
     MetaChecksum,
     /// The payload was changed on its way.
     #[error("the checksum of its payload is wrong")]
     PayloadChecksum,
     /// A frame that is not allowed here: a second hello, a reply to a server, a request id used twice.
-    #[error("it is out of place: {0}")]
+    #[error("the frame is not allowed here: {0}")]
     OutOfPlace(&'static str),
 }
 

@@ -84,7 +84,10 @@ pub enum Refusal {
     },
     /// Another member has this address.
     #[error(
-        "{address} is the address of metadata server {node}: give the address of the new server. If it is {node} itself with a new disk, start it with its old id and an empty directory: it rejoins by itself. If {node} was only left there by an earlier command, remove it with `pohmelfs cluster remove {node}`"
+        "{address} is the address of metadata server {node}: give the address of the new server. If it is \
+         {node} itself with a new disk, start it with its old id and an empty directory: it rejoins by \
+         itself. If an earlier command added {node} and you do not need that server, remove it with \
+         `pohmelfs cluster remove {node}`"
     )]
     AddressTaken {
         /// The address.

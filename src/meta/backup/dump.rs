@@ -50,7 +50,10 @@ impl Dumps {
         self.open.lock().retain(|dump, open| {
             let wanted = now.saturating_duration_since(open.asked) < idle;
             if !wanted {
-                tracing::info!(dump, "nobody reads this dump any more: its copy is deleted");
+                tracing::info!(
+                    dump,
+                    "no client reads this dump any more: the server deletes its temporary copy"
+                );
             }
             wanted
         });

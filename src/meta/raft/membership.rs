@@ -337,7 +337,10 @@ impl Consensus {
             // asks the others after a shorter silence.
             let silence = if now.leaving.contains(&me) { SILENCE / 8 } else { SILENCE };
             if !leads && self.shared.heard.silence() >= silence && !known.is_empty() {
-                tracing::debug!(node = %me, "no leader speaks to this node: it asks the others whether it is still a member");
+                tracing::debug!(
+                    node = %me,
+                    "this server hears from no leader and asks the others whether it is still a member"
+                );
                 // Stopping cancels the request; this node asks again after its next start.
                 let told = tokio::select! {
                     told = self.told_of_removal(known) => told,

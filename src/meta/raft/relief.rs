@@ -85,7 +85,7 @@ impl Consensus {
             }
             tracing::warn!(
                 node = %self.shared.config.node, on_disk = own, committed,
-                "the disk of this leader does not answer: it hands over to another server"
+                "the disk of this leader does not answer: the leader hands over to another server"
             );
             tokio::select! {
                 () = self.transfer_leader() => {}

@@ -138,7 +138,8 @@ impl Consensus {
         if is_short && !was_short {
             tracing::warn!(
                 %node, free = room.map(|r| r.free), needed = room.map(|r| r.needed),
-                "the disk is nearly full: no snapshot is built until there is room, and the log grows. Free some space, or this server will take no part"
+                "the disk is nearly full: no snapshot is built until there is room, and the log grows. Free \
+                 some space, or this server will stop accepting log entries"
             );
         }
         let Ok(raft) = self.raft() else { return };

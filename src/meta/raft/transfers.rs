@@ -75,7 +75,8 @@ impl Transfers {
         let are_over = matches!(runtime::timeout(HELD_MAX, over).await, Ok(true));
         if !are_over {
             tracing::warn!(
-                "a snapshot is built while an older one is still on its way: the receiver of the older one may have to begin again"
+                "this server builds a new snapshot while it still sends an older one: that transfer may \
+                 have to start again"
             );
         }
     }

@@ -6,7 +6,7 @@
 //! the request while the caller waits. If that leader fails, this server tries the next one; the request id
 //! makes the repetition harmless.
 //! Not here: the steps of a query and of an update (`queries`, `updates`), namespace rules,
-//! batching (`proposer`), how the leader watches over others (`leader`, `worker`).
+//! batching (`proposer`), how the leader watches over others (`leader`, `duties`).
 
 mod queries;
 mod updates;
@@ -353,7 +353,10 @@ impl Service {
             let noting = Box::pin(self.through_leader(encode(&note)?.into(), note, until));
             let noted = runtime::timeout_at(until, noting).await;
             if !matches!(noted, Ok(Ok(MetaReply::Ordered(Ordered::Done)))) {
-                tracing::warn!(?noted, "the leader has not noted this dump: rewrites may free its blocks");
+                tracing::warn!(
+                    ?noted,
+                    "the leader has not recorded this dump: rewrites may free blocks that the dump needs"
+                );
             }
         }
         Ok(MetaReply::Dump(self.dumps.answer(request, deadline).await?))
@@ -582,7 +585,7 @@ fn level_of(request: &MetaRequest) -> Level {
 }
 
 /// The reason that a wiped server gives when it refuses to say how far its log goes.
-const FORGETFUL: &str = "it came with an empty disk and does not remember yet what it accepted";
+const FORGETFUL: &str = "it started with an empty disk and has not caught up with the log yet";
 
 /// True for errors after which another leader, or this one a moment later, may succeed.
 fn worth_waiting(error: &RpcError) -> bool {

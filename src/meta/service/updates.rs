@@ -100,7 +100,9 @@ impl Service {
     ) -> Result<MetaReply, RpcError> {
         let ChangeRequest { update, holder, own, mut then } = request;
         if own.len() > ChangeRequest::OWN_MAX || then.len() > ChangeRequest::THEN_MAX {
-            return Err(RpcError::Refused { reason: "too much comes with one update".into() });
+            return Err(RpcError::Refused {
+                reason: "the update names too many inodes or carries too many queries".into(),
+            });
         }
         if let Update::Accessed(reads) = &update.update {
             then = reads.iter().map(|read| Query::Here { start: read.inode, names: Vec::new() }).collect();

@@ -102,12 +102,15 @@ impl Core {
         }
         tracing::error!(
             reason,
-            "the view is damaged: restart this node, it will rebuild the view from snapshot and log"
+            "the database (the view) is damaged: restart this server to rebuild it from snapshot and log"
         );
         let mut manifest = self.manifest.lock();
         manifest.bad = Some(reason.to_owned());
         if let Err(e) = manifest.write(&*self.config.disk, &self.config.dir) {
-            tracing::error!(error = %e, "the damage could not be noted; the next start will find it again");
+            tracing::error!(
+                error = %e,
+                "cannot mark the database as damaged; the next start will find the damage again"
+            );
         }
     }
 
@@ -123,7 +126,7 @@ impl Core {
         match &*self.failure.lock() {
             Some(reason) => Err(StoreError::new(
                 format!("the state in {}", self.config.dir.display()),
-                format!("{reason}; restart this node, it will rebuild the view from snapshot and log"),
+                format!("{reason}; restart this server to rebuild its database from snapshot and log"),
             )),
             None => Ok(()),
         }
@@ -132,7 +135,7 @@ impl Core {
     fn ended(&self, Ended: Ended) -> StoreError {
         self.usable()
             .err()
-            .unwrap_or_else(|| StoreError::new("waiting for the writer of the view", "it has ended"))
+            .unwrap_or_else(|| StoreError::new("waiting for the database", "the writer has ended"))
     }
 
     /// Runs `decide` on the state, and applies the changes that it returns. One caller at a time.
@@ -206,7 +209,8 @@ impl Core {
         let room = self.room()?;
         if room.is_short() {
             let reason = format!(
-                "it may take {} MiB with the log, but only {} MiB are free: free some space on the disk of this metadata server",
+                "the copy and the log may need {} MiB, but only {} MiB are free: free some space on the \
+                 disk of this metadata server",
                 room.needed >> 20,
                 room.free >> 20
             );
@@ -281,7 +285,7 @@ impl Core {
             }
         }
         if !out.complete() {
-            let reason = "its records do not add up to its stamp";
+            let reason = "the records of the database do not match its stored count and hash";
             self.damaged(reason);
             return Err(StoreError::new("building a snapshot of the view", reason));
         }

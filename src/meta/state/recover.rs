@@ -106,10 +106,10 @@ fn keep(config: &StateConfig, number: u64, snapshots: &Snapshots) -> Result<(Eng
         && behind(newest.position.index)
     {
         let reason = format!(
-            "it is at {}, the newest snapshot at {}",
+            "the view ends at log index {}, the snapshot at {}",
             stamp.position.index.0, newest.position.index.0
         );
-        return Err(StoreError::new("the view lacks what a snapshot has", reason));
+        return Err(StoreError::new("the view is older than the newest snapshot", reason));
     }
     Ok((engine, stamp))
 }

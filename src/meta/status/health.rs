@@ -59,7 +59,7 @@ fn of_metadata_server(server: &MetaNodeStatus) -> Vec<HealthReason> {
     } else if let Some(lag) = server.lag.filter(|lag| server.is_voter() && *lag > PROMOTE_LAG_MAX) {
         add(
             format!("metadata server {name} lacks {lag} log entries"),
-            "leave the others running until it has caught up: without one of them writes would wait for it",
+            "keep the others running until this server has caught up: if one stops, writes wait for it",
         );
     }
     if let (Some(free), Some(needed)) = (server.disk_free, server.disk_needed)
@@ -71,7 +71,7 @@ fn of_metadata_server(server: &MetaNodeStatus) -> Vec<HealthReason> {
                 free >> 20,
                 needed >> 20
             ),
-            "free space on its disk, or give it a larger one: its log grows, and waits when the disk is full",
+            "free space on its disk, or use a larger disk: the log keeps growing until the disk is full",
         );
     }
     reasons

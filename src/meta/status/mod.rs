@@ -299,14 +299,10 @@ impl MetaStatusSource {
         notes.extend(upkeep::of_domains(&map));
         let superblock = parts.state.read(namespace::superblock).ok().flatten();
         notes.extend(superblock.as_ref().and_then(|s| notes::of_times(s.newest, runtime::wall_clock())));
-        reasons.extend(superblock.and_then(|s| s.restoring).map(|restoring| {
-            HealthReason {
-                health: Health::Down,
-                what: come_so_far(&restoring),
-                hint:
-                    "wait until `pohmelfs restore` has ended, or run it again with the same file: it goes on"
-                        .into(),
-            }
+        reasons.extend(superblock.and_then(|s| s.restoring).map(|restoring| HealthReason {
+            health: Health::Down,
+            what: come_so_far(&restoring),
+            hint: "wait until `pohmelfs restore` has ended, or resume it with the same file".into(),
         }));
         let (level_possible, level_note) = levels_of(own_meta.level, &meta);
         let grace = if superblock.is_some_and(|s| s.restoring.is_none()) { self.grace(&data) } else { None };
@@ -400,7 +396,8 @@ fn readiness(raft: &super::raft::RaftStatus, superblock: Option<&SuperblockInfo>
         () if raft.state == RaftState::Blank => {
             let reason = "its disk is empty, and it waits until all other voters have answered: start them. If one is \
                           gone for good, take it out with `pohmelfs cluster remove` or `replace`, while a majority \
-                          runs. If all servers in its `peers` were replaced, name there those that run now";
+                          runs. If all servers in its `peers` were replaced, write the current servers into \
+                          `peers`";
             (false, reason.into())
         }
         () if raft.leader.is_none() => {

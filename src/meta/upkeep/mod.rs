@@ -1,6 +1,6 @@
 //! The leader's part of the upkeep: it begins and ends moves of groups, and removes drained servers.
 //!
-//! `worker` runs [`Upkeep::run`] while this server leads; `service` passes on reports and orders. `table`
+//! `duties` runs [`Upkeep::run`] while this server leads; `service` passes on reports and orders. `table`
 //! holds what data servers reported, `orders` judges what operators ask for, `progress` makes the status.
 //! Holds: everything that must outlive this leader is in the map and in the orders; no decision here deletes
 //! a replica (decision 0027).
@@ -93,7 +93,7 @@ impl Upkeep {
                 Err(RpcError::NotReady { .. }) => {}
                 Err(error) => {
                     if let Some(failures) = failures.failed(&error) {
-                        tracing::warn!(%error, failures, "a step of the upkeep failed and is decided again");
+                        tracing::warn!(%error, failures, "an upkeep step failed: the leader will plan again");
                     }
                 }
             }

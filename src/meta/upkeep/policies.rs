@@ -58,7 +58,9 @@ impl Upkeep {
         }
         if dir == ROOT_INODE && new.replica_count.or(new.durable_min).is_some() {
             return refused(
-                "the root has the replicas and the write rule of the cluster: change those".into(),
+                "the root directory takes its replicas and write rule from the cluster: change the \
+                 cluster's policy"
+                    .into(),
             );
         }
         let [had, count] = [old.own, new].map(|own| own.or(old.inherited).layout(map.layout).replica_count);
@@ -82,8 +84,8 @@ impl Upkeep {
             if more > free {
                 let [used, more, free] = [used, more, free].map(HumanBytes);
                 return refused(format!(
-                    "{count} replicas of {used} need {more} more, but the data servers have only {free} free. Add a \
-                     data server, or remove files"
+                    "keeping {count} replicas of {used} needs another {more}, but the data servers have \
+                     only {free} free. Add a data server, or remove files"
                 ));
             }
         }

@@ -156,7 +156,7 @@ fn take(
                 shared.is_full.store(true, Ordering::Relaxed);
                 tracing::error!(
                     segment = %chunk.segment.path.display(), error = %e,
-                    "the disk is full: the raft log waits for room, and this server takes no part until then"
+                    "the disk is full: this server accepts no raft log entries until you free some space"
                 );
             }
             return Err(Box::new(chunk));
