@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_of_an_older_program_is_no_founding() {
+    fn a_directory_of_an_older_program_does_not_count_as_a_new_cluster() {
         let dir = tempfile::TempDir::new().unwrap();
         let mut older = claim(dir.path(), NodeId(1)).unwrap();
         assert!(!older.note_founding(LevelRange::BEFORE).unwrap());

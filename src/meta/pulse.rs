@@ -450,7 +450,7 @@ mod tests {
     /// No files are made when most disks are nearly full. Disks of the same size fill up together, so without
     /// this rule all servers would stop at once.
     #[test]
-    fn nothing_is_made_when_most_disks_are_nearly_full() {
+    fn the_disks_count_as_full_when_no_majority_has_room() {
         assert!(!disks(&[]).are_full(false), "nobody has said anything");
         assert!(!disks(&[(1, 50, 100)]).are_full(false), "a majority has room");
         assert!(!disks(&[(1, 50, 100), (2, 500, 100)]).are_full(false), "the third may be older");
@@ -475,7 +475,7 @@ mod tests {
     }
 
     #[test]
-    fn as_many_files_are_free_as_fit_on_most_disks() {
+    fn the_free_file_count_is_what_fits_on_a_majority_of_disks() {
         let files = |mib: u64| mib * MIB / FILE_LEN;
         assert_eq!(disks(&[(1, 150, 100), (2, 300, 100), (3, 900, 100)]).files_free(), Some(files(200)));
         assert_eq!(disks(&[(1, 150, 100)]).files_free(), None);

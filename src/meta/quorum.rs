@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_server_begins_with_its_neighbour_and_moves_on() {
+    fn each_server_asks_the_next_voter_first_and_then_rotates() {
         let voters: BTreeSet<NodeId> = [1, 2, 3].map(NodeId).into();
         assert_eq!(in_turn(NodeId(1), &voters, 0), [2, 3].map(NodeId));
         assert_eq!(in_turn(NodeId(2), &voters, 0), [3, 1].map(NodeId));
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn only_voters_count_each_once() {
+    fn a_majority_counts_only_voters_and_each_voter_once() {
         let voters: BTreeSet<NodeId> = [1, 2, 3].map(NodeId).into();
         assert!(are_majority(NodeId(1), &[NodeId(3)], &voters));
         assert!(!are_majority(NodeId(1), &[], &voters));

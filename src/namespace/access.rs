@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_class_that_fits_decides() {
+    fn the_first_match_of_owner_group_and_others_decides_access() {
         let f = file(0o077);
         assert!(!may(&f, &cred(10, 99, &[]), Access::READ), "the owner's own bits are empty");
         assert!(may(&f, &cred(11, 20, &[]), Access::READ.and(Access::WRITE)));

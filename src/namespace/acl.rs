@@ -267,7 +267,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn something_new_gets_what_both_the_list_and_the_mode_grant() {
+    fn a_new_inode_gets_the_rights_that_both_the_default_list_and_the_mode_grant() {
         let acl = Acl::parse(&value(&ALL)).unwrap().unwrap();
         let (mode, extended) = acl.inherited(0o650);
         assert_eq!(mode, 0o640);

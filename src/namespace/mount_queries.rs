@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn an_inode_comes_with_the_steps_that_lead_on_from_it() {
+    fn a_query_returns_the_start_inode_and_each_step_of_the_path_from_there() {
         let mut bench = Bench::new();
         let dir = bench.made(MakeNode { kind: FileKind::Dir, ..bench.file("d") });
         let file = bench.made(MakeNode { parent: dir, ..bench.file("f") });

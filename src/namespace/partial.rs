@@ -508,7 +508,7 @@ mod tests {
     /// A client that follows the rules for recalls and for its own updates never gives an answer that the
     /// cluster would not give.
     #[test]
-    fn a_part_answers_as_the_whole_or_not_at_all() {
+    fn a_partial_view_answers_like_the_whole_namespace_or_not_at_all() {
         let stranger = Cred { uid: 7, gid: 7, groups: vec![] };
         let (mut answered, mut asked) = (0, 0);
         for seed in 0..60 {

@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn floors_of_two_seconds_are_far_apart_and_inodes_stay_in_their_48_bits() {
+    fn floors_of_consecutive_seconds_are_far_apart_and_inodes_fit_in_48_bits() {
         let at = |secs| floor_at(Timestamp::from_parts(secs, 0), u64::MAX).unwrap();
         assert!(at(1_800_000_000) < at(1_800_000_001));
         assert!(first_inode(at(1_800_000_001)) - first_inode(at(1_800_000_000)) == 1 << 16);

@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn only_figures_that_moved_are_committed() {
+    fn reported_space_is_committed_only_after_a_large_change() {
         let start = crate::runtime::now();
         let mut table = NodeTable::begin(start);
         let map = map();

@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_empty_server_of_no_other_cluster_is_fit() {
+    fn only_an_empty_server_of_no_other_cluster_may_be_added() {
         let ours = Some(ClusterId(5));
         let fit = |stranger: Stranger| is_fit(NodeId(4), &address(4), ours, Level(2), &stranger);
         let new = Stranger { node: NodeId(4), cluster: None, is_empty: true, program: Program::this() };

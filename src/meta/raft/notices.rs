@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_newest_notice_leaves_when_nothing_follows() {
+    async fn the_newest_notice_is_sent_when_no_entries_follow() {
         let (stream, appends) = mpsc::unbounded();
         let mut sent = Box::pin(with_next_entries(appends));
         for index in 2..5 {

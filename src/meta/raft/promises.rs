@@ -169,7 +169,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_hand_over_waits_for_the_end_of_what_was_promised() {
+    async fn a_leader_hands_over_only_after_its_promises_have_ended() {
         let (promises, began) = (Promises::default(), runtime::now());
         drop(promises.over().await);
         assert_eq!(began.elapsed(), Duration::ZERO);

@@ -180,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_log_is_cut_as_far_as_a_snapshot_goes() {
+    fn a_long_log_is_purged_up_to_the_newest_snapshot() {
         assert_eq!(cut(100, 100, 9, 0), Cut::Nothing);
         assert_eq!(cut(101, 100, 9, 0), Cut::Purge(9));
         assert_eq!(cut(101, 100, 9, 9), Cut::Snapshot);

@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_new_snapshot_waits_for_transfers_and_as_long_again() {
+    async fn a_new_snapshot_waits_twice_as_long_as_the_transfers_take() {
         let transfers = Transfers::default();
         let began = runtime::now();
         transfers.over().await;

@@ -417,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_begins_to_rely_on_what_is_about_to_change() {
+    fn no_lease_is_granted_on_an_inode_that_is_about_to_change() {
         let now = crate::runtime::now();
         let mut table = shared(now);
         let mut marks = table.mark(&chmod(FILE), None).unwrap();
@@ -433,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_goes_on_relying_on_what_it_changes_itself() {
+    fn a_client_keeps_its_lease_on_an_inode_that_it_changes_itself() {
         let now = crate::runtime::now();
         let mut table = shared(now);
         let own = Some((A, &[FILE][..]));

@@ -77,7 +77,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn a_file_is_due_when_it_rests_or_has_waited_long() {
+    fn a_file_is_due_when_its_changes_stop_or_after_a_long_wait() {
         let start = crate::runtime::now();
         let mut agenda = Agenda::begin(2 * SECOND, start);
         agenda.note_change(InodeId(1), start);

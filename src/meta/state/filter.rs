@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_are_expected_have_one_layer() {
+    fn a_filter_sized_for_its_keys_in_advance_has_one_layer() {
         let filter = KeyFilter::new();
         filter.grow_for(FIRST_KEYS * 2);
         (0..FIRST_KEYS * 2).for_each(|i| filter.add(&key(i)));

@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_share_a_page_and_others_stand_alone() {
+    fn neighbouring_inodes_share_a_page_and_other_keys_have_no_page() {
         let (page, number) = place(&inode(0x1235)).unwrap();
         assert_eq!((page.as_bytes(), number), (&inode(0x1230)[..], 5));
         assert_eq!(page.record(5).as_bytes(), inode(0x1235));

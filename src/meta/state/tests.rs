@@ -417,7 +417,7 @@ fn a_reader_sees_one_position_while_everything_changes() {
 }
 
 #[test]
-fn memory_before_the_disk_is_bounded() {
+fn changes_that_wait_for_the_disk_take_bounded_memory() {
     on_both(|new_place| {
         let place = new_place();
         let bound = 64 << 10;

@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn what_data_servers_say_is_said_once() {
+    fn a_trouble_that_several_data_servers_report_is_listed_once() {
         let say =
             |node, what: &str| TroubleStatus { node: NodeId(node), what: what.into(), hint: "mend".into() };
         let mut map = map_with([9; 4]);

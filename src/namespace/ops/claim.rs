@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn the_late_end_of_a_claim_leaves_the_next_one() {
+    fn ending_an_old_claim_late_does_not_end_the_newer_claim() {
         let mut bench = Bench::new();
         let made = bench.update(Update::MakeClaimed { make: bench.file("f"), number: 1 });
         let Ok(UpdateReply::Made { attr, .. }) = made else { panic!("{made:?}") };

@@ -60,7 +60,7 @@ mod tests {
     use crate::types::{ROOT_INODE, Unlink, Update};
 
     #[test]
-    fn a_link_counts_and_an_orphan_gets_none() {
+    fn a_link_raises_nlink_and_an_orphan_cannot_be_linked() {
         let mut bench = Bench::new();
         let inode = bench.make_file("a");
         let to = |n: &str| Update::Link(Link { inode, parent: ROOT_INODE, name: name(n) });

@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cancelled_waiter_makes_room_and_a_granted_one_says_so() {
+    fn cancelling_a_wait_unblocks_the_next_waiter_or_reports_a_granted_lock() {
         let mut l = Locks::new();
         assert_eq!(l.lock(0, P, (0, 9), "r"), "locked");
         assert_eq!(l.lock(1, P, (0, 9), "w+"), "queued");

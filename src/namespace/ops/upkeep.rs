@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_drain_outlasts_an_absence_and_removes_no_member_of_a_group() {
+    fn a_drain_survives_downtime_and_a_server_in_a_group_cannot_be_removed() {
         let mut bench = Bench::new();
         bench.with_groups();
         let node = NodeId(11);

@@ -179,7 +179,7 @@ fn servers_of_different_sizes_become_equally_full() {
 }
 
 #[test]
-fn a_lost_server_costs_its_own_bytes() {
+fn a_repair_copies_only_the_bytes_of_the_lost_server() {
     let mut world = World::new(&["a", "b", "c", "d", "e"], 5, 50);
     world.facts.orders.paused.insert(Job::Rebalance);
     let stored = world.stored(102);

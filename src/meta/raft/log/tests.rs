@@ -319,7 +319,7 @@ async fn a_flip_of_any_byte_is_noticed() {
 
 /// Damage that happens while the server runs is found when the file is read.
 #[tokio::test]
-async fn a_flip_under_a_running_server_is_an_error_of_the_read() {
+async fn a_bit_flipped_in_an_open_log_fails_the_read() {
     let dir = TempDir::new().unwrap();
     let log = open(dir.path(), SMALL).unwrap();
     append(&log, entries(0..60)).await;
@@ -336,7 +336,7 @@ async fn a_flip_under_a_running_server_is_an_error_of_the_read() {
 /// Opening the log cuts off a write that a kill interrupted. The first pages of such a write are in the file,
 /// and the preallocated zeros follow them.
 #[tokio::test]
-async fn a_write_that_stopped_at_a_page_is_cut_in_the_boot_that_wrote_it() {
+async fn a_write_torn_at_a_page_boundary_is_cut_off_in_the_same_boot() {
     const PAGE: usize = 4096;
     let dir = TempDir::new().unwrap();
     let log = open(dir.path(), OPTIONS).unwrap();
@@ -438,7 +438,7 @@ async fn a_file_grows_by_many_entries_at_a_time() {
 /// Segments end with their last record until the cluster allows preallocation. After that, the log still
 /// reads the older segments as they are.
 #[tokio::test]
-async fn segments_have_no_room_ahead_until_that_is_allowed() {
+async fn segments_are_not_preallocated_until_that_is_allowed() {
     let dir = TempDir::new().unwrap();
     let plain = || Log::open(Arc::new(RealDisk), dir.path(), SMALL).unwrap();
     let log = plain();
