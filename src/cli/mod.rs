@@ -56,7 +56,7 @@ Examples:
   pohmelfs try                                      a cluster on this machine
   pohmelfs init --hosts host1,host2,host3           writes a file for each host
   pohmelfs serve --config host1.toml                runs the servers of a host
-  export POHMELFS_CLUSTER=host1:7000,host2:7000     what all commands below need
+  export POHMELFS_CLUSTER=host1:7000,host2:7000     the commands below need this
   pohmelfs status
   pohmelfs fs put -r photos /";
 
@@ -132,7 +132,7 @@ Examples:
     Data(ServeArgs),
     /// Show the state of the whole cluster: health, servers, groups, space
     Status(status::StatusArgs),
-    /// Show which client and which server does what, live
+    /// Show the live activity of each client and server
     Top(top::TopArgs),
     /// Add, drain, replace and remove servers while the cluster runs, and choose the leader
     Cluster(cluster::ClusterArgs),

@@ -22,7 +22,7 @@ pub enum ClientError {
     /// change.
     #[error("{last} (tried {attempts} times in {after:.1?}{})", match .applied {
         Applied::No => "; nothing was changed",
-        Applied::Maybe => "; it may have taken effect: check before you repeat it",
+        Applied::Maybe => "; the call may have taken effect: check before you repeat it",
     })]
     Rpc {
         /// The error of the last attempt.

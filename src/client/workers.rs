@@ -20,7 +20,7 @@ use super::ClientError;
 use super::connection::Core;
 use super::metadata::retry::Patience;
 use super::metadata::session::Session;
-use super::metadata::ticket::Ticket;
+use super::ticket::Ticket;
 use super::{claims, records, rights};
 
 /// Number of keep-alives per ttl of a session. One is not enough: an election may take a second or two, and
@@ -98,7 +98,7 @@ async fn keep_alive(core: Arc<Core>, stop: StopSignal) {
         let mut ticket = Ticket::take(&session, &Cred::root(), Update::CloseSession, &core.settle).await;
         let deadline = runtime::now() + CLOSE_TIMEOUT;
         if let Err(error) = core.run(&mut ticket, deadline).await {
-            tracing::debug!(session = session.id().0, %error, "session not closed: it will expire");
+            tracing::debug!(session = session.id().0, %error, "cannot close the session: it will expire");
         }
         // Give the session up even if the cluster did not answer. The client then makes no attempt to settle
         // the `CloseSession` request.
@@ -177,7 +177,7 @@ async fn follow_map(core: Arc<Core>, stop: StopSignal) {
                 return;
             }
             if let Some(failures) = failures.failed(&error) {
-                tracing::warn!(%error, failures, "cluster map not refreshed");
+                tracing::warn!(%error, failures, "cannot refresh the cluster map");
             }
             runtime::sleep(RETRY_PAUSE).await;
             core.map_wanted.notify_one();
@@ -187,7 +187,7 @@ async fn follow_map(core: Arc<Core>, stop: StopSignal) {
 
 /// Settles calls that were dropped while their outcome was unknown. For each call, sends a request under the
 /// call's request id until a server answers. That request is usually not the original update, but an update
-/// that changes nothing (see `metadata/ticket`).
+/// that changes nothing (see `ticket`).
 async fn settle(core: Arc<Core>, mut dropped: mpsc::UnboundedReceiver<Ticket>, stop: StopSignal) {
     let mut running = FuturesUnordered::new();
     loop {

@@ -236,7 +236,11 @@ impl Server {
             // for any directory.
             match Self::serve(client, dir, options, ROOT_INODE, &options.subdir).await {
                 Err(StartError::Mount(MountError::Subdir(error))) => {
-                    tracing::info!(%error, "other mounts can join this filesystem only for this directory of the cluster or one below it");
+                    tracing::info!(
+                        %error,
+                        "other mounts can join this filesystem only if their subdir is the same or lies \
+                         below it"
+                    );
                 }
                 started => return started,
             }

@@ -203,7 +203,8 @@ impl Others {
             };
             if let Some(same) = other.overlaps(&options.subdir) {
                 warnings.push(format!(
-                    "{} and {} show the same files as two devices, because {reason}: `cp` and `mv` of a file from one to the other destroy it",
+                    "{} and {} show the same files as two devices, because {reason}: `cp` and `mv` of a \
+                     file onto itself through both mounts destroy the file",
                     dir.display(),
                     same.dir.display()
                 ));
@@ -350,7 +351,10 @@ impl Joined {
             watched = ended => watched,
         };
         if let Err(error) = watched {
-            tracing::warn!(%error, "cannot notice when the directory is unmounted: end this program yourself");
+            tracing::warn!(
+                %error,
+                "cannot watch the mount: after unmounting the directory, end this program yourself"
+            );
             std::future::pending::<()>().await;
         }
     }
@@ -376,7 +380,10 @@ impl Joined {
 pub(super) async fn let_go(dir: PathBuf) -> Result<(), MountError> {
     let unmounted = runtime::blocking("unmount", move || match unmount(&dir, UnmountFlags::NOFOLLOW) {
         Err(Errno::BUSY) => {
-            tracing::warn!(dir = %dir.display(), "the directory is in use and is detached: files that are open there stay open");
+            tracing::warn!(
+                dir = %dir.display(),
+                "detaching the busy directory: files that are open there stay open"
+            );
             unmount(&dir, UnmountFlags::NOFOLLOW | UnmountFlags::DETACH)
         }
         other => other,

@@ -323,7 +323,7 @@ async fn check_page(
         };
         let left = match good.get(&id).copied().unwrap_or(0) {
             0 if readable.contains(&id) => {
-                "no good replica is left, but its bytes can still be read".to_owned()
+                "no good replica is left, but the block can still be read".to_owned()
             }
             left => format!("{left} good replicas are left"),
         };

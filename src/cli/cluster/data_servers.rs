@@ -28,7 +28,7 @@ pub(super) const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, Args)]
 pub(super) struct Waiting {
-    /// For a data server: end at once, while the blocks move in the background
+    /// For a data server: return at once; the blocks move in the background
     #[arg(long, conflicts_with = "timeout")]
     pub(super) no_wait: bool,
     /// Longest wait, in seconds [default: no limit for a data server, 600 for a new metadata server]
@@ -117,7 +117,7 @@ pub(super) async fn take_out(
 /// Tells the user at a terminal that the drain goes on after Ctrl-C.
 pub(super) fn note_background() {
     if super::super::progress::is_watched() {
-        text::note("waiting for the drain; after Ctrl-C it goes on in the background\n");
+        text::note("waiting for the drain; Ctrl-C ends the wait, but not the drain\n");
     }
 }
 

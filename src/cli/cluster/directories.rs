@@ -44,7 +44,7 @@ impl Drain<'_> {
         }
         let shift = status.upkeep.as_ref().and_then(|upkeep| upkeep.of(Job::Shift.name()));
         if shift.is_some_and(|work| work.state == "paused") && self.order != DirectoryOrder::Keep {
-            text::note("no block moves before `pohmelfs workers resume shift`\n");
+            text::note("the job shift is paused: run `pohmelfs workers resume shift` to move blocks\n");
         }
         let client = connect(global, ClientOptions::default()).await?;
         let ended = self.order(&client, node).await;
@@ -75,12 +75,12 @@ impl Drain<'_> {
         };
         let ordered = if first.was_leaving == cancels { Ordered::Done } else { Ordered::Already };
         if cancels {
-            return tell(&ordered, "the directory stays", self.json);
+            return tell(&ordered, "the directory stays in use", self.json);
         }
         if self.waiting.no_wait {
             return tell(
                 &ordered,
-                "the same command without --no-wait ends when the directory is empty",
+                "to wait until the directory is empty, repeat the command without --no-wait",
                 self.json,
             );
         }

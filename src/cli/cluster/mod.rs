@@ -124,7 +124,7 @@ The drain goes on if this command is interrupted.")]
         #[command(flatten)]
         waiting: Waiting,
     },
-    /// Remove a server, which may be dead, for ever. A data server is drained first
+    /// Remove a running or dead server permanently. A data server is drained first
     #[command(after_help = "\
 Examples:
   pohmelfs cluster remove 5
@@ -142,12 +142,12 @@ The node id of a removed server is never used again.")]
         #[command(flatten)]
         waiting: Waiting,
     },
-    /// Replace a server, which may be dead, by a new one
+    /// Replace a running or dead server with a new one
     #[command(after_help = "\
 Examples:
   pohmelfs cluster replace 3 4 meta-4:7001
   pohmelfs cluster replace data-2 data-5      data-5 runs already, and gets the blocks of data-2
-  pohmelfs cluster replace data-2 /mnt/new --dir /mnt/old      both are among its `directories`")]
+  pohmelfs cluster replace data-2 /mnt/new --dir /mnt/old      `directories` must list both paths")]
     Replace {
         /// Node id or name of the server to remove
         #[arg(value_name = "OLD")]
@@ -184,7 +184,7 @@ Examples:
 Before the switch, servers can go back to the older program. After it, a server whose program does not know the level \
 neither starts nor joins.")]
     Upgrade,
-    /// Show or set the name that people give the cluster
+    /// Show or set the cluster's label, a name of your choice
     #[command(after_help = "\
 Examples:
   pohmelfs cluster label
@@ -237,7 +237,7 @@ pub(super) async fn run(global: &Global, args: &ClusterArgs) -> Result<ExitCode,
         Command::Drain { node, dir: None, cancel, waiting } => {
             let node = node_of(&operator.look().await?, node)?;
             return if *cancel {
-                orders::tell(&operator.order(Order::Keep(node)).await?, "the server stays", args.json)
+                orders::tell(&operator.order(Order::Keep(node)).await?, "the server stays in use", args.json)
             } else {
                 take_out(operator, node, Drain::default(), *waiting, args.json).await
             };
@@ -478,7 +478,7 @@ fn render(status: &ClusterStatus, width: Option<u16>) -> String {
     }
     if !status.removed.is_empty() {
         let ids: Vec<String> = status.removed.iter().map(ToString::to_string).collect();
-        text += &format!("\nremoved, never used again: {}\n", ids.join(", "));
+        text += &format!("\nids of removed servers, never used again: {}\n", ids.join(", "));
     }
     if let Some(warning) = &status.warning {
         text += &format!("\nwarning: {warning}\n");

@@ -40,14 +40,14 @@ pub(in crate::cli) struct WorkersArgs {
 
 #[derive(Clone, Copy, Debug, Subcommand)]
 enum WorkersCommand {
-    /// Let a job begin nothing new; moves that have begun are completed
+    /// Pause a job; moves that have already begun still finish
     #[command(after_help = "Examples:\n  pohmelfs workers pause rebalance")]
     Pause {
         /// A name in the first column of `pohmelfs workers`
         #[arg(value_parser = job)]
         job: Job,
     },
-    /// Let a paused job go on
+    /// Resume a paused job
     #[command(after_help = "Examples:\n  pohmelfs workers resume rebalance")]
     Resume {
         /// A name in the first column of `pohmelfs workers`

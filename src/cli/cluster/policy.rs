@@ -41,7 +41,7 @@ pub(in crate::cli) struct PolicyArgs {
 
 #[derive(Clone, Debug, Subcommand)]
 enum PolicyCommand {
-    /// Show the policy that holds for a path
+    /// Show the policy that applies to a path
     #[command(after_help = "\
 Examples:
   pohmelfs policy get /archive
@@ -51,7 +51,7 @@ Examples:
         #[arg(default_value = "/")]
         path: PathBuf,
     },
-    /// Change a policy; existing files follow in the background
+    /// Change a policy; existing files are converted in the background
     #[command(after_help = "\
 Examples:
   pohmelfs policy set --replicas 3 --write-rule 2
@@ -100,16 +100,16 @@ struct Values {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Args)]
 struct Names {
-    /// The number of replicas
+    /// Inherit the number of replicas
     #[arg(long)]
     replicas: bool,
-    /// The write rule
+    /// Inherit the write rule: how many replicas must be durable before a write is acknowledged
     #[arg(long)]
     write_rule: bool,
-    /// The size of blocks
+    /// Inherit the block size
     #[arg(long)]
     block_size: bool,
-    /// The erasure code, and when files are cold
+    /// Inherit the erasure code, and the time after which a file is cold
     #[arg(long)]
     erasure: bool,
 }
@@ -167,8 +167,11 @@ async fn run(global: &Global, client: &Client, args: &PolicyArgs) -> Result<Exit
     };
     if let Some(new) = new {
         let ordered = change(&mut Operator::of(global)?, attr.inode, old.own, new).await?;
-        let told =
-            tell(&ordered, "existing files follow in the background: see `pohmelfs workers`", args.json);
+        let told = tell(
+            &ordered,
+            "existing files are converted in the background: see `pohmelfs workers`",
+            args.json,
+        );
         if args.json || told.is_err() {
             return told;
         }

@@ -60,7 +60,7 @@ pub(super) struct DumpArgs {
     /// complete
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Ask this metadata server, HOST:PORT, instead of any
+    /// Ask only this metadata server, HOST:PORT
     #[arg(long, value_name = "ADDRESS", conflicts_with = "verify")]
     from: Option<String>,
     /// Take the state of this server although no majority confirms it. Use this if the other servers are
@@ -243,7 +243,7 @@ async fn attempt(channel: &Channel, as_it_is: bool, target: &mut Target<'_>) -> 
         DumpReply::Begun { dump, stamp, block_count } => (dump, stamp, block_count),
         DumpReply::TooMany => {
             return Err(Failed::Here(
-                "the server already serves as many dumps as it can: try again when they are done".into(),
+                "the server is busy with other dumps: try again when they are done".into(),
             ));
         }
         other => return Err(unexpected(&other)),

@@ -125,7 +125,7 @@ Examples:
     },
     /// Show a directory tree
     Tree(list::TreeArgs),
-    /// Show who uses space: by directory, by owner, with replicas
+    /// Show used space by directory or by owner, with or without replicas
     Du(space::DuArgs),
     /// Show used and free space
     Df(space::DfArgs),
@@ -258,7 +258,10 @@ async fn into_dir(client: &Client, path: &Path, name: Option<&OsStr>) -> Result<
 async fn require_dir(client: &Client, path: &Path) -> Result<(), Failure> {
     match client.stat(path).await?.kind {
         FileKind::Dir => Ok(()),
-        _ => Err(Failure::usage(format!("{} is not a directory: several sources need one", path.display()))),
+        _ => Err(Failure::usage(format!(
+            "{} is not a directory: with several sources, the target must be one",
+            path.display()
+        ))),
     }
 }
 

@@ -232,7 +232,9 @@ async fn stored(client: &Client) -> Result<u64, Failure> {
     loop {
         let request = MetaRequest::Blocks { node: None, after, limit: PAGE };
         let MetaReply::Blocks { blocks, next } = client.request(&request, PAGE_TIMEOUT).await? else {
-            return Err(Failure::new("a metadata server does not list blocks"));
+            return Err(Failure::new(
+                "unexpected answer of a metadata server to a request for the list of blocks",
+            ));
         };
         sum +=
             blocks.iter().map(|b| u64::from(b.stored_len()) * map.width(b.group.class()) as u64).sum::<u64>();

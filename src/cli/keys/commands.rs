@@ -56,7 +56,7 @@ Run it on one machine only. A second run adds what is missing.")]
         /// Further names under which browsers reach the web page of this machine
         #[arg(long, value_name = "HOSTS", value_delimiter = ',')]
         alias: Vec<Host>,
-        /// How long the key is valid
+        /// Number of days for which the key is valid
         #[arg(long, default_value_t = DAYS, value_parser = days())]
         days: u16,
     },
@@ -92,7 +92,7 @@ Copy each file over the old one. Running programs use it within seconds.")]
     /// Print a login token, which is needed to see files on the web page and over HTTP
     #[command(after_help = "Examples:\n  pohmelfs keys login --key admin.key")]
     Login {
-        /// How long the token is valid
+        /// Number of hours for which the token is valid
         #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u16).range(1..))]
         hours: u16,
     },
@@ -112,19 +112,19 @@ struct ClientArgs {
     /// Allow no changes
     #[arg(long)]
     read_only: bool,
-    /// Count every caller as this user
+    /// Treat every caller as this user
     #[arg(long)]
     uid: Option<u32>,
     /// With --uid: the group [default: the same number]
     #[arg(long, requires = "uid")]
     gid: Option<u32>,
-    /// Count root as the user nobody
+    /// Treat root as the user nobody
     #[arg(long, conflicts_with_all = ["uid", "gid"])]
     squash_root: bool,
     /// Also allow changing members and policies, revoking keys, dumping and restoring
     #[arg(long, conflicts_with_all = ["path", "read_only", "uid", "gid", "squash_root"])]
     admin: bool,
-    /// How long the key is valid
+    /// Number of days for which the key is valid
     #[arg(long, default_value_t = DAYS, value_parser = days())]
     days: u16,
 }
@@ -134,7 +134,7 @@ struct RenewArgs {
     /// Names or serials [default: all that are not revoked]
     #[arg(conflicts_with_all = ["new_authority", "drop_old_authority"])]
     names: Vec<String>,
-    /// How long the keys are valid [default: as long as before]
+    /// Number of days for which the keys are valid [default: as long as before]
     #[arg(long, value_parser = days())]
     days: Option<u16>,
     /// Step 1: sign with a new authority. The new keys work together with the old ones
@@ -151,12 +151,12 @@ pub(in crate::cli) async fn run(global: &Global, args: &KeysArgs) -> Result<Exit
         Command::Init { hosts } => init(dir, hosts)?,
         Command::Server { name, alias, days } => {
             let file = Folder::open(dir)?.add(Entry::of_server(name, alias, *days))?;
-            format!("Wrote {}\nCopy it to its host. {SERVER_USE}", file.display())
+            format!("Wrote {}\nCopy the key to its host. {SERVER_USE}", file.display())
         }
         Command::Client(client) => {
             let file = Folder::open(dir)?.add(client.entry()?)?;
             format!(
-                "Wrote {}\nCopy it to its machine. Name it there with --key, -o key= or POHMELFS_KEY.\n",
+                "Wrote {}\nCopy the key to its machine, and use it with --key, -o key= or POHMELFS_KEY.\n",
                 file.display()
             )
         }
@@ -165,14 +165,16 @@ pub(in crate::cli) async fn run(global: &Global, args: &KeysArgs) -> Result<Exit
         Command::Revoke { name } => revoke(&as_admin(global, dir), dir, name).await?,
         Command::Login { hours } => {
             let key = as_admin(global, dir).key()?;
-            let key = key.ok_or_else(|| Failure::usage("a token is signed by a key: give --key FILE"))?;
+            let key =
+                key.ok_or_else(|| Failure::usage("a key must sign the login token: give --key FILE"))?;
             key.login(wall_clock().plus_millis(u64::from(*hours) * 3_600_000))? + "\n"
         }
     };
     text::end(text::print(&report), ExitCode::SUCCESS)
 }
 
-const SERVER_USE: &str = "There, `pohmelfs init ... --start --key FILE`\ninstalls it, or `key_file` in the configuration names it.\n";
+const SERVER_USE: &str = "On the host, install the key with\n\
+    `pohmelfs init ... --start --key FILE`, or set `key_file` in the configuration.\n";
 
 /// Returns a copy of the global flags. If the user gave no key, the copy names the admin's key in `dir`,
 /// provided that this file exists.

@@ -56,7 +56,7 @@ pub(in crate::cli) async fn run(global: &Global, args: &InitArgs) -> Result<Exit
     };
     let machines = plan.machines().map_err(Failure::usage)?;
     if global.key_file.is_some() && (args.no_keys || !args.start) {
-        return Err(Failure::usage("--key goes with --start, and not with --no-keys"));
+        return Err(Failure::usage("--key needs --start, and cannot be combined with --no-keys"));
     }
     let mut report = if args.start {
         systemd::check()?;
@@ -109,7 +109,8 @@ fn write_all(hosts: &[Host], machines: &[Machine], args: &InitArgs) -> Result<St
         }
     }
     Ok(format!(
-        "Wrote HOST.toml and HOST.key for each host. Copy both to it, and run there:\n{commands} --key {} /mnt\n\
+        "Wrote HOST.toml and HOST.key for each host. Copy both files to their host, and run there:\n\
+         {commands} --key {} /mnt\n\
          Keep {} secret, and keep a backup: `pohmelfs keys` needs it.\n",
         files::quoted(&Folder::file(&folder, ADMIN)),
         files::quoted(&folder)
@@ -134,7 +135,7 @@ async fn own_index(hosts: &[Host], this: Option<&Host>) -> Result<usize, Failure
     match own[..] {
         [index] => Ok(index),
         _ => Err(Failure::usage(format!(
-            "{} of the hosts have an address of this machine: say which one it is, with --this HOST",
+            "{} of the hosts have an address of this machine: name this machine with --this HOST",
             if own.is_empty() { "none" } else { "several" }
         ))),
     }

@@ -35,7 +35,7 @@ pub(in crate::cli) fn end_with(parent: i32) -> Result<(), Failure> {
     rustix::process::set_parent_process_death_signal(Some(Signal::TERM))
         // Name the process. Otherwise top(1) would show it as `exe`.
         .and_then(|()| rustix::thread::set_name(c"pohmelfs"))
-        .map_err(|e| Failure::new(format!("cannot tie this server to process {parent}: {e}")))?;
+        .map_err(|e| Failure::new(format!("cannot make this server stop when process {parent} ends: {e}")))?;
     if Pid::as_raw(rustix::process::getppid()) != parent {
         return Err(Failure::new(format!("process {parent}, which started this server, has ended")));
     }

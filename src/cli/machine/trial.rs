@@ -37,14 +37,14 @@ Examples:
   pohmelfs try --servers 3           a cluster that survives dead servers
 
 It prints how to use the cluster, and runs until Ctrl-C or SIGTERM.
-SIGUSR1 starts the servers again that were killed.")]
+SIGUSR1 restarts the servers that were killed.")]
 pub(in crate::cli) struct TryArgs {
     /// Directory for the cluster's files. The next start finds them there [default: a temporary directory]
     dir: Option<PathBuf>,
     /// Number of data servers. With 3 or more, you get three metadata servers and three replicas [default: 1]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..=9))]
     servers: Option<u8>,
-    /// The first of 60 ports [default: free ports]
+    /// The cluster uses 60 ports, beginning with this one [default: free ports]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1024..=65_400))]
     port: Option<u16>,
     /// Make a new cluster without keys, open to all users of this machine
@@ -203,9 +203,9 @@ impl Trial {
             count => format!("{count} replicas of each block"),
         };
         let fate = if self.dir.is_temporary {
-            "That deletes its files; `pohmelfs try DIR` makes a cluster that keeps them."
+            "Stopping deletes the cluster's files; `pohmelfs try DIR` makes a cluster that keeps them."
         } else {
-            "Its files are kept."
+            "The cluster's files are kept."
         };
         let has_keys = !self.processes[0].server.key_file.as_os_str().is_empty();
         let key = quoted(&self.dir.admin_key());

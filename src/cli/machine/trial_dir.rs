@@ -203,7 +203,8 @@ impl TrialDir {
 fn check_ports(server: &Server) -> Result<(), Failure> {
     match [&server.listen, &server.http_listen].into_iter().find(|address| !net::is_free(address)) {
         Some(taken) => Err(Failure::new(format!(
-            "{} needs {taken}, which is in use: stop what listens there, or make a new cluster on other ports",
+            "{} needs {taken}, which is in use: stop the program that listens there, or make a new cluster \
+             on other ports",
             server.name
         ))),
         None => Ok(()),

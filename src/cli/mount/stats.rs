@@ -197,12 +197,12 @@ fn prometheus(s: &MountStatus) -> String {
         ("cache_misses_total", "counter", "Sectors not in the cache.", s.cache_misses),
         ("leases", "gauge", "Files and directories on which the mount has a lease.", s.leases),
         ("record_bytes", "gauge", "Bytes of names and attributes kept under leases.", s.record_bytes),
-        ("record_hits_total", "counter", "Questions answered from leased records.", s.record_hits),
-        ("record_misses_total", "counter", "Questions that went to the metadata leader.", s.record_misses),
+        ("record_hits_total", "counter", "Queries answered from leased records.", s.record_hits),
+        ("record_misses_total", "counter", "Queries sent to the metadata leader.", s.record_misses),
         (
             "record_recalls_total",
             "counter",
-            "Inodes that other clients were about to change.",
+            "Leases recalled because another client was about to change the inode.",
             s.record_recalls,
         ),
         ("claims", "gauge", "Files that the mount has claimed for writing.", s.claims),
@@ -222,7 +222,7 @@ fn prometheus(s: &MountStatus) -> String {
 fn write_back_metrics(s: &MountStatus) -> [(&'static str, &'static str, &'static str, u64); 7] {
     [
         ("owned_inodes", "gauge", "Files and directories that the mount owns.", s.owned_inodes),
-        ("owned_recalls_total", "counter", "Owned inodes that the cluster has asked back.", s.owned_recalls),
+        ("owned_recalls_total", "counter", "Owned inodes that the cluster has recalled.", s.owned_recalls),
         (
             "logged_changes_total",
             "counter",

@@ -34,7 +34,7 @@ pub(crate) async fn run(args: &UmountArgs) -> Result<ExitCode, Failure> {
     let Some(mounted) = table::at(&args.dir) else {
         return Err(Failure::new(match table::find(&args.dir) {
             Some(around) => format!(
-                "nothing is mounted on {shown}: it is a directory of the mount on {}",
+                "nothing is mounted on {shown}: this directory is inside the mount on {}",
                 around.dir.display()
             ),
             None => format!("{shown} is not a mount of pohmelfs: `mount -t fuse.pohmelfs` lists all mounts"),

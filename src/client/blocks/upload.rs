@@ -138,7 +138,7 @@ impl Core {
         let began = runtime::now();
         let len = u32::try_from(bytes.len()).map_err(|_| ClientError::Protocol("block too long".into()))?;
         let checksum = Checksum::of(&bytes);
-        let mut last = String::from("no group may take blocks");
+        let mut last = String::from("no group of data servers accepts blocks");
         let mut failed_count = 0;
         let mut is_renewed = false;
         // Servers that have answered that they are full. The map may not show that yet: it has only the space
@@ -175,7 +175,12 @@ impl Core {
                         return Err(FsError::NoSpace.into());
                     }
                 }
-                tracing::debug!(block = %id, group = target.group.0, reason = %last, "block goes to another group");
+                tracing::debug!(
+                    block = %id,
+                    group = target.group.0,
+                    reason = %last,
+                    "a group did not store the block: trying another group"
+                );
                 runtime::sleep(pause_after(failed_count)).await;
                 failed_count += 1;
             } else if runtime::now() < deadline {

@@ -22,9 +22,14 @@ impl File {
         }
         let count = blocks.len();
         match self.publish_unnamed(blocks).await {
-            Ok(()) => tracing::debug!(inode = self.inode().0, count, "unpublished blocks given back"),
+            Ok(()) => tracing::debug!(inode = self.inode().0, count, "discarded unpublished blocks"),
             Err(error) => {
-                tracing::warn!(inode = self.inode().0, count, %error, "unpublished blocks take room until this session ends");
+                tracing::warn!(
+                    inode = self.inode().0,
+                    count,
+                    %error,
+                    "cannot discard unpublished blocks: they use space until this session ends"
+                );
             }
         }
     }

@@ -372,7 +372,7 @@ impl File {
         if self.session().is_gone() {
             let mut state = self.0.state.lock().await;
             if let Err(error) = self.alive(&mut state).await {
-                tracing::debug!(inode = self.inode().0, %error, "file goes on in another session");
+                tracing::debug!(inode = self.inode().0, %error, "the session of an open file has ended");
             }
         }
     }

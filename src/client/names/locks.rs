@@ -145,7 +145,12 @@ impl Request {
             for range in stray {
                 let unlock = Update::Unlock(Unlock { inode, owner, range });
                 if let Err(error) = in_the_end(&self.core, &self.session, &self.cred, unlock).await {
-                    tracing::debug!(%error, inode = inode.0, "cannot release an abandoned lock: it ends with its file or session");
+                    tracing::debug!(
+                        %error,
+                        inode = inode.0,
+                        "cannot release an abandoned lock: it is held until its file is closed or the \
+                         session ends"
+                    );
                     if error.fs().is_some() {
                         // The cluster refused the unlock. Record the lock as held, so that it is released
                         // later, with the other locks of its owner.

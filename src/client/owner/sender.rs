@@ -310,7 +310,7 @@ impl Core {
         if let Some(session) = self.live_session().filter(|session| session.id() == recalled.session)
             && let Err(error) = self.send_for_sure(&session, &Cred::root(), Update::Owner(end)).await
         {
-            tracing::debug!(%error, "a lost grant was not ended");
+            tracing::debug!(%error, "cannot end a lost grant");
         }
     }
 }

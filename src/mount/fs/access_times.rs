@@ -178,7 +178,10 @@ impl MountFs {
     }
 
     async fn pause_access_times(&self) {
-        tracing::debug!(level = %Level::ACCESS_TIMES, "reads set no access times below this format level");
+        tracing::debug!(
+            level = %Level::ACCESS_TIMES,
+            "reads set no access times until the cluster has this format level"
+        );
         let accesses = &self.shared.accesses;
         accesses.is_refused.store(true, Ordering::Relaxed);
         accesses.table.lock().clear();

@@ -93,7 +93,7 @@ impl MountFs {
                 tracing::warn!(
                     inode = inode.0,
                     offset,
-                    "a mapping may lack a write: the kernel kept the page"
+                    "a memory mapping may show old bytes: the kernel did not drop the page after a write"
                 );
             }
         }

@@ -113,7 +113,7 @@ pub fn encode(answer: Answer, expected: Expected) -> Result<Encoded, Errno> {
 
 fn fitting(encoded: Encoded, len_max: u32) -> Result<Encoded, Errno> {
     if encoded.len() > len_max as usize {
-        tracing::error!(len = encoded.len(), len_max, "answer is longer than was asked for");
+        tracing::error!(len = encoded.len(), len_max, "the answer is longer than the kernel asked for");
         return Err(Errno::IO);
     }
     Ok(encoded)

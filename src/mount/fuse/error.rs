@@ -42,7 +42,7 @@ pub enum MountError {
     Helper(String),
     #[error("cannot mount a single directory of the filesystem: {0}")]
     Subdir(Errno),
-    #[error("the program that served {} (process {pid}) has ended: mount it again", dir.display())]
+    #[error("the program that served {} (process {pid}) has ended: mount the directory again", dir.display())]
     Abandoned { dir: PathBuf, pid: u32 },
     #[error("{0}")]
     Protocol(String),

@@ -252,7 +252,7 @@ fn tell(device: &Device, notification: &Notification) {
     match device.notify(notification) {
         // ENOENT: the kernel had not cached the inode or name.
         Ok(()) | Err(Errno::NOENT | Errno::NOTCONN | Errno::NODEV | Errno::CONNABORTED) => {}
-        Err(e) => tracing::debug!(?notification, error = %e, "notification refused"),
+        Err(e) => tracing::debug!(?notification, error = %e, "the kernel refused a notification"),
     }
 }
 

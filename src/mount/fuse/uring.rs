@@ -257,7 +257,11 @@ impl<F: Filesystem> QueueThread<F> {
         if let Err(e) = served.await {
             // Abort the mount. Otherwise callers on this processor would wait forever and could not even be
             // killed.
-            tracing::error!(queue = queue.number, error = %e, "a queue has failed and the mount was aborted: mount it again");
+            tracing::error!(
+                queue = queue.number,
+                error = %e,
+                "a queue has failed and the mount was aborted: mount the directory again"
+            );
             abort(self.minor);
         }
     }
