@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn h_with_other_arguments_is_the_flag_of_coreutils() {
+    fn h_with_other_arguments_means_human_sizes_and_not_help() {
         for line in ["fs ls -lah", "fs ls -l -h", "fs du -sh /", "fs du -h /", "fs df -h"] {
             assert_eq!(help(line), None, "{line}");
         }

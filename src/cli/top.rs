@@ -231,7 +231,7 @@ mod tests {
     use crate::wire::status::ServerActivity;
 
     #[test]
-    fn a_frame_fits_its_terminal_whatever_clients_call_themselves() {
+    fn a_frame_fits_the_terminal_even_with_long_or_unprintable_client_names() {
         let rates = Rates { queries: 250_000.0, updates: 33_000.0, read_bytes: 1e9, write_bytes: 1.06e9 };
         let name = format!("\x1b[2J\n{}", "\u{6f22}".repeat(40));
         let clients = vec![ClientStatus { name, rates, ..Default::default() }; 50];

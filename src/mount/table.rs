@@ -76,7 +76,7 @@ mod tests {
         23 22 0:51 / /mnt/a\\040b/tmp rw - tmpfs x rw\n";
 
     #[test]
-    fn the_innermost_mount_decides() {
+    fn a_path_belongs_to_the_innermost_mount() {
         let found = |path: &str| innermost(&parse(TABLE), Path::new(path)).map(|m| m.device);
         assert_eq!(found("/mnt/a b"), Some("0:50".into()));
         assert_eq!(found("/mnt/a b/c/d"), Some("0:50".into()));

@@ -302,7 +302,7 @@ mod tests {
 
     /// If one server is on a bad link, another one is asked although bytes still arrive from the first.
     #[tokio::test]
-    async fn a_server_on_a_bad_link_is_overtaken() {
+    async fn another_server_is_asked_while_bytes_arrive_slowly() {
         let fake = Fake::start(1, 3).await;
         let data = vec![7_u8; 60_000];
         fake.client().await.put(&data[..], "/f", PutOptions::default()).await.unwrap();
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_end_where_sectors_do() {
+    fn a_read_is_split_at_sector_boundaries() {
         let sector = SECTOR_LEN;
         assert_eq!(first_part(0, 16 * sector), Some(8 * sector));
         assert_eq!(first_part(sector, 2 * sector - 1), Some(sector));
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn a_much_faster_replica_is_asked_besides_a_slow_one() {
+    fn the_faster_another_replica_is_the_sooner_it_is_asked() {
         let secs = Duration::from_secs;
         assert_eq!(overtake_after(Some(Duration::from_millis(20))), HEDGE_MAX);
         assert_eq!(overtake_after(Some(secs(42))), secs(168));

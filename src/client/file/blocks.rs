@@ -194,7 +194,7 @@ mod tests {
     /// A file keeps copies of its stored but unpublished blocks in memory. The copies of all idle files
     /// together are limited to `dirty_max` bytes.
     #[tokio::test]
-    async fn idle_files_together_keep_no_more_than_may_be_dirty() {
+    async fn idle_files_together_keep_at_most_dirty_max_bytes() {
         let fake = Fake::start(1, 3).await;
         let block_len = 64 << 10;
         let client =

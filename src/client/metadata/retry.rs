@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_of_another_cluster_is_skipped_and_the_call_fails_if_all_are_such() {
+    fn servers_of_another_cluster_are_skipped_and_the_call_fails_if_none_is_left() {
         let error = RpcError::WrongCluster { caller: ClusterId(1), server: ClusterId(2) };
         assert_eq!(next(&error, 1, 1, 3, 0), Step::Again(Duration::ZERO));
         assert!(matches!(next(&error, 9, 1, 3, 0), Step::Again(_)), "the others have no leader yet");

@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_recall_waits_for_the_kernel_once_and_then_nothing_is_shown_there() {
+    fn a_recall_waits_for_the_kernel_once_and_later_answers_in_the_directory_get_no_ttl() {
         let (mut shown, now) = (Shown::default(), crate::runtime::now());
         let lookup = Query::Lookup { parent: InodeId(1), name: crate::types::Name::new("a").unwrap() };
         let leased = now + Duration::from_millis(300);
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_recall_waits_for_a_long_answer_that_a_short_one_has_followed() {
+    fn a_recall_waits_for_the_longest_ttl_even_if_a_later_answer_had_a_short_one() {
         let (mut shown, now) = (Shown::default(), crate::runtime::now());
         let query = Query::GetAttr { inode: InodeId(7) };
         let show = |shown: &mut Shown| shown.show(&query, &found(7), now + QUIET, now);

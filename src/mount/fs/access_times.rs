@@ -212,7 +212,7 @@ mod tests {
     use crate::types::Version;
 
     #[test]
-    fn a_read_sets_the_time_after_a_change_and_after_a_day() {
+    fn a_read_sets_the_access_time_after_a_change_or_after_a_day() {
         let after = |atime, mtime, ctime, now| {
             let attr = Attr {
                 inode: InodeId(2),

@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn threads_without_a_number_may_all_be_different() {
+    async fn an_unknown_thread_always_counts_as_another_thread() {
         let askers = Askers::default();
         drop(askers.begin(UNKNOWN_THREAD));
         assert!(askers.has_other_than(UNKNOWN_THREAD));

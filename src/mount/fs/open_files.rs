@@ -293,7 +293,7 @@ mod tests {
     /// An inode keeps its shared file until the last of several closes has stored its bytes. Otherwise these
     /// bytes could later overwrite what another program has written and synced.
     #[tokio::test]
-    async fn a_file_is_the_same_until_the_last_close_is_done() {
+    async fn an_inode_keeps_its_shared_file_until_the_last_close_is_done() {
         let fake = Fake::start(1, 0).await;
         let client = fake.client().await;
         let inode = client.put(&b""[..], "/f", PutOptions::default()).await.unwrap().inode;
@@ -317,7 +317,7 @@ mod tests {
     /// After a close has failed to store bytes, the mount stores them later. Until then the inode keeps its
     /// shared file. Otherwise these bytes could overwrite what the next opener writes.
     #[tokio::test]
-    async fn a_file_is_the_same_while_something_of_it_is_stored_late() {
+    async fn an_inode_keeps_its_shared_file_while_bytes_are_stored_late() {
         let fake = Fake::start(1, 0).await;
         let client = fake.client().await;
         let inode = client.put(&b""[..], "/f", PutOptions::default()).await.unwrap().inode;

@@ -270,7 +270,7 @@ async fn the_lock_of_a_killed_program_is_waited_for() {
 /// The kernel may give a new open file the owner number of an old one before it reports the end of the old
 /// one. That late report must not release the locks of the new open file.
 #[tokio::test]
-async fn a_late_release_leaves_the_next_open_file_its_locks() {
+async fn a_late_release_keeps_the_locks_of_the_next_open_file() {
     let fake = Fake::start(1, 0).await;
     let (fs, other) = (mounted(&fake).await, fake.client().await);
     let (inode, first) = create(&fs, "a").await;

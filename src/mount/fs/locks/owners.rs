@@ -166,7 +166,7 @@ mod tests {
     /// The kernel gives a new open file the owner number of an old one, and reports the end of the old one
     /// only later. The new open file keeps its locks.
     #[test]
-    fn an_open_file_that_is_gone_leaves_the_next_one_its_locks() {
+    fn closing_an_open_file_keeps_the_locks_of_the_next_one_with_its_owner_number() {
         let owners = Owners::default();
         let first = owners.locking(7, A, 1, range(0, 99));
         assert_eq!(owners.locking(7, A, 2, range(50, 59)), first);
