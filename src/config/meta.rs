@@ -115,8 +115,7 @@ pub struct Peer {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct MetaTimers {
-    /// Time between two heartbeats of the leader. With heartbeats every 50 ms and elections after 200 to 400
-    /// ms, replacing a killed leader takes about 0.8 s on two cores.
+    /// Time between two heartbeats of the leader. At most half of `election_ms_min`.
     pub heartbeat_ms: u64,
     /// Shortest time that a follower waits for a leader before it stands for election.
     pub election_ms_min: u64,
