@@ -1,7 +1,7 @@
 //! The worker that fetches the blocks which this server should hold but lacks, or holds damaged.
 //!
 //! ```text
-//! ask, page by page: the blocks of this server's groups that extents refer to
+//! ask, a part at a time, for the blocks of this server's groups that extents refer to
 //!   compare with the store -> fetch each missing one from another server -> verify -> put
 //! ```
 //!
@@ -35,9 +35,9 @@ use crate::wire::RpcError;
 use crate::wire::message::{MetaReply, MetaRequest, ReplicaState};
 use crate::wire::upkeep::Comparison;
 
-/// The metadata server lists this server's blocks in pages. It scans this many blocks for one page.
+/// A metadata server scans this many blocks for one page of the listing of this server's blocks.
 const PAGE: u32 = 1024;
-/// Timeout for one page: the metadata server has to scan the extents of [`PAGE`] blocks.
+/// Timeout for one page of the listing: the metadata server has to scan the extents of [`PAGE`] blocks.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Parallel fetches: enough to hide the latency of the other server, and at most 16 MiB of memory.
 const FETCHES_MAX: usize = 4;
@@ -118,7 +118,7 @@ pub(super) async fn pass(core: &Core) -> Result<Pass, RpcError> {
         whole.absences
     };
     let (mut lacking, mut incomplete) = (0, BTreeSet::new());
-    // Number of missing blocks that this pass has not tried to fetch, because an operator paused the job.
+    // Number of missing blocks that this pass has not tried to fetch, because an operator paused catch-up.
     let mut left_out = 0;
     core.catch_up.begin();
     loop {
@@ -132,8 +132,8 @@ pub(super) async fn pass(core: &Core) -> Result<Pass, RpcError> {
         let map = core.map();
         let mut wanted = lacking_of(core, map.clone(), blocks).await;
         wanted.retain(|block| part(&map, core.node, block) != Part::Leaves);
-        // A block that is moving to this server or away from it does not count as lacking: other servers hold
-        // its replicas.
+        // A block does not count as lacking while its group moves to this server or away from it: other
+        // servers hold its replicas.
         let counts = |block: &BlockRef| u64::from(part(&map, core.node, block) == Part::Keeps);
         lacking += wanted.iter().map(counts).sum::<u64>();
         core.catch_up.found(wanted.len() as u64);
@@ -189,7 +189,7 @@ async fn lacking_of(core: &Core, map: Arc<ClusterMap>, blocks: Vec<BlockRef>) ->
     core.with_store("compare", compare).await
 }
 
-/// Whether a server simply keeps the blocks of a group, or is joining or leaving the group in a move.
+/// Whether a server simply keeps the blocks of a group, or is joining or leaving that group.
 #[derive(PartialEq, Eq)]
 enum Part {
     Keeps,

@@ -75,8 +75,8 @@ pub(super) struct Core {
     pub fetches_due: Mutex<Instant>,
     pub reclaimed: AtomicU64,
     /// How many blocks and bytes this server keeps only because of the grace period after a restore, as
-    /// counted by the last sweep of `reclaim`. `None` if no grace period is running, or if no sweep has
-    /// counted yet.
+    /// `reclaim` counted them in its last pass over all blocks. `None` if no grace period is running, or if
+    /// no pass has counted yet.
     pub kept: Mutex<Option<Kept>>,
     /// The block id after which the next attempt of `new_store_check` continues its search.
     pub looked_for: Mutex<Option<BlockId>>,
@@ -281,7 +281,8 @@ impl Core {
         }
     }
 
-    /// True if this server takes no new blocks under `map`, because it is being taken out.
+    /// True if this server takes no new blocks under `map`, because an operator is taking it out of the
+    /// cluster.
     pub(super) fn is_closed(&self, map: &ClusterMap) -> bool {
         map.data
             .get(&self.node)

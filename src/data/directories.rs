@@ -1,4 +1,5 @@
-//! Checks each directory every second. Puts a directory back into use when it works again after a failure.
+//! Checks each data directory every second. Puts a directory back into use when it works again after a
+//! failure.
 //!
 //! Each directory has its own task, so that a slow directory delays no other. Holds: after a directory has
 //! come back, `catch_up` compares the stored blocks with those that this server should hold. Not here: how a

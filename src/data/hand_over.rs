@@ -127,8 +127,8 @@ async fn pass(core: &Core) -> Result<u64, RpcError> {
 
 struct Pass<'c> {
     core: &'c Core,
-    /// This server's cluster when the pass began. If the server moves to another cluster, the pass deletes no
-    /// more blocks.
+    /// This server's cluster when the pass began. If the server switches to a restored cluster, the pass
+    /// deletes no more blocks.
     cluster: Option<ClusterId>,
     /// Servers that failed to answer during this pass. The pass does not ask them again to verify replicas.
     silent: BTreeSet<NodeId>,
@@ -227,7 +227,7 @@ mod tests {
     use super::*;
 
     /// Two servers each believe that the block belongs on the other one. That can happen after a group has
-    /// moved and then moved back.
+    /// moved to another server and back.
     #[tokio::test]
     async fn two_servers_never_both_hand_a_block_over_to_each_other() {
         let place = tempfile::tempdir().unwrap();

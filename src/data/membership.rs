@@ -2,7 +2,7 @@
 //!
 //! A single task does both. Holds: the server never stops trying, whichever servers are unreachable. It sends
 //! no heartbeats while another server is registered under its id. It writes the id of its cluster into its
-//! directories, durably, before it counts as registered; after that it moves to another cluster only if a
+//! directories, durably, before it counts as registered; after that it switches to another cluster only if a
 //! dump of its own cluster was restored there. After an absence it fetches the blocks that it has missed.
 //! Not here: how the cluster reacts to a heartbeat.
 
@@ -192,7 +192,7 @@ async fn capacity(core: &Core) -> Capacity {
 }
 
 /// Notes that this server was away. Meanwhile clients may have stored blocks without it, and an operator may
-/// have paused jobs.
+/// have paused workers.
 fn note_absence(core: &Core) {
     core.whole.lock().was_away();
     core.workers().iter().for_each(|worker| worker.was_away());

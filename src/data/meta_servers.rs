@@ -77,8 +77,8 @@ impl MetaChannels {
         let mut state = self.state.lock();
         let State { hello, given, channels } = &mut *state;
         // The configuration and the map may name different addresses for one server. While the channel to the
-        // configured address is connected, that channel is enough. Otherwise the server has most likely
-        // moved, so open a channel to its address in the map.
+        // configured address is connected, that channel is enough. Otherwise the server most likely has a new
+        // address, so open a channel to its address in the map.
         let is_known = |c: &Channel, address: &NodeAddress, node| {
             c.address() == address || (c.is_connected() && c.peer_node() == Some(node))
         };
@@ -116,8 +116,8 @@ impl MetaChannels {
 
     /// Registers this server. `cluster` is its current cluster, and `formerly` lists its earlier clusters. If
     /// no server of `cluster` answers, the known addresses may lead to another cluster. The function then
-    /// asks that cluster to admit this server. That cluster agrees if it was restored from a dump of
-    /// `cluster`, or of a cluster in `formerly`. This server never returns to a cluster in `formerly`.
+    /// asks the other cluster to admit this server. The other cluster agrees if it was restored from a dump
+    /// of `cluster`, or of a cluster in `formerly`. This server never returns to a cluster in `formerly`.
     ///
     /// # Errors
     /// As [`MetaChannels::ask`].
@@ -155,7 +155,7 @@ impl MetaChannels {
         let mut last = RpcError::NoLeader;
         // `foreign` collects the servers of other clusters. `own` is the error of a metadata server that
         // might belong to this data server's cluster. If `own` is set, that cluster may still exist, and this
-        // server must not move to another cluster. So `foreign` is returned only if `own` is `None`.
+        // data server must not switch to another cluster. So `foreign` is returned only if `own` is `None`.
         let (mut foreign, mut own) = (Vec::new(), None);
         for channel in channels {
             let error = match call(&channel, request, timeout).await {
@@ -234,8 +234,8 @@ mod tests {
         }
     }
 
-    /// When a metadata server moves, a running data server finds the new address in the map. This works even
-    /// if all metadata servers move, one after the other.
+    /// When a metadata server changes its address, a running data server finds the new address in the map.
+    /// This works even if all metadata servers do so, one after the other.
     #[tokio::test]
     async fn a_server_that_moved_is_asked_at_its_address_in_the_map() {
         let tasks = Tasks::new();

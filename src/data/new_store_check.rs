@@ -20,11 +20,11 @@ use crate::types::{BlockId, BlockRef, ClusterMap, DataNode, Group, NodeId, codec
 use crate::wire::RpcError;
 use crate::wire::message::{BLOCKS_MAX, DataReply, DataRequest, MetaReply, MetaRequest, ReplicaState, kind};
 
-/// The metadata server lists this server's blocks in pages. It scans this many blocks for one page.
+/// A metadata server scans this many blocks for one page of the listing of this server's blocks.
 const PAGE: u32 = 1024;
 /// One call of [`is_new`] searches for the blocks on at most this many pages of the metadata server's
-/// listing. The next call continues from there. So the search gets past the first pages even if no server has
-/// any of their blocks.
+/// listing. The next call continues from there. So the search gets past the start of the listing even if no
+/// server has any of the blocks there.
 const PAGES: usize = 16;
 /// The check looks for the shards of at most this many coded blocks from each page of the listing.
 const CODED_MAX: usize = 8;
@@ -63,13 +63,13 @@ pub(super) async fn is_new(core: &Core) -> Result<bool, RpcError> {
     Ok(began.is_none() && !belongs_here)
 }
 
-/// True if this server or another one has any of `blocks`. `blocks` is one page of a listing, and that page
-/// starts after the id `after`.
+/// True if this server or another one has any of `blocks`. `blocks` is the page of the listing that starts
+/// after the id `after`.
 async fn is_held(core: &Core, after: Option<BlockId>, blocks: Vec<BlockRef>) -> bool {
     let map = core.map();
     let page: Vec<BlockRef> = blocks.iter().filter_map(|block| map.share(*block, core.node)).collect();
     // Check this server's own store too. It may hold blocks although it names no cluster: an earlier start
-    // may have been interrupted between registering and recording the cluster.
+    // may have been interrupted between registering and writing the cluster id into the directories.
     let own = core.with_store("look", move |store| {
         page.iter().any(|block| replica_state(store, block, false) == ReplicaState::Good)
     });
@@ -97,13 +97,13 @@ async fn has_shards(core: &Core, map: &ClusterMap, block: BlockRef) -> bool {
         >= block.group.class().needed()
 }
 
-/// True if `node` was a member before the group began to move. Only such a member proves that the group's
-/// older blocks still exist. A stayer that a repair has added proves nothing, because it takes new blocks at
-/// once, before it has any of the older ones.
+/// True if `node` was a member before the group began to move to other servers. Only such a member proves
+/// that the group's older blocks still exist. A stayer that a repair has added proves nothing, because it
+/// takes new blocks at once, before it has any of the older ones.
 fn is_old_member(map: &ClusterMap, group: &Group, node: NodeId) -> bool {
     let (stayers, leavers) = group.members.split_at(map.stayers(group).len());
-    // Each move turns one member into a leaver, and appends one new server to the stayers. So the last
-    // `leavers.len()` stayers are new: skip them.
+    // Each move of a group turns one member into a leaver, and appends one new server to the stayers. So the
+    // last `leavers.len()` stayers are new: skip them.
     leavers.contains(&node) || stayers.iter().rev().skip(leavers.len()).any(|stayer| *stayer == node)
 }
 

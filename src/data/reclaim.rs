@@ -175,8 +175,8 @@ pub(super) async fn sweep(core: &Core) -> Result<u64, RpcError> {
     let mut kept = Kept::default();
     loop {
         if core.standing.lock().registered_with.is_none() {
-            // Stop the sweep: this server may be moving to another cluster. Until it has registered again, it
-            // cannot be sure which cluster an answer comes from.
+            // Stop the sweep: this server may be switching to a restored cluster. Until it has registered
+            // again, it cannot be sure which cluster an answer comes from.
             return Err(RpcError::NotReady { reason: "this server is no longer registered".into() });
         }
         let page = core.store.list(after, PAGE);

@@ -1,5 +1,5 @@
 //! Tells the leader how far the background work has come. The answer contains this server's duties: the rate
-//! limit, the paused jobs, and whether a catch-up pass is due.
+//! limit, the paused workers, and whether a catch-up pass is due.
 //!
 //! Holds: the server reports that it is empty only if it already refuses new blocks and all earlier puts have
 //! ended.
@@ -74,8 +74,8 @@ async fn send(core: &Core) -> Result<(), RpcError> {
     let kept_garbage = core.reclaim.is_paused();
     core.workers().iter().for_each(|worker| worker.obey(&duties.paused));
     if kept_garbage && !core.reclaim.is_paused() {
-        // The job `reclaim` was resumed, so garbage may be deleted again. Wake `hand_over` too: it deletes
-        // the garbage of groups that this server has left, which the reclaim queue does not list.
+        // An operator has resumed `reclaim`, so garbage may be deleted again. Wake `hand_over` too: it
+        // deletes the garbage of groups that this server has left, which the reclaim queue does not list.
         core.hand_over.call();
     }
     let begun = core.whole.lock().begun;

@@ -56,8 +56,8 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
                 let id = block.id;
                 let verify = move |store: &BlockStore| (store.is_corrupt(id), store.verify(id));
                 match core.with_store("scrub", verify).await {
-                    // The block was deleted meanwhile, or its directory is silent. In the second case, the
-                    // next pass verifies the block.
+                    // The block was deleted meanwhile, or its directory does not answer. In the second case,
+                    // the next pass verifies the block.
                     (_, Ok(_) | Err(StoreError::NotFound(_) | StoreError::Silent { .. })) => {}
                     (was_known, Err(error)) => {
                         bad += 1;

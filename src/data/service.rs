@@ -207,7 +207,7 @@ async fn verify(core: &Core, blocks: Vec<BlockRef>, deep: bool) -> Result<Vec<Re
 /// Returns the state of this server's replica of each of `blocks`. The second result is true if `catch_up`
 /// may have blocks to fetch.
 pub(super) fn look(store: &BlockStore, blocks: &[BlockRef], deep: bool) -> (Vec<ReplicaState>, bool) {
-    // If a directory has failed since the last check, its blocks need new copies.
+    // If a directory has newly failed, its blocks need new copies.
     let mut to_fetch = store.distrust_failed();
     let state = |block: &BlockRef| {
         let was_known = store.is_corrupt(block.id);

@@ -81,7 +81,7 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
     }
 }
 
-/// Carries out one shift, and returns the number of bytes that have moved.
+/// Moves blocks out of one directory as `shift` plans, and returns the number of bytes that have moved.
 async fn pass(core: &Core, shift: Shift) -> u64 {
     let worker = &core.shift;
     let (count, len) = core.store.held_in(shift.from);

@@ -25,8 +25,8 @@ const RATE_SPAN: Duration = Duration::from_secs(2);
 /// Timeout for fetching the status of the cluster. Before it answers, the metadata server waits for the
 /// status of the other metadata servers.
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(3);
-/// Timeout for fetching a report from a metadata server. To make the report, that server may walk a directory
-/// tree for up to three seconds.
+/// Timeout for fetching a report from a metadata server. To make the report, the metadata server may walk a
+/// directory tree of the namespace for up to three seconds.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// How the configuration spreads blocks over the directories.

@@ -122,7 +122,7 @@ impl Door {
                 addresses: Vec::new(),
                 as_of: None,
             },
-            // Pages of two blocks, so that every listing has several pages.
+            // One reply lists only two blocks, so that every listing takes several requests.
             MetaRequest::Blocks { after, .. } if !n.is_elsewhere => {
                 let behind = |id: &BlockId| after.is_none_or(|after| *id > after);
                 let blocks: Vec<BlockRef> =

@@ -365,8 +365,8 @@ async fn missing_and_damaged_blocks_are_fetched_from_the_group() {
     fake.tasks.stop().await;
 }
 
-/// A directory takes no more writes. A plain check reports the replicas in it as corrupt, because they need a
-/// copy elsewhere. But `check --deep` reports them as good, as long as they can be read.
+/// A directory takes no more writes. A plain `pohmelfs check` reports the replicas in it as corrupt, because
+/// they need a copy elsewhere. But `check --deep` reports them as good, as long as they can be read.
 ///
 /// The first check that finds such a replica asks for a catch-up. Later checks do not ask again, because the
 /// server has no place for a new copy.
@@ -421,10 +421,10 @@ async fn a_server_that_was_away_catches_up_by_itself() {
     fake.tasks.stop().await;
 }
 
-/// When a check finds that a block is missing, the server starts a catch-up. This matters if the writer of
-/// the block could not reach the server, but everyone else could. The cluster has then never seen the server
-/// as away, so no catch-up has started. Without the check, the server would notice the missing block only ten
-/// minutes later.
+/// When `pohmelfs check` finds that a block is missing, the server starts a catch-up. This matters if the
+/// writer of the block could not reach the server, but everyone else could. The cluster has then never seen
+/// the server as away, so no catch-up has started. Without the check, the server would notice the missing
+/// block only ten minutes later.
 #[tokio::test]
 async fn blocks_that_a_check_misses_are_fetched() {
     let place = tempfile::tempdir().unwrap();

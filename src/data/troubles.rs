@@ -22,8 +22,8 @@ use crate::wire::message::{DataRequest, MetaReply, MetaRequest, Trouble, kind};
 
 /// Time between two checks of the directories.
 const PERIOD: Duration = Duration::from_secs(2);
-/// Once in this many checks, the server calls the other data servers. It then also sends its troubles to the
-/// leader even if they have not changed, because the leader may be new.
+/// Once in this many checks of the directories, the server calls the other data servers. It then also sends
+/// its troubles to the leader even if they have not changed, because the leader may be new.
 const AGAIN: u32 = 5;
 /// Timeout for a call to another data server.
 const ANSWER_MAX: Duration = Duration::from_secs(2);

@@ -34,7 +34,7 @@ pub(super) struct Worker {
     /// True if [`Worker::call`] was called, and the worker has not yet woken up for that call.
     called: AtomicBool,
     resting: AtomicBool,
-    /// Whether an operator has paused the job. None: not known, until the leader says which jobs are paused.
+    /// Whether an operator has paused this worker. `None` until the leader says which workers are paused.
     paused: Mutex<Option<bool>>,
 }
 
@@ -46,8 +46,8 @@ pub(super) enum Woken {
     Time,
 }
 
-/// True for the jobs that delete blocks. A deletion cannot be undone. So the worker of such a job begins only
-/// after the leader has said which jobs are paused.
+/// True if the worker for `job` deletes blocks. A deletion cannot be undone, so such a worker begins only
+/// after the leader has said which workers are paused.
 const fn deletes(job: Job) -> bool {
     matches!(job, Job::HandOver | Job::Reclaim)
 }
@@ -71,18 +71,17 @@ impl Worker {
         }
     }
 
-    /// True while an operator has paused the job.
+    /// True while an operator has paused this worker.
     pub(super) fn is_paused(&self) -> bool {
         *self.paused.lock() == Some(true)
     }
 
-    /// True if the job is not paused. False if it is paused, or if the worker still waits to hear from the
-    /// leader which jobs are paused.
+    /// False if this worker is paused, or still waits to hear from the leader which workers are paused.
     pub(super) fn may_begin(&self) -> bool {
         *self.paused.lock() == Some(false)
     }
 
-    /// Notes which jobs are paused now. Wakes the worker if it had to wait, and may now begin.
+    /// Notes which workers are paused now. Wakes this worker if it had to wait, and may now begin.
     pub(super) fn obey(&self, paused: &BTreeSet<Job>) {
         let is_paused = paused.contains(&self.job);
         if self.paused.lock().replace(is_paused) != Some(false) && !is_paused {
@@ -90,14 +89,14 @@ impl Worker {
         }
     }
 
-    /// Notes that this server was out of touch with the cluster. An operator may have paused the job
-    /// meanwhile. So a worker that deletes blocks waits until the leader says again which jobs are paused.
+    /// Notes that this server was out of touch with the cluster. An operator may have paused this worker
+    /// meanwhile. So a worker that deletes blocks waits until the leader says again which workers are paused.
     pub(super) fn was_away(&self) {
         self.paused.lock().take_if(|is_paused| !*is_paused && deletes(self.job));
     }
 
-    /// Lets the worker begin without the leader's list of paused jobs. Used if the leader runs an old
-    /// release, which cannot send that list. A job that is known to be paused stays paused.
+    /// Lets the worker begin without the leader's list of paused workers. Used if the leader runs an old
+    /// release, which cannot send that list. A worker that is known to be paused stays paused.
     pub(super) fn assume_unpaused(&self) {
         if !self.is_paused() {
             self.obey(&BTreeSet::new());

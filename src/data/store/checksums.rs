@@ -1,4 +1,4 @@
-//! The checksums of a block at three sizes: pages, sectors and the whole.
+//! The checksums of a block at three sizes: pages (4 KiB), sectors (64 KiB) and the whole.
 //!
 //! The checksum of a sector can be computed from the checksums of its pages, and the checksum of the block
 //! from the checksums of its sectors. So a put reads its bytes only once, and a read can verify the page

@@ -1,4 +1,5 @@
-//! The threads that do all disk work of one directory, so that no other thread can hang in its filesystem.
+//! [`Crew`]: the threads that do all disk work of one directory, so that no other thread can hang in its
+//! filesystem.
 //!
 //! `directory` and `open` run all work that touches the disk on these threads. One piece of such work is a
 //! *call*. Holds: each call has a time limit. If a call takes longer, its caller stops waiting and is told
@@ -147,8 +148,8 @@ impl<T: Send> Job for Call<T> {
     }
 }
 
-/// A call that has begun. To get its result, a thread calls [`Crew::wait`], and an async task awaits the
-/// ticket.
+/// A call that has begun. To get its result, a thread calls [`Crew::wait`], and an async task awaits this
+/// value.
 pub(super) struct Ticket<T>(Begun<T>);
 
 enum Begun<T> {
@@ -177,7 +178,7 @@ impl<T> Ticket<T> {
     }
 }
 
-/// Unlike a waiting thread, a task that awaits a ticket does not call [`Crew::look`] to check for hanging
+/// Unlike a waiting thread, a task that awaits a [`Ticket`] does not call [`Crew::look`] to check for hanging
 /// calls. If the directory has a watchdog, the check still happens at each heartbeat: the server asks
 /// `Directory::space` for the free space, and that function calls `look`.
 impl<T> Future for Ticket<T> {
@@ -354,8 +355,8 @@ impl Shared {
         let started = thread::Builder::new().name("directory".to_owned()).spawn(move || shared.serve());
         if let Err(error) = started {
             state.thread_count -= 1;
-            // No new thread could be started, so the job waits for an existing thread. If there is no thread
-            // at all, the caller does the job itself.
+            // No new thread could be started, so the call waits for an existing thread. If there is no thread
+            // at all, the caller does the work itself.
             let job = if state.thread_count == 0 { state.waiting.pop_back() } else { None };
             drop(state);
             tracing::warn!(%error, "no thread for a directory");

@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! create NAME.tmp        nothing, or a leftover that the next open removes
-//! write head and data    the same
+//! write header and data  the same
 //! fdatasync              the same; from here on the contents are durable
 //! rename to NAME         nothing, the leftover, or the whole block: never part of it
 //! fsync the folder       the whole block; only now is the put answered
@@ -15,8 +15,8 @@
 //! Holds: a file gets the name of a block only when it is whole and durable. Writers in a folder share
 //! fsyncs: a writer that arrives during an fsync waits for the next fsync. Unlinking is not synced: a block
 //! that a crash brings back is still unreferenced, and is deleted again.
-//! Not here: which blocks there are (`index`), what becomes of a put when this directory fails, and whether
-//! the directory may be used again later (`take_back`).
+//! Not here: which blocks there are (`index`), what becomes of a put when a directory fails, and whether a
+//! failed directory may be used again (`take_back`).
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -75,10 +75,10 @@ pub(super) struct Directory {
     crew: Crew,
     reserve_bytes: u64,
     condition: Mutex<Condition>,
-    /// True once the store has marked the copies in this directory as bad in its index.
+    /// True once the store's index marks the copies in this directory as bad.
     distrusted: AtomicBool,
-    /// Bytes of all writes that were begun in this directory. `put` picks the directory with the lowest ratio
-    /// of this number to free space.
+    /// Bytes of all writes that were begun in this directory. Of all directories, `put` picks the one with
+    /// the lowest ratio of this number to free space.
     given_bytes: AtomicU64,
     taken: Mutex<Taken>,
     /// The lock of the directory, unless its watchdog holds it.
@@ -127,7 +127,7 @@ impl Drop for Pending {
 /// A write that has begun: see [`Directory::end_write`].
 pub(super) type Writing = Ticket<Result<(), (&'static str, io::Error)>>;
 
-/// One folder of block files. The writers in a folder share its fsyncs.
+/// A subdirectory with block files, such as `blocks/3f`. The writers in a folder share its fsyncs.
 #[derive(Debug)]
 struct Folder {
     path: PathBuf,
@@ -322,8 +322,8 @@ impl Directory {
     }
 
     /// Returns the space of the filesystem, and the bytes that new blocks may take. These bytes are the free
-    /// space minus the reserve and minus unfinished writes. If the directory has a watchdog, its last report
-    /// is used. A directory that does not report its space is taken out of use.
+    /// space minus the reserve and minus unfinished writes. If there is a watchdog, its last measurement is
+    /// used. A directory that does not report its space is taken out of use.
     pub(super) fn space(&self) -> io::Result<(DiskSpace, u64)> {
         let Some(watchdog) = self.crew.watchdog() else { return self.space_now() };
         self.crew.look();
@@ -348,8 +348,8 @@ impl Directory {
         (space, space.free.saturating_sub(taken))
     }
 
-    /// Returns the bytes that new blocks may take. With a watchdog, this is an estimate from its last report;
-    /// if the estimate is below `need`, the filesystem is asked directly.
+    /// Returns the bytes that new blocks may take. With a watchdog, this is an estimate from its last
+    /// measurement; if the estimate is below `need`, the filesystem is asked directly.
     pub(super) fn room_for(&self, need: u64) -> io::Result<u64> {
         let (space, room) = self.space()?;
         if self.crew.watchdog().is_none() {
@@ -464,7 +464,7 @@ impl Directory {
         self.crew.resume()
     }
 
-    /// Writes the identity of the directory, durably.
+    /// Writes the identity file of the directory, durably.
     ///
     /// # Errors
     /// As [`identity::write`].
@@ -571,7 +571,7 @@ impl Directory {
         }
     }
 
-    /// True if the head of this block's file is intact. Used to choose between two files with one block id.
+    /// True if the header of this block's file is intact. Used to choose between two files with one block id.
     pub(super) fn head_is_whole(&self, block: &StoredBlock) -> bool {
         let (files, block) = (self.files.clone(), *block);
         let read = move || {
@@ -581,9 +581,8 @@ impl Directory {
         matches!(self.crew.run(BLOCK_PATIENCE, read), Ok(Ok(true)))
     }
 
-    /// Lists all blocks of the directory, removes leftovers, and makes the listed names durable. The last
-    /// step is needed because an earlier process may have renamed a file without syncing its folder. A power
-    /// cut could still undo such a rename.
+    /// Lists all blocks of the directory, removes leftovers, and makes the listed names durable: an earlier
+    /// process may have renamed a file without syncing its folder, and a power cut could undo that rename.
     pub(super) fn scan(&self) -> io::Result<Vec<StoredBlock>> {
         let mut blocks = Vec::new();
         for index in 0..FANOUT_COUNT {
@@ -654,7 +653,7 @@ impl Files {
         let len = (to - from) as usize;
         let (head, sectors) = if first == 0 {
             let turn = if way == Way::Direct { self.turn.try_lock_for(TURN_PATIENCE) } else { None };
-            // Head and data are next to each other in the file, so one read gets both.
+            // Header and data are next to each other in the file, so one read gets both.
             let bytes = read_bytes(&*file, 0, HEAD_LEN + len, way).map_err(fault)?;
             drop(turn);
             let head = Head::decode(&bytes, block)?;

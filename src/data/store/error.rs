@@ -15,7 +15,7 @@ use crate::types::{BLOCK_LEN_MAX, BlockId, Checksum, RetryClass};
 pub enum CopyFault {
     /// The file is gone, though its name was listed when the store was opened.
     Missing,
-    /// The head of the file is damaged, or belongs to another block.
+    /// The header of the file is damaged, or belongs to another block.
     Head,
     /// Bytes of a sector differ from their checksum.
     Checksum,

@@ -1,6 +1,6 @@
 //! The bytes of a stored block and the name of its file.
 //!
-//! `directory` writes and reads these files. Holds: [`Head::decode`] accepts only a complete head that
+//! `directory` writes and reads these files. Holds: [`Head::decode`] accepts only a complete header that
 //! [`Head::encode`] wrote. [`parse_name`] accepts only the exact names that [`block_name`] makes.
 //!
 //! ```text
@@ -27,18 +27,18 @@
 //!      .   .  zeros up to a multiple of 4 KiB, never checked
 //! ```
 //!
-//! The first 512 bytes are the *head* of the file. The checksum at offset 508 covers the rest of the head,
-//! including the zeros, so a change to any byte of the head is noticed. The head does not take a whole page,
-//! because the blocks of small files are only a few KiB long. With an extra page each, they would need a
-//! third more disk space.
+//! The first 512 bytes are the header of the file ([`Head`]). The checksum at offset 508 covers the rest of
+//! the header, including the zeros, so a change to any byte of the header is noticed. The header does not
+//! take a whole page of 4 KiB, because the blocks of small files are only a few KiB long. With an extra page
+//! each, they would need a third more disk space.
 //!
 //! The name of a file holds all that the store's index needs. So a store opens by listing folders, without
 //! reading the files of blocks.
 //!
 //! Blocks are spread over 256 folders: the *fan-out*. A block's folder is chosen by a hash of two numbers
 //! from its id: `session` and `index / 1024`. So blocks that one writer uploads at the same time are in the
-//! same folder and share its fsyncs. After 1024 blocks the writer moves to another folder, so that one large
-//! file does not fill a single folder.
+//! same folder and share its fsyncs. After 1024 blocks the writer's blocks go to another folder, so that one
+//! large file does not fill a single folder.
 //!
 //! Having many folders also makes it faster to create files on ext4. ext4 looks for a free inode near the
 //! folder of the new file, and spends time skipping each inode that was unlinked in the last seconds. With
@@ -51,7 +51,7 @@ use super::{StoredBlock, checksums};
 use crate::runtime::HEAD_ROOM;
 use crate::types::{BLOCK_LEN_MAX, BlockId, Checksum, PAGE_LEN, SECTOR_LEN, SessionId};
 
-/// Name of the folder of blocks in a directory.
+/// Name of the subdirectory of a data directory that holds the folders with the blocks.
 pub(super) const BLOCKS: &str = "blocks";
 /// The name of a file has this suffix while the file is being written.
 pub(super) const TEMP_SUFFIX: &str = ".tmp";
@@ -60,7 +60,7 @@ pub(super) const FANOUT_COUNT: usize = 1 << u8::BITS;
 /// This many consecutive blocks of one session share a folder.
 const FANOUT_RUN: u64 = 1024;
 
-/// Length of the head of a block's file, in bytes; the data follows.
+/// Length of the header of a block's file, in bytes; the data follows.
 pub(super) const HEAD_LEN: usize = 512;
 const CRC_AT: usize = HEAD_LEN - 4;
 const TABLE_AT: usize = 40;
@@ -104,7 +104,7 @@ pub(super) const fn sector_count(len: u32) -> u32 {
     len.div_ceil(SECTOR_LEN)
 }
 
-/// The head of a block's file; the data follows.
+/// The header of a block's file; the data follows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Head {
     /// The block that the file belongs to.
@@ -112,12 +112,12 @@ pub(super) struct Head {
     /// crc32c of each sector.
     pub sectors: Vec<u32>,
     /// crc32c of each page, kept so that [`Head::tail`] need not compute the page table again. `None` if the
-    /// head was read from a file.
+    /// header was read from a file.
     pages: Option<Vec<u32>>,
 }
 
 impl Head {
-    /// The head for `data`. `None` if `data` is empty, or too long for a block.
+    /// The header for `data`. `None` if `data` is empty, or too long for a block.
     pub(super) fn of(id: BlockId, data: &[u8]) -> Option<Self> {
         let len = u32::try_from(data.len()).ok().filter(|len| (1..=BLOCK_LEN_MAX).contains(len))?;
         let pages = checksums::of_pages(data);
@@ -135,7 +135,7 @@ impl Head {
         tail
     }
 
-    /// The bytes of the head.
+    /// The bytes of the header.
     pub(super) fn encode(&self) -> [u8; HEAD_LEN] {
         let StoredBlock { id, len, checksum } = self.block;
         let count = sector_count(len);
@@ -157,7 +157,7 @@ impl Head {
         head
     }
 
-    /// Decodes the head at the start of a file, if it is whole and belongs to `block`.
+    /// Decodes the header at the start of a file, if it is whole and belongs to `block`.
     pub(super) fn decode(bytes: &[u8], block: &StoredBlock) -> Result<Self, CopyFault> {
         let Some(head) = bytes.first_chunk::<HEAD_LEN>() else { return Err(CopyFault::Short) };
         let u32_at = |at: usize| u32::from_le_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]]);
@@ -210,9 +210,9 @@ pub(super) fn parse_name(name: &str) -> Option<StoredBlock> {
     (block_name(&block) == name).then_some(block)
 }
 
-/// Makes a head from any bytes, for a fuzzer. Cuts or pads the bytes to [`HEAD_LEN`], and sets the magic, the
-/// version and the checksum, because a fuzzer cannot guess these fields. Returns the head, and the block that
-/// the head names.
+/// Makes a header from any bytes, for a fuzzer. Cuts or pads the bytes to [`HEAD_LEN`], and sets the magic,
+/// the version and the checksum, because a fuzzer cannot guess these fields. Returns the header, and the
+/// block that the header names.
 pub(super) fn reseal(bytes: &[u8]) -> ([u8; HEAD_LEN], StoredBlock) {
     let mut head = [0; HEAD_LEN];
     let len = bytes.len().min(HEAD_LEN);

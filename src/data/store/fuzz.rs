@@ -4,8 +4,8 @@ use super::format::{Head, block_name, parse_name, reseal};
 use super::identity::{self, Member, Record};
 use crate::types::{BlockId, ClusterId, NodeId, SessionId, codec};
 
-/// Decodes `input` as the name of a block's file, and as the head of such a file. Then gives `input` a valid
-/// checksum with `reseal`, and decodes the result as a head too.
+/// Decodes `input` as the name of a block's file, and as the header of such a file. Then gives `input` a
+/// valid checksum with `reseal`, and decodes the result as a header too.
 pub(crate) fn block(input: &[u8]) {
     if let Ok(name) = std::str::from_utf8(input)
         && let Some(block) = parse_name(name)

@@ -1,4 +1,4 @@
-//! The identity file of a data directory: which server and which cluster it belongs to.
+//! The identity file of a data directory says which server and which cluster the directory belongs to.
 //!
 //! `open` reads this file before it touches anything else in the directory; `BlockStore::adopt` adds the
 //! cluster id. Holds: the file is replaced as a whole (temporary file, fsync, rename, fsync of the
@@ -9,14 +9,14 @@
 //! DIR/pohmelfs-data
 //!      0   8  magic "PMFSDATA"
 //!      8   4  version, 1 or 2          (little-endian)
-//!     12   4  len of the record
-//!     16 len  record, bincode
+//!     12   4  len of the identity record
+//!     16 len  identity record, bincode
 //!      .   4  crc32c of all before
 //! ```
 //!
-//! A restore from a dump makes a new cluster, and the directory then *moves* to that cluster. After such a
-//! move, the file has version 2, which also stores the ids of the directory's earlier clusters. These ids
-//! come right after the [`Record`].
+//! A restore from a dump makes a new cluster, and the server then *switches* to the restored cluster. After
+//! such a switch, the file has version 2, which also stores the ids of the directory's earlier clusters.
+//! These ids come right after the [`Record`].
 
 use std::io;
 use std::path::Path;
@@ -38,7 +38,7 @@ const MAGIC: [u8; 8] = *b"PMFSDATA";
 const VERSION: u32 = 1;
 const VERSION_MOVED: u32 = 2;
 const RECORD_AT: usize = 16;
-/// The maximum length of an identity file, in bytes. It has room for 16 members with paths of 4 KiB.
+/// The maximum length of an identity file, in bytes. It has room for 16 directories with paths of 4 KiB.
 const LEN_MAX: usize = 128 << 10;
 /// Maximum number of earlier clusters that [`Record::formerly`] keeps.
 const LIVES_MAX: usize = 16;
@@ -52,7 +52,7 @@ pub(super) struct Member {
     pub path: String,
 }
 
-/// Which cluster, server and store a directory belongs to.
+/// The identity record: which cluster, server and store a directory belongs to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
     /// The cluster, once it is known.
@@ -63,16 +63,16 @@ pub(super) struct Record {
     pub directory: u128,
     /// All directories of the store, including this one, in the order in which they joined.
     pub members: Vec<Member>,
-    /// The earlier clusters of this directory, the newest last. Each was dumped and restored into the next.
-    /// If another directory still names one of them as its cluster, that directory belongs to this server but
-    /// has missed a move to a new cluster. Either the directory was out of use during the move, or the
-    /// machine stopped before the new cluster id was written into the directory.
+    /// The server's earlier clusters, the newest last. Each was dumped and restored into the next. The list
+    /// lets the store accept an outdated identity record, which still names an earlier cluster. A record is
+    /// outdated if its directory was out of use when the server switched to a restored cluster, or if the
+    /// machine stopped during the switch.
     #[serde(skip)]
     pub formerly: Vec<ClusterId>,
 }
 
 impl Record {
-    /// Returns the record that the directory has after a move to the cluster `to`. That cluster was restored
+    /// Returns this identity record as it is after a switch to the cluster `to`, which was restored
     /// from a dump of `self.cluster`.
     pub(super) fn moved(&self, to: ClusterId) -> Self {
         let mut formerly = self.formerly.clone();
@@ -91,8 +91,8 @@ impl Record {
     }
 }
 
-/// Returns the record that names the server's newest cluster. Records can differ: a directory still names an
-/// old cluster if the server could not write to that directory during a move to a new cluster.
+/// Returns the identity record that names the server's newest cluster. Records differ if the server could not
+/// write all of them when it switched to a restored cluster.
 ///
 /// Record A is ahead of record B if A's `formerly` contains B's cluster. The record that is ahead of the most
 /// other records wins. The length of `formerly` cannot decide alone, because it stops growing at
@@ -105,7 +105,7 @@ pub(super) fn furthest<'r>(records: impl Iterator<Item = &'r Record> + Clone) ->
     })
 }
 
-/// The identity of `dir`; `None` if it has none.
+/// The identity record of `dir`; `None` if it has none.
 ///
 /// # Errors
 /// If the file cannot be read, is damaged, or was written by a later version.
@@ -167,7 +167,7 @@ pub(super) fn seal(version: u32, body: &[u8]) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-/// Writes the identity of `dir`, durably.
+/// Writes the identity file of `dir`, durably.
 ///
 /// # Errors
 /// If the disk fails. The directory then has either the old identity or the new one.
@@ -224,8 +224,8 @@ mod tests {
         }
     }
 
-    /// `furthest` never picks the record of a directory that missed the server's move to another cluster.
-    /// This is true no matter how many moves came before.
+    /// `furthest` never picks the identity record of a directory that missed the server's switch to a
+    /// restored cluster, no matter how many switches came before.
     #[test]
     fn the_furthest_record_is_found_after_any_number_of_moves() {
         let new = Record {

@@ -95,8 +95,8 @@ impl Index {
         self.corrupt.contains(&id)
     }
 
-    /// Marks all copies in a directory as bad, and returns how many there are. A copy loses the mark when its
-    /// directory is taken back into use.
+    /// Marks all copies in a directory as bad, and returns how many there are. The copies lose the mark when
+    /// the directory is taken back into use.
     pub(super) fn distrust(&mut self, directory_index: usize) -> u64 {
         let bit: DirectorySet = 1 << directory_index;
         let mut count = 0;

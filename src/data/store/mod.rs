@@ -16,8 +16,8 @@
 //! `directory` (one directory: write, read, shared fsync), `identity` and `open` (which server the
 //! directories belong to), `index` (which blocks are stored), `recent_reads` (which blocks were read
 //! recently), this file (open, adopt, list), `space` (how much room there is), `put` (put, delete), `read`
-//! (get, verify, repair), `take_back` (a directory that was away), `shift` (moves between directories).
-//! `crate::runtime::disk` defines the interface to a disk.
+//! (get, verify, repair), `take_back` (a directory that was away), `shift` (moves copies between
+//! directories). `crate::runtime::disk` defines the interface to a disk.
 //! Not here: sockets, which blocks should be stored, and when to scrub.
 
 mod checksums;
@@ -202,8 +202,8 @@ pub struct BlockStore {
     changing: Mutex<()>,
     /// The directories that are being drained or are retired, as a [`DirectorySet`].
     leaving: AtomicU16,
-    /// A drain may name one directory that gets the blocks of the leaving directory: its *successor*. This
-    /// maps the index of the leaving directory to the index of its successor.
+    /// Maps the index of a leaving directory to the index of its replacement: the directory that gets its
+    /// blocks. Has an entry only if the operator named a replacement.
     successors: Mutex<BTreeMap<usize, usize>>,
     /// The directories whose blocks have been entered into the index, as a [`DirectorySet`]. Any other
     /// directory may hold blocks that the index does not know.
@@ -317,8 +317,8 @@ impl BlockStore {
             if known.block(block.id) == block {
                 (entry.copies, entry.bad) = (known.copies | bit, known.bad & !bit);
             } else {
-                // Two files have the same block id, but differ in length or checksum. Use the file whose head
-                // agrees with its file name.
+                // Two files have the same block id, but differ in length or checksum. Use the file whose
+                // header agrees with its file name.
                 tracing::error!(block = %block.id, dir = %directory.path.display(),
                     "two files with different lengths or checksums carry the same block id");
                 let known_is_whole =
@@ -384,9 +384,9 @@ impl BlockStore {
         })
     }
 
-    /// Durably records that the directories now belong to `cluster`. That cluster was restored from a dump of
-    /// their present cluster. An interrupted move is completed when the store is next opened, or when
-    /// `move_to` is called again.
+    /// Durably switches the directories to `cluster`, which was restored from a dump of their present
+    /// cluster. An interrupted switch is completed when the store is next opened, or when `move_to` is called
+    /// again.
     ///
     /// # Errors
     /// If `cluster` is one of the directories' earlier clusters, or if no directory could be written.
@@ -404,9 +404,9 @@ impl BlockStore {
         })
     }
 
-    /// Passes the identity of each directory to `change`, and writes the new identity if `change` returns
-    /// one. Succeeds if at least one directory was written or needed no change. A directory with a disk error
-    /// is taken out of use.
+    /// Passes the identity record of each directory to `change`, and writes the new record if `change`
+    /// returns one. Succeeds if at least one directory was written or needed no change. A directory with a
+    /// disk error is taken out of use.
     fn change_records(
         &self,
         change: impl Fn(&Record, &Directory) -> Result<Option<Record>, StoreError>,

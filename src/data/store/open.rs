@@ -2,8 +2,8 @@
 //!
 //! `BlockStore::open_on` calls [`open`] once. Holds: nothing is written to a directory before it is known to
 //! be new or to belong to this server. Nothing new is created while a known directory is missing: an empty
-//! directory is then most likely the mount point of a disk that is not mounted. Every refusal names the
-//! directory and says what to do.
+//! path is then most likely the mount point of a disk that is not mounted. Every refusal names the directory
+//! and says what to do.
 //! Not here: what the directories store.
 
 use std::collections::BTreeMap;
@@ -35,7 +35,7 @@ pub(super) struct Opened {
 
 /// What was found at a configured path.
 pub(super) enum Found {
-    /// A data directory, with the record from its identity file.
+    /// A data directory, with its identity record.
     Known(Record),
     /// No data directory yet. The path does not exist, is empty, or has only the leftovers of an interrupted
     /// first start.
@@ -121,8 +121,8 @@ pub(super) fn open(disk: &Arc<dyn Disk>, config: &StoreConfig, who: &Identity) -
 
     let mut records: BTreeMap<usize, Record> =
         known.iter().map(|&(index, record)| (index, record.clone())).collect();
-    // First write the identity record of a new directory. Only then add the directory to the records of the
-    // other directories. So after a crash between two writes, no record lists a member that was never
+    // First write the identity record of a new directory. Only then list the new directory in the identity
+    // records of the others. So after a crash between two writes, no record lists a directory that was never
     // created.
     for &(index, exists) in &fresh {
         let directory = &directories[index];
@@ -290,9 +290,8 @@ pub(super) fn lock(directory: &Directory) -> Result<Result<(), String>, StoreErr
 /// Returns the node id, the cluster and the earlier clusters of the store. All directories and the
 /// configuration must agree on the node id and the cluster.
 ///
-/// There is one exception. After a restore, the server moves to a new cluster. A directory may have missed
-/// such a move, and still name an earlier cluster. Then the directory that has followed the moves furthest
-/// decides.
+/// There is one exception. When the server switches to a restored cluster, a directory may miss the switch,
+/// and still name an earlier cluster. The newest cluster that any directory names then counts.
 pub(super) fn agree(
     paths: &[PathBuf],
     known: &[(usize, &Record)],

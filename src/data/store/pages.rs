@@ -1,9 +1,9 @@
-//! Reads a few pages of a large block, without the rest of their sectors.
+//! Reads a few pages (4 KiB each) of a large block, without the rest of their sectors.
 //!
 //! The module `directory` tries such a read first. The page table in a block's file has a checksum for each
 //! page. Holds: bytes are returned only if they match the page table, and the table matches the sector
-//! checksums in the file's head. If the table is missing or damaged, the caller reads whole sectors instead.
-//! So files with and without a table can share one version of the file format.
+//! checksums in the file's header. If the table is missing or damaged, the caller reads whole sectors
+//! instead. So files with and without a table can share one version of the file format.
 
 use bytes::Bytes;
 

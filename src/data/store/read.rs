@@ -80,8 +80,8 @@ impl BlockStore {
         Ok((head.block, bytes))
     }
 
-    /// Chooses how to read a whole block. The first read of a block bypasses the page cache, because most
-    /// whole blocks are read only once. Later reads use the page cache.
+    /// Chooses how to read a whole block. The first read of a block bypasses the kernel's page cache, because
+    /// most whole blocks are read only once. Later reads use the page cache.
     fn way(&self, id: BlockId) -> Way {
         if self.lately.lock().note(id) { Way::Cached } else { Way::Direct }
     }
@@ -139,7 +139,7 @@ impl BlockStore {
                 }
             }
         }
-        // The block may have been deleted, or moved to another directory, after its entry was read.
+        // The block may have been deleted, or moved to another directory, after its index entry was read.
         let copies = self.index.lock().get(id).ok_or(StoreError::NotFound(id))?.copies;
         if copies & !entry.copies != 0 {
             return self.read_any(id, read);
@@ -238,9 +238,9 @@ impl BlockStore {
         }
         let mut surplus: DirectorySet = 0;
         if trusted(copies) == copies && silent == 0 && mended == 0 {
-            // Drop surplus copies. They arise when a directory was away or had failed, the store made new
-            // copies elsewhere, and the directory then came back. Nothing is dropped if this call wrote a
-            // copy, because that copy has not been read back yet.
+            // Drop surplus copies. They arise when a directory comes back into use after the store has made
+            // new copies of its blocks elsewhere. Nothing is dropped if this call wrote a copy, because that
+            // copy has not been read back yet.
             surplus = self.holders(good).skip(wanted).fold(0, |set, (index, _)| set | 1 << index);
             (copies, good) = (copies & !surplus, good & !surplus);
         }

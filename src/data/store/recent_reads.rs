@@ -1,5 +1,5 @@
 //! Remembers which blocks were recently read as a whole. A block that is read again is worth a place in the
-//! page cache.
+//! kernel's page cache.
 //!
 //! The module `read` looks here before it reads a whole block. There are two generations of ids: each block
 //! that is read joins the younger generation; when the younger is full, the older is dropped. Holds: at most

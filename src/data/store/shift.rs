@@ -25,8 +25,8 @@ use super::{BlockStore, CopyFault, StoreError, Way};
 use crate::runtime::Failures;
 use crate::types::{BLOCK_LEN_MAX, BlockId, Storage, fitting};
 
-/// The file that marks a directory as leaving or retired. A drain may name a successor: the directory that
-/// gets the blocks. The file holds the path of the successor, or is empty if there is none.
+/// The file that marks a directory as leaving or retired. If the operator named a replacement (another
+/// directory that gets the blocks), the file holds the path of the replacement. Otherwise the file is empty.
 const MARKER: &str = "pohmelfs-data.drain";
 /// Maximum length of a marker file: the longest path that Linux takes.
 const MARKER_LEN_MAX: usize = 4096;
@@ -103,21 +103,21 @@ impl BlockStore {
         self.is_drained(index) && named.all(|m| m.directory != own.directory)
     }
 
-    /// Begins the drain of a directory, or calls it off. If the directory takes writes, the change is
-    /// recorded there and survives a restart.
+    /// Begins the drain of a directory, or calls it off. If the directory takes writes, the change is written
+    /// to its marker file, and survives a restart.
     ///
     /// # Errors
-    /// If the other directories cannot hold the blocks, if the directory is missing, or if a disk fails.
+    /// If directory `index` is missing, if the other directories cannot hold its blocks, or if a disk fails.
     pub fn set_leaving(&self, index: usize, leaves: bool) -> Result<(), StoreError> {
         let _ordering = self.ordering.lock();
         if leaves == self.is_leaving(index) { Ok(()) } else { self.order(index, leaves, None) }
     }
 
-    /// Drains a directory into another one, the `successor`. If the successor already has a copy of some
-    /// block, or cannot take that block, the block goes to a third directory.
+    /// Drains directory `index` into its replacement, directory `successor`. If the replacement already has a
+    /// copy of some block, or cannot take that block, the block goes to a third directory.
     ///
     /// # Errors
-    /// As for [`Self::set_leaving`], and also if the successor takes no blocks.
+    /// As for [`Self::set_leaving`], and also if the replacement takes no blocks.
     pub fn replace(&self, index: usize, successor: usize) -> Result<(), StoreError> {
         let _ordering = self.ordering.lock();
         if successor == index || !self.stays(successor) {
@@ -218,12 +218,12 @@ impl BlockStore {
         let marker = self.directories[index].call(BLOCK_PATIENCE, |disk, path| {
             let is_there = disk.list(path)?.iter().any(|entry| entry.name == MARKER);
             // If the marker cannot be read, treat it as empty, so that the drain of a dying disk goes on.
-            // Only the path of the directory that should get the blocks is lost.
+            // Only the path of the replacement directory is lost.
             let read = || disk.open(&path.join(MARKER)).and_then(|file| file.read_at(0, MARKER_LEN_MAX));
             Ok::<_, io::Error>(is_there.then(|| read().unwrap_or_default()))
         });
         if let Some(marker) = marker.map_err(|_| io::ErrorKind::TimedOut)?? {
-            // The marker may name a successor, the directory that gets the blocks. If that directory is no
+            // The marker may name a replacement directory, which gets the blocks. If the replacement is no
             // longer configured, the drain goes on, and the blocks go to any directory.
             let successor = self.directory_at(Path::new(OsStr::from_bytes(&marker))).ok();
             self.successors.lock().extend(successor.map(|successor| (index, successor)));
@@ -232,14 +232,14 @@ impl BlockStore {
         Ok(())
     }
 
-    /// Retires a leaving directory if it is empty. Each directory has an identity file that lists all
-    /// directories of the store. This function removes the leaving directory from these lists.
+    /// Retires a leaving directory if it is empty: removes it from the list of the store's directories, which
+    /// each identity file contains.
     ///
     /// # Errors
     /// If none of these files could be written.
     pub fn retire(&self, index: usize) -> Result<(), StoreError> {
         let _ordering = self.ordering.lock();
-        // Waits for running puts, because a put may have chosen the directory before the drain began.
+        // Waits for running puts, because a put may have chosen the leaving directory before the drain began.
         let busy = Vec::from_iter(self.busy.blocks.lock().iter().copied());
         busy.into_iter().for_each(|id| drop(self.busy.enter(id)));
         if self.is_drained(index) { self.set_member(index, false) } else { Ok(()) }
@@ -347,7 +347,7 @@ impl BlockStore {
             .or_else(|error| if directory.is_trusted() { Err(failed(error)) } else { Ok(()) })
     }
 
-    /// Writes one more copy to a directory outside `except`, reads the copy back, and returns that directory.
+    /// Writes one more copy to a directory outside `except`, reads the copy back, and returns where it is.
     fn copy(&self, id: BlockId, entry: Entry, except: DirectorySet) -> Result<DirectorySet, StoreError> {
         let block = entry.block(id);
         let read =
@@ -377,9 +377,9 @@ fn write_marker(directory: &Directory, content: Option<Vec<u8>>) -> io::Result<(
         let marker = path.join(MARKER);
         if let Some(content) = content {
             let mut file = disk.create(&marker)?;
-            // The content is the path of the directory that should get the blocks. If the disk is full, this
-            // write fails and the marker stays empty. In that case the drain still goes on after a restart,
-            // but the blocks then go to any directory.
+            // The content is the path of the replacement directory, which should get the blocks. If the disk
+            // is full, this write fails and the marker stays empty. In that case the drain still goes on
+            // after a restart, but the blocks then go to any directory.
             if let Err(error) = file.write(&[&content]) {
                 tracing::warn!(dir = %path.display(), %error, "cannot record the successor of a data directory");
             }

@@ -81,8 +81,8 @@ impl BlockStore {
         let who = Identity { cluster: self.cluster(), node: Some(self.node), random: 0 };
         let (_, cluster, formerly) = open::agree(&paths, &known, &who).map_err(told)?;
         open::lock(directory).map_err(told)??;
-        // Other directories may have joined the store while this directory was away. Add them to the members
-        // in its identity file.
+        // The store may have gained directories while the returning directory was away. List them in the
+        // identity file of the returning directory.
         for member in known.iter().flat_map(|(_, record)| &record.members) {
             if !record.members.iter().any(|m| m.directory == member.directory) {
                 record.members.push(member.clone());

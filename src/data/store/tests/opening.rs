@@ -55,8 +55,8 @@ fn a_directory_with_other_contents_is_refused() {
     );
 }
 
-/// The machine stops while a store moves to another cluster, so only some directories name the new cluster.
-/// The next start moves the remaining directories too.
+/// The machine stops while a store switches to a restored cluster, so only some directories name the new
+/// cluster. The next start switches the remaining directories too.
 #[test]
 fn an_interrupted_move_to_another_cluster_is_completed() {
     let disk = Arc::new(MemoryDisk::new());

@@ -1,4 +1,4 @@
-//! These tests check which reads use the page cache and which bypass it.
+//! These tests check which reads use the kernel's page cache and which bypass it.
 
 use std::sync::Arc;
 
