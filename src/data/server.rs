@@ -244,9 +244,9 @@ impl DataServer {
     }
 
     /// Waits until the server is registered, has got an answer to a heartbeat, and has caught up.
-    pub(super) async fn settled(&self) {
-        let settled = |c: &Core| c.standing.lock().state.is_some() && c.catch_up.is_idle();
-        self.wait_for("rest", |c| settled(c).then_some(())).await;
+    pub(super) async fn caught_up(&self) {
+        let caught_up = |c: &Core| c.standing.lock().state.is_some() && c.catch_up.is_idle();
+        self.wait_for("the end of the catch-up", |c| caught_up(c).then_some(())).await;
     }
 
     /// Waits until the server reports a problem whose message contains `text`. On a slow machine, the server

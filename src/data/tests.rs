@@ -140,7 +140,7 @@ async fn of_two_servers_with_one_id_only_the_last_to_register_is_active() {
     server.stop().await;
     let server = DataServer::start(config).await.unwrap();
     fake.heartbeat().await;
-    server.settled().await;
+    server.caught_up().await;
     assert_eq!(address(), server.core().address);
     server.stop().await;
     fake.tasks.stop().await;
@@ -405,8 +405,8 @@ async fn a_server_that_was_away_catches_up_by_itself() {
     let fake = Fake::start(0xc1).await;
     let first = DataServer::start(config(101, place.path(), &[&fake.address])).await.unwrap();
     let second = DataServer::start(config(102, place.path(), &[&fake.address])).await.unwrap();
-    first.settled().await;
-    second.settled().await;
+    first.caught_up().await;
+    second.caught_up().await;
     let status = first.status_source().server().await.data.unwrap();
     assert_eq!(status.state.as_deref(), Some("up"));
     let (late, data) = block(1, 1000);
@@ -431,8 +431,8 @@ async fn blocks_that_a_check_misses_are_fetched() {
     let fake = Fake::start(0xc1).await;
     let first = DataServer::start(config(101, place.path(), &[&fake.address])).await.unwrap();
     let second = DataServer::start(config(102, place.path(), &[&fake.address])).await.unwrap();
-    first.settled().await;
-    second.settled().await;
+    first.caught_up().await;
+    second.caught_up().await;
     let (left_behind, data) = block(1, 1000);
     Caller::new(&first).put(left_behind, &data).await.unwrap();
     fake.refer(left_behind);
@@ -454,8 +454,8 @@ async fn an_unreachable_data_server_is_reported_by_the_others() {
     let mut fake = Fake::start(0xc1).await;
     let first = DataServer::start(config(101, place.path(), &[&fake.address])).await.unwrap();
     let second = DataServer::start(config(102, place.path(), &[&fake.address])).await.unwrap();
-    first.settled().await;
-    second.settled().await;
+    first.caught_up().await;
+    second.caught_up().await;
     let mut failures = std::collections::BTreeMap::new();
     fake.heartbeat().await;
     for _ in 0..3 {

@@ -83,7 +83,7 @@ pub(super) fn troubles(core: &Core, usage: &[DirectoryUsage]) -> Vec<Trouble> {
 }
 
 fn of_directory(server: &str, usage: &DirectoryUsage) -> Option<Trouble> {
-    const MEND: &str = "repair the disk or mount it again: the server then uses the directory again. If the disk is lost for good, put an empty \
+    const REPAIR: &str = "repair the disk or mount it again: the server then uses the directory again. If the disk is lost for good, put an empty \
                         directory in its place and start the server once with --set forget_missing=true";
     let (how, hint) = match usage.state {
         DirectoryState::Healthy => return None,
@@ -92,9 +92,9 @@ fn of_directory(server: &str, usage: &DirectoryUsage) -> Option<Trouble> {
             "check its disk, or the program that serves its mount: its blocks are read from other servers, and it is used again as soon as \
              it answers",
         ),
-        DirectoryState::ReadOnly => ("is read-only", MEND),
-        DirectoryState::Failed => ("has failed", MEND),
-        DirectoryState::Missing => ("is missing", MEND),
+        DirectoryState::ReadOnly => ("is read-only", REPAIR),
+        DirectoryState::Failed => ("has failed", REPAIR),
+        DirectoryState::Missing => ("is missing", REPAIR),
     };
     let what = format!("directory {} of data server {server} {how}", usage.path);
     let reason = usage.error.as_ref().filter(|_| usage.state != DirectoryState::Silent);

@@ -41,7 +41,7 @@ const RECORD_AT: usize = 16;
 /// The maximum length of an identity file, in bytes. It has room for 16 directories with paths of 4 KiB.
 const LEN_MAX: usize = 128 << 10;
 /// Maximum number of earlier clusters that [`Record::formerly`] keeps.
-const LIVES_MAX: usize = 16;
+const FORMERLY_MAX: usize = 16;
 
 /// One directory of the set that makes up a store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,7 +77,7 @@ impl Record {
     pub(super) fn moved(&self, to: ClusterId) -> Self {
         let mut formerly = self.formerly.clone();
         formerly.extend(self.cluster);
-        let too_many = formerly.len().saturating_sub(LIVES_MAX);
+        let too_many = formerly.len().saturating_sub(FORMERLY_MAX);
         formerly.drain(..too_many);
         Self { cluster: Some(to), formerly, ..self.clone() }
     }
@@ -96,7 +96,7 @@ impl Record {
 ///
 /// Record A is ahead of record B if A's `formerly` contains B's cluster. The record that is ahead of the most
 /// other records wins. The length of `formerly` cannot decide alone, because it stops growing at
-/// [`LIVES_MAX`]; it only breaks a tie.
+/// [`FORMERLY_MAX`]; it only breaks a tie.
 pub(super) fn furthest<'r>(records: impl Iterator<Item = &'r Record> + Clone) -> Option<&'r Record> {
     let clusters = records.clone().filter_map(|record| record.cluster);
     records.max_by_key(|record| {
@@ -236,7 +236,7 @@ mod tests {
             formerly: Vec::new(),
         };
         let mut behind = Record { cluster: Some(ClusterId(0)), ..new.clone() };
-        for to in (1..).map(ClusterId).take(LIVES_MAX + 3) {
+        for to in (1..).map(ClusterId).take(FORMERLY_MAX + 3) {
             let ahead = behind.moved(to);
             for records in [[&ahead, &behind], [&behind, &ahead], [&ahead, &new]] {
                 assert_eq!(furthest(records.into_iter()), Some(&ahead), "after the move to {to}");

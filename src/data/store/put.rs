@@ -38,9 +38,9 @@ impl BlockStore {
                 let (have_len, have) = (entry.len, entry.checksum);
                 return Err(StoreError::Conflict { block: id, have_len, have, sent: checksum });
             }
-            // The block is stored already. `mend_locked` reads every copy, and replaces the copies that are
+            // The block is stored already. `repair_locked` reads every copy, and replaces the copies that are
             // damaged or lie in a failed directory. If it fails, the block is written again below.
-            if self.mend_locked(id, entry).is_ok() {
+            if self.repair_locked(id, entry).is_ok() {
                 count(&self.counters.put_again_count, 1);
                 return Ok(Put::AlreadyStored);
             }

@@ -96,7 +96,7 @@ impl BlockStore {
         let _guard = self.busy.enter(id);
         let entry = self.index.lock().get(id).ok_or(StoreError::NotFound(id))?;
         count(&self.counters.verify_count, 1);
-        self.mend_locked(id, entry)
+        self.repair_locked(id, entry)
     }
 
     /// The directories with a copy, in the order in which a read tries them. Copies known to be bad come
@@ -127,7 +127,7 @@ impl BlockStore {
             match read(copy, &block) {
                 Ok(found) => {
                     if bad != 0 {
-                        self.mend(id);
+                        self.repair(id);
                     }
                     return Ok(found);
                 }
@@ -168,17 +168,17 @@ impl BlockStore {
 
     /// Repairs a block after a read has found a bad copy and a good one. If the repair fails, the scrub tries
     /// again.
-    fn mend(&self, id: BlockId) {
+    fn repair(&self, id: BlockId) {
         let _guard = self.busy.enter(id);
         let Some(entry) = self.index.lock().get(id) else { return };
-        if let Err(error) = self.mend_locked(id, entry) {
+        if let Err(error) = self.repair_locked(id, entry) {
             tracing::warn!(block = %id, reason = %error, "cannot repair a block");
         }
     }
 
     /// Reads every copy to its end, rewrites bad ones and adds missing ones. The caller must have locked the
     /// block with `busy.enter`.
-    pub(super) fn mend_locked(&self, id: BlockId, entry: Entry) -> Result<Verified, StoreError> {
+    pub(super) fn repair_locked(&self, id: BlockId, entry: Entry) -> Result<Verified, StoreError> {
         let block = entry.block(id);
         let (mut good, mut bad, mut silent): (DirectorySet, DirectorySet, DirectorySet) = (0, 0, 0);
         // `slow` is the set of directories whose copy has good data but a damaged page table. Such a copy is

@@ -315,10 +315,10 @@ impl BlockStore {
         }
         let entry = || self.index.lock().get(id).ok_or(StoreError::NotFound(id));
         let from: DirectorySet = 1 << shift.from;
-        // Before deleting this copy, make sure that the other copies are good. `mend_locked` reads all
+        // Before deleting this copy, make sure that the other copies are good. `repair_locked` reads all
         // copies, and writes those that are bad or missing. If it wrote a copy, call it again to read that
         // copy back. If the second call has to write too, give up.
-        let had_to_write = || Ok::<_, StoreError>(self.mend_locked(id, entry()?)?.mended_count > 0);
+        let had_to_write = || Ok::<_, StoreError>(self.repair_locked(id, entry()?)?.mended_count > 0);
         if entry()?.copies != from && had_to_write()? && had_to_write()? {
             return Err(StoreError::BlockCorrupt { block: id, fault: CopyFault::Io });
         }
@@ -354,9 +354,9 @@ impl BlockStore {
             |set| self.holders(set).find_map(|(_, copy)| copy.read(&block, 0, block.len, Way::Direct).ok());
         let unreadable = StoreError::BlockCorrupt { block: id, fault: CopyFault::Io };
         let Some((head, data)) = read(entry.copies) else {
-            // No copy can be read. `mend_locked` marks the block as damaged, so that it is fetched from
+            // No copy can be read. `repair_locked` marks the block as damaged, so that it is fetched from
             // another server.
-            return self.mend_locked(id, entry).and(Err(unreadable));
+            return self.repair_locked(id, entry).and(Err(unreadable));
         };
         let added = self.write_copies(&head, &data, 1, except)?;
         if let Some((_, target)) = self.holders(added).find(|_| read(added).is_none()) {
