@@ -128,7 +128,7 @@ async fn register(core: &Core) -> Result<(), Problem> {
     match core.meta.register(&spec, cluster, &core.store.formerly()).await? {
         (MetaReply::Registered { cluster: theirs, map }, with) => {
             if cluster.is_some_and(|ours| ours != theirs) {
-                tracing::warn!(from = ?cluster, to = %theirs, "the state of this server's cluster was restored into another one; moving there");
+                tracing::warn!(from = ?cluster, to = %theirs, "this server's cluster was restored from a dump; switching to the restored cluster");
                 core.with_store("move", move |store| store.move_to(theirs)).await?;
                 core.forget_peers();
                 *core.kept.lock() = None;

@@ -34,7 +34,8 @@ const HEDGE: Duration = Duration::from_millis(250);
 pub(super) async fn read(core: &Core, block: BlockRef, offset: u32, len: u32) -> Result<Bytes, RpcError> {
     let is_valid = len > 0 && block.len <= BLOCK_LEN_MAX && offset.saturating_add(len) <= block.len;
     let Some(code) = block.code().filter(|_| is_valid) else {
-        let reason = format!("{len} bytes at offset {offset} are not within a coded block of {}", block.len);
+        let reason =
+            format!("{len} bytes at offset {offset} are not within a coded block of {} bytes", block.len);
         return Err(RpcError::Refused { reason });
     };
     let piece_len = block.piece_len();

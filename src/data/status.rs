@@ -79,7 +79,7 @@ impl Core {
             return (false, format!("not registered: {problem}"));
         }
         if !directories.iter().any(|d| d.state == DirectoryState::Healthy) {
-            return (false, "no directory takes writes: see their states".into());
+            return (false, "no directory takes writes: see the state of each directory".into());
         }
         (true, String::new())
     }

@@ -359,7 +359,7 @@ impl Shared {
             // at all, the caller does the work itself.
             let job = if state.thread_count == 0 { state.waiting.pop_back() } else { None };
             drop(state);
-            tracing::warn!(%error, "no thread for a directory");
+            tracing::warn!(%error, "cannot start a thread for a data directory");
             if let Some(job) = job {
                 job.run();
             }

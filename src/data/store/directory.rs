@@ -686,7 +686,8 @@ impl Files {
             match parse_name(&name) {
                 Some(block) if fanout(block.id) == index => blocks.push(block),
                 None if name.ends_with(TEMP_SUFFIX) => self.disk.unlink(&folder.path.join(&entry.name))?,
-                _ => tracing::warn!(dir = %folder.path.display(), file = %name, "not a file of this store"),
+                _ => tracing::warn!(dir = %folder.path.display(), file = %name,
+                    "ignoring a file that does not belong in this folder of blocks; it is not deleted"),
             }
         }
         if !entries.is_empty() {

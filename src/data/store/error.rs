@@ -92,7 +92,7 @@ pub enum StoreError {
         computed: Checksum,
     },
     /// No block can have this length.
-    #[error("a block has 1 to {BLOCK_LEN_MAX} bytes, block {block} came with {len}")]
+    #[error("block {block} has {len} bytes, but a block must have 1 to {BLOCK_LEN_MAX} bytes")]
     BadLen {
         /// Which block.
         block: BlockId,

@@ -135,7 +135,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Record, String> {
         VERSION | VERSION_MOVED => {}
         later if later > VERSION_MOVED => {
             return Err(format!(
-                "has version {later}; this program knows up to {VERSION_MOVED}: start a later one"
+                "has version {later}; this program knows up to {VERSION_MOVED}: start a newer release"
             ));
         }
         _ => return Err(DAMAGED.into()),

@@ -301,7 +301,7 @@ impl BlockStore {
             tracing::warn!(
                 blocks = block_count,
                 bound = store.config.block_count_max,
-                "this data server holds as many blocks as it may: it takes no new ones"
+                "this data server has reached block_count_max, and takes no new blocks"
             );
         }
         Ok(store)
@@ -396,7 +396,8 @@ impl BlockStore {
                 return Err(StoreError::Directory {
                     dir: directory.path.clone(),
                     problem: format!(
-                        "has left cluster {cluster}, and there is no way back: correct the addresses"
+                        "has left cluster {cluster}, and there is no way back: correct the addresses of the \
+                        metadata servers"
                     ),
                 });
             }
@@ -465,7 +466,7 @@ impl BlockStore {
         let mut any = false;
         for (number, directory) in self.directories.iter().enumerate().filter(|(_, d)| d.is_newly_failed()) {
             let blocks = self.index.lock().distrust(number);
-            tracing::warn!(dir = %directory.path.display(), blocks, "blocks of a failed directory are to be stored elsewhere");
+            tracing::warn!(dir = %directory.path.display(), blocks, "data directory has failed; its blocks need new copies elsewhere");
             any = true;
         }
         any

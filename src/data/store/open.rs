@@ -104,7 +104,7 @@ pub(super) fn open(disk: &Arc<dyn Disk>, config: &StoreConfig, who: &Identity) -
             Found::New { exists: true } => {
                 return Err(refuse(
                     path,
-                    "is empty, and no data directory yet; mount the disk that belongs there, or \
+                    "is empty, and is not a data directory yet; mount the disk that belongs there, or \
                     allow a new one with create",
                 ));
             }
@@ -176,8 +176,8 @@ fn distinct(disk: &Arc<dyn Disk>, config: &StoreConfig) -> Result<Vec<Directory>
     let copies = usize::from(config.mode.copy_count());
     if !(1..=count).contains(&copies) {
         return Err(StoreError::Config(format!(
-            "mirror = {copies} needs at least {copies} directories and one copy, \
-            {count} given"
+            "mirror = {copies} is not possible: the number of copies must be between 1 and the number \
+            of directories, which is {count}"
         )));
     }
     // All watchdogs are started first, so that they look at their directories at the same time.
@@ -274,7 +274,7 @@ pub(super) fn lock(directory: &Directory) -> Result<Result<(), String>, StoreErr
         io::ErrorKind::WouldBlock => Err(refuse(
             path,
             "is used by another process; stop it, or give this server \
-            directories of its own (one directory under two paths shows like this too)",
+            directories of its own (this error also appears if two paths lead to one directory)",
         )),
         io::ErrorKind::PermissionDenied => Err(refuse(
             path,
@@ -310,7 +310,7 @@ pub(super) fn agree(
             return Err(refuse(
                 path,
                 format!(
-                    "belongs to data server {}, this is {wanted}; give each server its own \
+                    "belongs to data server {}, but this server is {wanted}; give each server its own \
                 directories, or correct the node id",
                     record.node
                 ),
@@ -324,7 +324,7 @@ pub(super) fn agree(
             return Err(refuse(
                 path,
                 format!(
-                    "belongs to cluster {theirs}, this server to {wanted}; give an empty \
+                    "belongs to cluster {theirs}, but this server belongs to {wanted}; give an empty \
                 directory, or the addresses of the cluster it belongs to"
                 ),
             ));

@@ -147,8 +147,11 @@ impl BlockStore {
             self.set_member(index, true)?;
         }
         if directory.takes_writes() || !leaves {
-            let failed =
-                |source| StoreError::Io { what: "note the drain in", path: directory.path.clone(), source };
+            let failed = |source| StoreError::Io {
+                what: "write the drain marker in",
+                path: directory.path.clone(),
+                source,
+            };
             write_marker(directory, leaves.then(|| self.marker(successor))).map_err(failed)?;
         }
         match successor {
@@ -187,7 +190,7 @@ impl BlockStore {
             format!("{count} working directories would be left, and each block needs {copies}")
         } else if len > room {
             let [len, room] = [len, room].map(HumanBytes);
-            format!("the server's blocks have {len}, but its other directories have room for only {room}")
+            format!("the server's blocks take {len}, but its other directories have room for only {room}")
         } else {
             return Ok(());
         };
@@ -331,7 +334,8 @@ impl BlockStore {
             entry.copies |= match successor {
                 Some(to) if shift.to.is_none() => copy_to(Some(to)).or_else(|error| {
                     if let Some(failures) = SUCCESSOR_FAILURES.failed(&error) {
-                        tracing::warn!(%error, failures, "blocks go to other directories than the successor");
+                        tracing::warn!(%error, failures,
+                            "the replacement directory cannot take a block; using another directory");
                     }
                     copy_to(None)
                 })?,
@@ -381,7 +385,7 @@ fn write_marker(directory: &Directory, content: Option<Vec<u8>>) -> io::Result<(
             // is full, this write fails and the marker stays empty. In that case the drain still goes on
             // after a restart, but the blocks then go to any directory.
             if let Err(error) = file.write(&[&content]) {
-                tracing::warn!(dir = %path.display(), %error, "cannot record the successor of a data directory");
+                tracing::warn!(dir = %path.display(), %error, "cannot save the path of the replacement directory");
             }
             file.sync()?;
         } else if let Err(error) = disk.unlink(&marker)
