@@ -237,7 +237,7 @@ mod tests {
     /// When a metadata server changes its address, a running data server finds the new address in the map.
     /// This works even if all metadata servers do so, one after the other.
     #[tokio::test]
-    async fn a_server_that_moved_is_asked_at_its_address_in_the_map() {
+    async fn a_metadata_server_is_asked_at_its_new_address_in_the_map() {
         let tasks = Tasks::new();
         let hello = Hello { node: Some(NodeId(1)), ..Hello::new(Role::Meta, "meta-1") };
         let any = NodeAddress("127.0.0.1:0".into());

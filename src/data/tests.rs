@@ -149,7 +149,7 @@ async fn of_two_servers_with_one_id_only_the_last_to_register_is_active() {
 /// All metadata servers are lost, and their state is restored into a new cluster. The data servers then join
 /// the new cluster.
 #[tokio::test]
-async fn a_data_server_moves_into_the_cluster_that_its_own_was_restored_into() {
+async fn a_data_server_switches_to_the_cluster_restored_from_its_own() {
     let place = tempfile::tempdir().unwrap();
     let mut old = Fake::start(0xc1).await;
     let foreign = Fake::start(0xc3).await;
@@ -296,7 +296,7 @@ async fn blocks_kept_for_the_grace_period_after_a_restore_are_counted() {
     };
     assert_eq!(kept(None).await, None);
     assert_eq!(kept(Some(grace(8))).await, Some(Kept { block_count: 3, len: 3000 }));
-    assert_eq!(kept(Some(grace(7))).await, Some(Kept::default()), "writers of this life are alive");
+    assert_eq!(kept(Some(grace(7))).await, Some(Kept::default()), "the writer began after the restore");
 
     // The grace is over: the blocks that were kept are deleted.
     fake.namespace.lock().pending.clear();
@@ -371,7 +371,7 @@ async fn missing_and_damaged_blocks_are_fetched_from_the_group() {
 /// The first check that finds such a replica asks for a catch-up. Later checks do not ask again, because the
 /// server has no place for a new copy.
 #[tokio::test]
-async fn replicas_on_a_disk_that_takes_no_more_writes_do_not_count_and_are_not_lost() {
+async fn replicas_on_a_disk_that_takes_no_writes_count_as_corrupt_but_stay_readable() {
     let disk = Arc::new(MemoryDisk::new());
     let config = config(101, Path::new("/"), &["127.0.0.1:1"]);
     let server = DataServer::start_on(disk.clone(), config).await.unwrap();
@@ -426,7 +426,7 @@ async fn a_server_that_was_away_catches_up_by_itself() {
 /// the server as away, so no catch-up has started. Without the check, the server would notice the missing
 /// block only ten minutes later.
 #[tokio::test]
-async fn blocks_that_a_check_misses_are_fetched() {
+async fn blocks_that_a_check_finds_missing_are_fetched() {
     let place = tempfile::tempdir().unwrap();
     let fake = Fake::start(0xc1).await;
     let first = DataServer::start(config(101, place.path(), &[&fake.address])).await.unwrap();

@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn one_pass_gives_the_checksum_of_the_whole() {
+    fn a_header_has_the_checksum_of_the_whole_block() {
         for len in [1_usize, 2, 65_535, 65_536, 65_537, 200_000, BLOCK_LEN_MAX as usize] {
             let data: Vec<u8> = (0..len).map(|i| (i * 7 + i / 256).to_le_bytes()[0]).collect();
             let head = block(&data);
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_head_is_read_as_written_and_no_changed_bit_passes() {
+    fn a_header_is_read_as_written_and_any_changed_bit_is_noticed() {
         let head = block(&[3; 70_000]);
         let bytes = head.encode();
         assert_eq!(Head::decode(&bytes, &head.block), Ok(head.clone()));

@@ -210,7 +210,11 @@ mod tests {
         };
         write(&*disk, dir, &record).unwrap();
         assert_eq!(read(&*disk, dir).unwrap(), Some(record.clone()));
-        assert_eq!(disk.read(&dir.join(FILE)).unwrap()[8], 1, "version 1, because it never moved");
+        assert_eq!(
+            disk.read(&dir.join(FILE)).unwrap()[8],
+            1,
+            "version 1, because it never switched clusters"
+        );
         let moved = record.moved(ClusterId(6)).moved(ClusterId(7));
         assert_eq!(moved.formerly, [ClusterId(5), ClusterId(6)]);
         write(&*disk, dir, &moved).unwrap();
@@ -227,7 +231,7 @@ mod tests {
     /// `furthest` never picks the identity record of a directory that missed the server's switch to a
     /// restored cluster, no matter how many switches came before.
     #[test]
-    fn the_furthest_record_is_found_after_any_number_of_moves() {
+    fn the_newest_cluster_is_found_after_any_number_of_restores() {
         let new = Record {
             cluster: None,
             node: NodeId(3),
@@ -239,7 +243,7 @@ mod tests {
         for to in (1..).map(ClusterId).take(FORMERLY_MAX + 3) {
             let ahead = behind.moved(to);
             for records in [[&ahead, &behind], [&behind, &ahead], [&ahead, &new]] {
-                assert_eq!(furthest(records.into_iter()), Some(&ahead), "after the move to {to}");
+                assert_eq!(furthest(records.into_iter()), Some(&ahead), "after the switch to {to}");
             }
             behind = ahead;
         }

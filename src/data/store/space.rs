@@ -139,10 +139,10 @@ mod tests {
     fn a_check_of_free_space_includes_all_earlier_writes() {
         let mut taken = Taken::default();
         taken.note(5, 100);
-        assert_eq!(taken.since_look(150), 150, "the time of the first look is unknown");
+        assert_eq!(taken.since_look(150), 150, "the time of the first measurement is unknown");
         taken.note(5, 200);
         taken.note(6, 300);
-        assert_eq!(taken.since_look(350), 150, "200 had been written when the fifth was the newest");
+        assert_eq!(taken.since_look(350), 150, "measurement 6 includes the first 200 bytes");
     }
 
     /// Only room for whole blocks counts: two directories with room for half a block each can take none.
@@ -151,7 +151,7 @@ mod tests {
         let len = u64::from(BLOCK_LEN_MAX);
         let of = |rooms: &[(u64, u64)], copies| room(rooms.iter().copied(), copies) / len;
         assert_eq!(of(&[(len * 3 / 4, 1), (len * 3 / 4, 1)], 1), 0);
-        assert_eq!(of(&[(len * 10, 1), (len * 3 / 4, 1)], 1), 9, "the head of each block takes room too");
+        assert_eq!(of(&[(len * 10, 1), (len * 3 / 4, 1)], 1), 9, "the header of each block takes room too");
         assert_eq!(of(&[(len * 101, 1), (len * 11, 1)], 2), 10, "a second copy has to lie elsewhere");
         assert_eq!(of(&[(len * 101, 2)], 2), 50, "two directories of one disk share its room");
         assert_eq!(of(&[(0, 0)], 1), 0);

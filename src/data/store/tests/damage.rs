@@ -30,7 +30,7 @@ fn no_changed_byte_of_a_file_reaches_a_reader() {
 }
 
 #[test]
-fn a_file_cut_anywhere_is_an_error() {
+fn a_file_truncated_anywhere_is_an_error() {
     let block = id(1, 1);
     for len in [0, 1, 511, 512, 513, 811] {
         let disk = Arc::new(MemoryDisk::new());
@@ -106,7 +106,7 @@ fn a_block_is_read_and_verified_without_a_good_page_table() {
     assert_eq!(
         [(); 2].map(|()| store.verify(block).unwrap().mended_count),
         [1, 0],
-        "the scrub mends the table"
+        "the scrub repairs the table"
     );
     disk.cut(&file, 512 + 300_000);
     reads_right();
@@ -117,7 +117,7 @@ fn a_block_is_read_and_verified_without_a_good_page_table() {
 }
 
 #[test]
-fn a_mirror_serves_and_repairs_every_damaged_byte() {
+fn a_damaged_byte_is_read_and_repaired_from_the_mirror() {
     let block = id(1, 1);
     let data = bytes_of(block, 300);
     let disk = Arc::new(MemoryDisk::new());

@@ -119,7 +119,7 @@ fn a_failed_directory_takes_no_blocks_and_the_others_go_on() {
 /// Otherwise nobody would repair these blocks until a read found the loss. Meanwhile two more disks could
 /// fail, and destroy the remaining replicas.
 #[test]
-fn blocks_of_a_failed_directory_are_stored_elsewhere_and_once_when_it_is_back() {
+fn blocks_of_a_failed_directory_get_new_copies_and_keep_one_when_it_is_back() {
     let disk = Arc::new(MemoryDisk::new());
     let store = open(&disk, config(Spread::Spread, 2)).unwrap();
     let data = |index| bytes_of(id(1, index), 1000);
@@ -160,7 +160,7 @@ fn blocks_of_a_failed_directory_are_stored_elsewhere_and_once_when_it_is_back() 
 /// If a disk can still be read but takes no writes, its blocks move to another directory, without the
 /// network. If there is no other directory, the blocks count as damaged, but are still served.
 #[test]
-fn blocks_that_can_still_be_read_are_moved_if_there_is_room() {
+fn readable_blocks_of_a_failed_directory_are_moved_if_there_is_room() {
     for directories in [1, 2] {
         let disk = Arc::new(MemoryDisk::new());
         let store = open(&disk, config(Spread::Spread, directories)).unwrap();

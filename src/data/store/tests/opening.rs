@@ -58,7 +58,7 @@ fn a_directory_with_other_contents_is_refused() {
 /// The machine stops while a store switches to a restored cluster, so only some directories name the new
 /// cluster. The next start switches the remaining directories too.
 #[test]
-fn an_interrupted_move_to_another_cluster_is_completed() {
+fn an_interrupted_switch_to_a_restored_cluster_is_completed() {
     let disk = Arc::new(MemoryDisk::new());
     let store = open(&disk, config(Spread::Spread, 3)).unwrap();
     store.adopt(ClusterId(77)).unwrap();
@@ -73,12 +73,12 @@ fn an_interrupted_move_to_another_cluster_is_completed() {
     disk.create(&identity("/a")).unwrap().write_at(&before, 0).unwrap();
     let store = open(&disk, config(Spread::Spread, 3)).unwrap();
     assert_eq!(store.cluster(), Some(ClusterId(78)));
-    assert_ne!(disk.read(&identity("/a")).unwrap(), before, "it was moved too");
+    assert_ne!(disk.read(&identity("/a")).unwrap(), before, "this directory has switched too");
     store.move_to(ClusterId(79)).unwrap();
     drop(store);
     disk.create(&identity("/a")).unwrap().write_at(&before, 0).unwrap();
     let store = open(&disk, config(Spread::Spread, 3)).unwrap();
-    assert_eq!(store.cluster(), Some(ClusterId(79)), "a directory that missed two moves comes along");
+    assert_eq!(store.cluster(), Some(ClusterId(79)), "a directory that missed two switches follows");
     drop(store);
 
     // A directory of a cluster that this store never belonged to is still refused.

@@ -68,7 +68,7 @@ fn no_failed_call_retires_a_directory_whose_block_is_nowhere_else() {
 }
 
 #[test]
-fn a_damaged_copy_holds_the_drain_up_until_it_is_put_again() {
+fn a_drain_waits_until_a_damaged_block_is_put_again() {
     let disk = plain_disk();
     let store = open(&disk, config(Spread::Spread, 2)).unwrap();
     let data = bytes_of(id(1, 1), 100);

@@ -19,7 +19,7 @@ fn await_return(store: &BlockStore, directory: usize) {
 /// One of two directories stops answering, like a remote mount whose program has stopped. The store can still
 /// report free space for heartbeats, and still writes to the other directory.
 #[test]
-fn a_silent_directory_fails_alone_and_comes_back_with_its_blocks() {
+fn a_silent_directory_stops_no_other_and_comes_back_with_its_blocks() {
     let disk = Arc::new(MemoryDisk::new());
     let store = open(&disk, config(Spread::Spread, 2)).unwrap();
     let data = |index| bytes_of(id(1, index), 1000);
