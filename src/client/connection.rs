@@ -34,10 +34,10 @@ use super::metadata::majority_read::{Answer, MajorityReads, Question};
 use super::metadata::retry::{Patience, Watch, exchange};
 use super::metadata::servers::MetaServers;
 use super::metadata::session::Session;
-use super::metadata::ticket::Ticket;
 use super::options::ClientOptions;
 use super::owner::Ownership;
 use super::records::KeptRecords;
+use super::ticket::Ticket;
 use super::tokens::Tokens;
 
 /// Pause before the client resends an update that the cluster has deferred ([`FsError::TooManyInFlight`]).

@@ -10,9 +10,10 @@
 //! (`mount`).
 //!
 //! Reading order: `options`, `error`; `metadata` (requests to metadata servers), `blocks` (requests to data
-//! servers), `connection` (all calls pass through it), `records` (the cache of names and attributes), `names`
-//! (directories, attributes, locks), `file` (open files, whole files), `claims` and `owner` (changes that are
-//! not durable yet), `tokens` and `rights` (confined keys), `shortcuts` (calls as in `std::fs`), `workers`.
+//! servers), `connection` (all calls pass through it), `ticket` (an update on its way), `records` (the cache
+//! of names and attributes), `names` (directories, attributes, locks), `file` (open files, whole files),
+//! `claims` and `owner` (changes that are not durable yet), `tokens` and `rights` (confined keys),
+//! `shortcuts` (calls as in `std::fs`), `workers`.
 
 mod blocks;
 mod claims;
@@ -26,6 +27,7 @@ mod owner;
 mod records;
 mod rights;
 mod shortcuts;
+mod ticket;
 mod tokens;
 mod workers;
 

@@ -1,8 +1,7 @@
 //! A client's registered life with the cluster: request ids, block ids, handles, and requests without an
 //! answer.
 //!
-//! `connection` sends every update through a [`Ticket`](super::ticket::Ticket), which takes its request id
-//! here.
+//! `connection` sends every update through a `Ticket`, which takes its request id here.
 //! Holds: `lowest_unanswered` is exact. A request counts as unanswered until the client has its answer, or
 //! knows that the request had no effect. If a call is dropped while its outcome is unknown, its request stays
 //! unanswered until the settling worker (in `workers`) has an answer for the request id. Otherwise the
@@ -23,7 +22,7 @@ use crate::types::{BlockId, InodeId, RequestId, SessionId};
 use super::lockers::Lockers;
 
 /// Maximum number of updates in flight, including dropped ones that are being settled.
-pub(super) const IN_FLIGHT_MAX: usize = 1024;
+pub(in crate::client) const IN_FLIGHT_MAX: usize = 1024;
 /// Maximum number of request ids from the lowest unanswered one to the newest. The namespace remembers 4096
 /// replies of a session; this limit is lower, to leave room for requests in flight.
 const WINDOW_MAX: u64 = 4096 - IN_FLIGHT_MAX as u64;
@@ -282,7 +281,7 @@ impl Session {
     /// Waits until another request may be in flight, then returns the next request id and the lowest
     /// unanswered id. With `in_order`, also waits until all given-up updates are settled. So no given-up
     /// update can take effect after the new request, even if a server has kept a copy of the given-up update.
-    pub(super) async fn take(&self, in_order: bool) -> (RequestId, RequestId) {
+    pub(in crate::client) async fn take(&self, in_order: bool) -> (RequestId, RequestId) {
         let permit = self.slots.acquire().await;
         loop {
             // Registered before the check, so that a wake-up in between is not lost.
@@ -315,11 +314,11 @@ impl Session {
     }
 
     /// Notes that a request was given up and must be settled.
-    pub(super) fn give_up(&self) {
+    pub(in crate::client) fn give_up(&self) {
         self.window.lock().given_up += 1;
     }
 
-    pub(super) fn finish(&self, request: RequestId, given_up: bool) {
+    pub(in crate::client) fn finish(&self, request: RequestId, given_up: bool) {
         let mut window = self.window.lock();
         let moved = window.finish(request.0);
         window.given_up -= usize::from(given_up);
@@ -385,8 +384,8 @@ impl Drop for Making {
 #[cfg(test)]
 mod tests {
     use super::super::retry::Watch;
-    use super::super::ticket::Ticket;
     use super::*;
+    use crate::client::ticket::Ticket;
     use crate::types::{Cred, SetAttr, SetAttrs, Update};
     use std::future::Future;
     use std::pin::pin;

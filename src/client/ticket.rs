@@ -17,9 +17,9 @@ use crate::types::{
 use crate::wire::Applied;
 use crate::wire::message::{MetaRequest, RecordsReply, UpdateRequest};
 
-use super::super::records::{KeptRecords, Updating};
-use super::retry::Watch;
-use super::session::Session;
+use super::metadata::retry::Watch;
+use super::metadata::session::Session;
+use super::records::{KeptRecords, Updating};
 
 /// What is known about the effect of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +48,7 @@ fn instead_of(given_up: Update) -> Update {
 
 /// An update with its request id. The id gets an answer, however the call ends.
 #[derive(Debug)]
-pub(in crate::client) struct Ticket {
+pub(super) struct Ticket {
     session: Arc<Session>,
     request: Option<MetaRequest>,
     pub(super) id: RequestId,
@@ -72,8 +72,8 @@ impl Ticket {
     /// Takes the next request id of `session` for `update`. Waits while too many updates are in flight, and
     /// until all given-up updates are settled. A ticket dropped with an unknown outcome goes to the channel
     /// `settle`. That channel has no bound of its own, but a session has at most
-    /// [`IN_FLIGHT_MAX`](super::session::IN_FLIGHT_MAX) tickets.
-    pub(in crate::client) async fn take(
+    /// [`IN_FLIGHT_MAX`](super::metadata::session::IN_FLIGHT_MAX) tickets.
+    pub(super) async fn take(
         session: &Arc<Session>,
         cred: &Cred,
         update: Update,
@@ -109,7 +109,7 @@ impl Ticket {
     /// one that changes nothing, keeps the request id, and returns true. The caller sends the ticket again,
     /// and [`Ticket::meaning`] tells from the answer which of the two updates the cluster applied. Returns
     /// false if no earlier attempt can be in the log, or if the update was already replaced.
-    pub(in crate::client) fn is_refused_in_doubt(&mut self, why: FsError) -> bool {
+    pub(super) fn is_refused_in_doubt(&mut self, why: FsError) -> bool {
         match &mut self.request {
             Some(MetaRequest::Update(request)) if self.in_doubt && self.refusal.is_none() => {
                 let update = std::mem::replace(&mut request.update, Update::CloseSession);
@@ -123,7 +123,7 @@ impl Ticket {
 
     /// Translates the server's answer into the result for the caller of the update. Returns `None` if the
     /// answer does not tell whether the update took effect.
-    pub(in crate::client) fn meaning(&self, result: UpdateResult) -> Option<UpdateResult> {
+    pub(super) fn meaning(&self, result: UpdateResult) -> Option<UpdateResult> {
         match (result, self.refusal) {
             // A server refused the original update, so the ticket sent an empty change of the root instead
             // (`instead_of`). The reply has the root's attributes. So the cluster applied the replacement,
@@ -139,14 +139,14 @@ impl Ticket {
 
     /// Call this before the update is sent. Until the update ends, the cache `records` answers no query about
     /// the records that the update touches.
-    pub(in crate::client) fn begin_updating(&mut self, records: &Arc<KeptRecords>) {
+    pub(super) fn begin_updating(&mut self, records: &Arc<KeptRecords>) {
         if let Some(MetaRequest::Update(request)) = &self.request {
             self.updating = records.updating(&request.update);
         }
     }
 
     /// Passes the result of the update, and the records that came with it, to the cache of records.
-    pub(in crate::client) fn learn(&mut self, result: &UpdateResult, then: Option<RecordsReply>) {
+    pub(super) fn learn(&mut self, result: &UpdateResult, then: Option<RecordsReply>) {
         match (self.updating.take(), result, then) {
             (Some(updating), Ok(_), Some(brought)) => updating.done(brought),
             // The update failed, and no earlier attempt can have taken effect. So nothing has changed.
@@ -157,23 +157,23 @@ impl Ticket {
     }
 
     /// True if the update is a claim. A claim does no harm if it is sent again under another request id.
-    pub(in crate::client) fn is_claim(&self) -> bool {
+    pub(super) fn is_claim(&self) -> bool {
         matches!(&self.request, Some(MetaRequest::Update(UpdateRequest { update: Update::Claim { .. }, .. })))
     }
 
     /// Notes that the answer arrived.
-    pub(in crate::client) fn answered(&mut self) {
+    pub(super) fn answered(&mut self) {
         self.outcome = Outcome::Answered;
     }
 
     /// Whether an attempt before the latest one may have taken effect. If the caller knows that the latest
     /// attempt had no effect, the returned value holds for the update as a whole.
-    pub(in crate::client) const fn applied(&self) -> Applied {
+    pub(super) const fn applied(&self) -> Applied {
         if self.in_doubt { Applied::Maybe } else { Applied::No }
     }
 
     /// The session of the update.
-    pub(in crate::client) fn session(&self) -> &Arc<Session> {
+    pub(super) fn session(&self) -> &Arc<Session> {
         &self.session
     }
 }
