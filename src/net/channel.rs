@@ -16,65 +16,19 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, TryAcquireError, watch};
 
-use crate::runtime::{Failures, Instant, Task, now, spawn, timeout_at};
+use crate::runtime::{Instant, Task, now, spawn, timeout_at};
 use crate::types::{ClusterId, NodeAddress, NodeId};
 use crate::wire::frame::{Flags, Header};
 use crate::wire::{Applied, Class, Hello, Program, RpcError};
 
 use super::Reply;
 use super::calls::Answer;
+use super::channel_options::ChannelOptions;
 use super::connector::{self, Connection, Shared, Standing};
-use super::keys::Key;
 
 /// The first protocol version with a flag for requests that wait. A peer with an older version would break
 /// the connection if it saw this flag. So such a peer gets these requests without the flag.
 pub(super) const WAITS_SINCE: u16 = 2;
-
-/// Times and limits of a channel.
-#[derive(Clone, Debug)]
-pub struct ChannelOptions {
-    /// Longest wait for a connection and the peer's hello.
-    pub connect_timeout: Duration,
-    /// If the peer acknowledges nothing for this long, it counts as dead and the connection is broken.
-    pub silence_timeout: Duration,
-    /// Longest time between two attempts to connect.
-    pub backoff_max: Duration,
-    /// Maximum number of requests in flight. The peer may grant fewer.
-    pub in_flight_max: u32,
-    /// The node that must answer; `None` accepts any node.
-    pub node: Option<NodeId>,
-    /// Each request tells the peer how much time the peer has to answer. This is the upper limit of that
-    /// time. The caller itself may wait longer, to allow for a slow network; that is no reason for the peer
-    /// to work longer.
-    pub told_max: Duration,
-    /// Decides which failures of this peer are logged. Channels to the same peer share one `Failures`.
-    pub failures: Arc<Failures>,
-    /// The key that the channel shows. The peer then has to show a server's key of the same cluster.
-    pub key: Option<Key>,
-}
-
-impl ChannelOptions {
-    /// The default options, with this key.
-    #[must_use]
-    pub fn with_key(key: Option<&Key>) -> Self {
-        Self { key: key.cloned(), ..Self::default() }
-    }
-}
-
-impl Default for ChannelOptions {
-    fn default() -> Self {
-        Self {
-            connect_timeout: Duration::from_secs(1),
-            silence_timeout: Duration::from_secs(2),
-            backoff_max: Duration::from_millis(200),
-            in_flight_max: 1024,
-            node: None,
-            told_max: Duration::MAX,
-            failures: Arc::default(),
-            key: None,
-        }
-    }
-}
 
 /// A connection to one peer that is made again whenever it breaks, with many requests in flight. Cheap to
 /// clone; closed when the last clone is dropped.

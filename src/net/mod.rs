@@ -7,6 +7,7 @@
 
 mod calls;
 mod channel;
+mod channel_options;
 mod connector;
 mod handshake;
 #[cfg(feature = "server")]
@@ -27,7 +28,8 @@ mod stream;
 mod unix;
 mod visitors;
 
-pub use channel::{Channel, ChannelOptions};
+pub use channel::Channel;
+pub use channel_options::ChannelOptions;
 pub use handshake::TLS_FIRST_BYTE;
 #[cfg(feature = "server")]
 pub use keys::Authority;
