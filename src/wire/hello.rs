@@ -25,13 +25,8 @@ use bytes::Buf;
 
 use crate::types::{ClusterId, Level, LevelRange, NodeId};
 
-use super::{PROGRAM_VERSION_LEN_MAX, Program, RpcError};
+use super::{PROGRAM_VERSION_LEN_MAX, Program, RpcError, VersionRange};
 
-/// The newest protocol version this build speaks.
-pub const PROTOCOL_VERSION: u16 = 2;
-/// The oldest protocol version this build speaks. On a connection with this version, this build sends only
-/// the messages that the version has.
-pub const PROTOCOL_VERSION_FIRST: u16 = 1;
 /// Longest name in a hello, in bytes.
 pub const HELLO_NAME_LEN_MAX: usize = 128;
 
@@ -96,37 +91,6 @@ impl Class {
 
     fn from_code(code: u8) -> Option<Self> {
         [Self::Consensus, Self::Metadata, Self::Bulk].into_iter().find(|class| class.code() == code)
-    }
-}
-
-/// The protocol versions that a program understands, both ends included.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct VersionRange {
-    /// Oldest.
-    pub first: u16,
-    /// Newest.
-    pub last: u16,
-}
-
-impl VersionRange {
-    /// What this build speaks.
-    pub const OURS: Self = Self { first: PROTOCOL_VERSION_FIRST, last: PROTOCOL_VERSION };
-
-    /// The newest version that both understand.
-    #[must_use]
-    pub fn common(self, other: Self) -> Option<u16> {
-        let newest = self.last.min(other.last);
-        (newest >= self.first.max(other.first)).then_some(newest)
-    }
-}
-
-impl fmt::Display for VersionRange {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.first == self.last {
-            write!(f, "{}", self.last)
-        } else {
-            write!(f, "{} to {}", self.first, self.last)
-        }
     }
 }
 

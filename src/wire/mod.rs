@@ -20,11 +20,11 @@ pub mod status;
 mod topic;
 pub mod traffic;
 pub mod upkeep;
+mod versions;
 
 #[cfg(test)]
 pub(crate) use error::tests::one_of_each as error_samples;
 pub use error::{Applied, RpcError};
-pub use hello::{
-    Class, Greeting, HELLO_NAME_LEN_MAX, Hello, PROTOCOL_VERSION, PROTOCOL_VERSION_FIRST, Role, VersionRange,
-};
+pub use hello::{Class, Greeting, HELLO_NAME_LEN_MAX, Hello, Role};
 pub use program::{PROGRAM_VERSION_LEN_MAX, Program};
+pub use versions::{PROTOCOL_VERSION, PROTOCOL_VERSION_FIRST, VersionRange};
