@@ -7,9 +7,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    BlockRef, ClusterId, Epoch, ExtentSource, FsResult, GroupId, NodeId, QueryReply, StorageClass, Timestamp,
-};
+use super::{BlockRef, ClusterId, Epoch, GroupId, NodeId, StorageClass, Timestamp};
 
 /// Address of a node: `host:port`. A name is resolved at every connect, because a container may come back
 /// with another address.
@@ -175,26 +173,6 @@ pub struct ClusterMap {
 }
 
 impl ClusterMap {
-    /// Addresses of the data servers that an answer names.
-    pub(crate) fn addresses_in(&self, result: &FsResult<QueryReply>) -> Vec<(NodeId, NodeAddress)> {
-        let mut nodes = BTreeSet::new();
-        match result {
-            Ok(QueryReply::Found(found) | QueryReply::Walked { found, .. }) => nodes.extend(&found.servers),
-            Ok(QueryReply::Page { entries, .. }) => {
-                nodes.extend(entries.iter().filter_map(|e| e.found.as_ref()).flat_map(|f| &f.servers));
-            }
-            Ok(QueryReply::Extents { extents, .. }) => {
-                let groups = extents.iter().filter_map(|e| match &e.source {
-                    ExtentSource::Block { block, .. } => self.groups.get(&block.group),
-                    _ => None,
-                });
-                nodes.extend(groups.flat_map(|g| &g.members));
-            }
-            _ => {}
-        }
-        nodes.into_iter().filter_map(|id| self.data.get(id).map(|n| (*id, n.address.clone()))).collect()
-    }
-
     /// The members of `group` that are in the map, in the group's order.
     pub fn members(&self, group: GroupId) -> impl Iterator<Item = &DataNode> {
         self.groups.get(&group).into_iter().flat_map(|g| &g.members).filter_map(|id| self.data.get(id))

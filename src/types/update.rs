@@ -1,11 +1,14 @@
 //! Updates and queries of the namespace, and their answers.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Attr, BlockId, CancelLock, CloneRange, ClusterMap, Extent, FallocateMode, FsError, HeldLock, InodeId,
-    Level, Link, Lock, MakeNode, MakeUnnamed, NodeId, OpenSession, Publish, RangeChange, RemoveXattr, Rename,
-    RequestId, SessionId, SetAttrs, SetLabel, SetXattr, Unlink, Unlock,
+    Attr, BlockId, CancelLock, CloneRange, ClusterMap, Extent, ExtentSource, FallocateMode, FsError,
+    FsResult, HeldLock, InodeId, Level, Link, Lock, MakeNode, MakeUnnamed, NodeAddress, NodeId, OpenSession,
+    Publish, RangeChange, RemoveXattr, Rename, RequestId, SessionId, SetAttrs, SetLabel, SetXattr, Unlink,
+    Unlock,
 };
 
 /// A change that a client asks for. New variants go to the end, because the position is the encoding.
@@ -566,6 +569,28 @@ impl QueryReply {
             | Self::Waits(_)
             | Self::Cuts { .. } => Vec::new(),
         }
+    }
+}
+
+impl ClusterMap {
+    /// Addresses of the data servers that an answer names.
+    pub(crate) fn addresses_in(&self, result: &FsResult<QueryReply>) -> Vec<(NodeId, NodeAddress)> {
+        let mut nodes = BTreeSet::new();
+        match result {
+            Ok(QueryReply::Found(found) | QueryReply::Walked { found, .. }) => nodes.extend(&found.servers),
+            Ok(QueryReply::Page { entries, .. }) => {
+                nodes.extend(entries.iter().filter_map(|e| e.found.as_ref()).flat_map(|f| &f.servers));
+            }
+            Ok(QueryReply::Extents { extents, .. }) => {
+                let groups = extents.iter().filter_map(|e| match &e.source {
+                    ExtentSource::Block { block, .. } => self.groups.get(&block.group),
+                    _ => None,
+                });
+                nodes.extend(groups.flat_map(|g| &g.members));
+            }
+            _ => {}
+        }
+        nodes.into_iter().filter_map(|id| self.data.get(id).map(|n| (*id, n.address.clone()))).collect()
     }
 }
 
