@@ -1,11 +1,18 @@
-//! How the records in a block of a snapshot are packed.
+//! How long the blocks of a snapshot are, and how their records are packed.
 //!
 //! `snapshot` writes the packed records into the file. Holds: unpacking returns either the original records
 //! or an error; no length is used before it is checked against a limit. Not here: checksums.
 
 use bytes::Bytes;
 
-use super::snapshot::{BLOCK_LEN_MAX, Fault};
+use super::record::{KEY_LEN_MAX, VALUE_LEN_MAX};
+
+/// A block of the snapshot is written once it has this many bytes. At this size, the 12 bytes of the block's
+/// head do not matter, and the block is still small enough to hold in memory.
+pub(super) const BLOCK_LEN: usize = 256 << 10;
+/// The greatest length of an unpacked block. A block that is almost [`BLOCK_LEN`] long may still get one
+/// record of the greatest length.
+const BLOCK_LEN_MAX: usize = BLOCK_LEN + KEY_LEN_MAX + VALUE_LEN_MAX + 8;
 
 /// How the blocks of a snapshot are packed. The snapshot's version says which packing it is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -29,13 +36,13 @@ impl Packing {
         }
     }
 
-    /// The packing of a snapshot of this version.
-    pub(super) fn of_version(version: u32) -> Result<Self, Fault> {
+    /// The packing of a snapshot of this version. The error is a text for people.
+    pub(super) fn of_version(version: u32) -> Result<Self, String> {
         [Self::Plain, Self::Lz4].into_iter().find(|packing| packing.version() == version).ok_or_else(|| {
-            Fault::Damaged(format!(
+            format!(
                 "it has version {version}, but this program knows versions 1 to {}: a newer program wrote it",
                 Self::Lz4.version()
-            ))
+            )
         })
     }
 
@@ -62,21 +69,21 @@ impl Packing {
         }
     }
 
-    /// The records of a packed block.
-    pub(super) fn unpack(self, packed: Bytes) -> Result<Bytes, Fault> {
+    /// The records of a packed block. The error says how the block is damaged.
+    pub(super) fn unpack(self, packed: Bytes) -> Result<Bytes, String> {
         if self == Self::Plain {
             return Ok(packed);
         }
-        let short = || Fault::Damaged("a packed block is too short".into());
+        let short = || "a packed block is too short".to_owned();
         let (len, rest) = packed.split_first_chunk::<HEAD_LEN>().ok_or_else(short)?;
         let len = u32::from_le_bytes(*len) as usize;
         if len > BLOCK_LEN_MAX {
-            return Err(Fault::Damaged("a packed block holds too much".into()));
+            return Err("a packed block states a length above the limit".to_owned());
         }
         let records = lz4_flex::block::decompress(rest, len)
-            .map_err(|e| Fault::Damaged(format!("a packed block cannot be unpacked: {e}")))?;
+            .map_err(|e| format!("a packed block cannot be unpacked: {e}"))?;
         if records.len() != len {
-            return Err(Fault::Damaged("a packed block holds less than it says".into()));
+            return Err("a packed block unpacks to fewer bytes than it states".to_owned());
         }
         Ok(records.into())
     }

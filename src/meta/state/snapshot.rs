@@ -20,19 +20,13 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 use super::super::{StateHash, StoreError};
-use super::packing::Packing;
-use super::record::{KEY_LEN_MAX, Stamp, Tally, VALUE_LEN_MAX, show};
+use super::packing::{BLOCK_LEN, Packing};
+use super::record::{Stamp, Tally, show};
 use crate::namespace;
 use crate::runtime::disk::{Disk, DiskFile, FileStream};
 use crate::types::{Level, codec, unpack_records};
 
 const MAGIC: &[u8; 8] = b"PHMLSNAP";
-/// A block of the snapshot is written once it has this many bytes. At this size, the 12 bytes of the block's
-/// head do not matter, and the block is still small enough to hold in memory.
-const BLOCK_LEN: usize = 256 << 10;
-/// The greatest length of an unpacked block. A block that is almost [`BLOCK_LEN`] long may still get one
-/// record of the greatest length.
-pub(super) const BLOCK_LEN_MAX: usize = BLOCK_LEN + KEY_LEN_MAX + VALUE_LEN_MAX + 8;
 /// Longest header. The header contains a log position, which takes at most 64 KiB.
 const HEADER_LEN_MAX: usize = 128 << 10;
 /// Buffer of reads and writes.
@@ -204,7 +198,7 @@ impl SnapshotReader {
         if &header[..8] != MAGIC {
             return Err(Fault::Damaged("it does not begin like a snapshot".into()));
         }
-        let packing = Packing::of_version(u32_at(&header, 8))?;
+        let packing = Packing::of_version(u32_at(&header, 8)).map_err(Fault::Damaged)?;
         let len = u32_at(&header, 12) as usize;
         if len > HEADER_LEN_MAX {
             return Err(Fault::Damaged("its header is too long".into()));
@@ -243,7 +237,7 @@ impl SnapshotReader {
             return self.trailer(&head).map(|()| None);
         };
         self.at += 12 + payload.len() as u64;
-        let records = records(&self.packing.unpack(payload)?, self.blocks)?;
+        let records = records(&self.packing.unpack(payload).map_err(Fault::Damaged)?, self.blocks)?;
         for (key, value) in &records {
             if *key <= self.last_key {
                 return Err(Fault::Damaged(format!("key {} is out of order", show(key))));
@@ -330,7 +324,7 @@ pub(super) fn payload_at(
     let number = u32::try_from(number).map_err(|e| Fault::Damaged(e.to_string()))?;
     let mut rest = head[8..].chain(&bytes[..]);
     match payload(&mut rest, &head[..8], number, packing)? {
-        Some(payload) => packing.unpack(payload),
+        Some(payload) => packing.unpack(payload).map_err(Fault::Damaged),
         None => Ok(Bytes::new()),
     }
 }
