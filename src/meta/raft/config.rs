@@ -16,10 +16,6 @@ use crate::wire::Hello;
 use super::super::StoreError;
 use super::log::LogOptions;
 
-/// Maximum length in bytes of an encoded entry, and so of the commands in one call of `propose`. The limit is
-/// below the maximum length of a frame.
-pub const ENTRY_LEN_MAX: usize = 4 << 20;
-
 /// Timing of consensus. Eight heartbeats fit into `election_max`, the time for which followers stay with a
 /// silent leader. So one lost packet or one slow fsync causes no election.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]

@@ -58,7 +58,8 @@ use snapshot::Receiver;
 use store::LogStore;
 use types::{Commands, MembersCell, TypeConfig, log_index, log_index_of, read_position};
 
-pub use config::{ENTRY_LEN_MAX, Peers, RaftConfig, Timers};
+pub use config::{Peers, RaftConfig, Timers};
+pub use log::ENTRY_LEN_MAX;
 pub use membership::Change;
 pub use messages::kind;
 pub use status::{RaftState, RaftStatus};

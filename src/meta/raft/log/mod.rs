@@ -27,6 +27,8 @@ use parking_lot::{Condvar, Mutex};
 use tokio::sync::Notify;
 
 use super::super::StoreError;
+
+pub use self::record::ENTRY_LEN_MAX;
 use super::types::log_index;
 use crate::runtime::disk::{Disk, DiskLock};
 use crate::runtime::{self, Task};
@@ -295,7 +297,7 @@ impl Log {
         let mut state = self.shared().state.lock();
         state.check()?;
         for entry in entries {
-            if entry.data.len() > super::ENTRY_LEN_MAX {
+            if entry.data.len() > ENTRY_LEN_MAX {
                 return Err(io::Error::other(format!("an entry of {} bytes is too long", entry.data.len())));
             }
             let expected = next(state.hard.last);

@@ -33,8 +33,11 @@ const MAGIC: u32 = 0x474f_4c52;
 const PAGE_LEN: usize = 4096;
 /// Bytes of term and index before the data of an entry.
 const ID_LEN: usize = 16;
+/// Maximum length in bytes of an encoded entry, and so of the commands in one call of `propose`. The limit is
+/// below the maximum length of a frame.
+pub const ENTRY_LEN_MAX: usize = 4 << 20;
 /// Longest body that is accepted: the longest entry, plus 1 MiB of margin for the other fields.
-pub(super) const BODY_LEN_MAX: usize = super::super::ENTRY_LEN_MAX + (1 << 20);
+pub(super) const BODY_LEN_MAX: usize = ENTRY_LEN_MAX + (1 << 20);
 
 /// Largest index that is accepted. No real log comes near this limit, which keeps additions to an index from
 /// overflowing.
