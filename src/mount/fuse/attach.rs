@@ -20,8 +20,8 @@ use rustix::mount::{
 
 use super::device::Device;
 use super::error::{Errno, MountError};
+use super::mount_check::{FS_TYPE, SUBTYPE, check, find};
 use super::mountinfo::MountEntry;
-use super::mountpoint::{FS_TYPE, SUBTYPE, check, find};
 use super::options::Options;
 use super::sys;
 

@@ -20,6 +20,7 @@ mod filesystem;
 mod init;
 mod interrupt;
 mod life;
+mod mount_check;
 pub mod mountinfo;
 mod mountpoint;
 mod notify;
@@ -41,7 +42,8 @@ pub use filesystem::Filesystem;
 pub use interrupt::Interrupt;
 #[cfg(test)]
 pub(super) use interrupt::Interrupts;
-pub use mountpoint::{FS_TYPE, receive};
+pub use mount_check::FS_TYPE;
+pub use mountpoint::receive;
 #[cfg(test)]
 pub(super) use notify::Next;
 pub use notify::{Notification, Notifier, QUEUE_MAX};

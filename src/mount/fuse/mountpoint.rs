@@ -19,12 +19,9 @@ use rustix::net::{
 use super::attach::{Tree, mount_root};
 use super::device::Device;
 use super::error::{DEVICE, Errno, HELPER, MountError};
+use super::mount_check::{FS_TYPE, SUBTYPE, check, find};
 use super::mountinfo::{MountEntry, mounts};
 use super::options::Options;
-
-/// The filesystem type in `/proc/mounts`.
-pub const FS_TYPE: &str = "fuse.pohmelfs";
-pub(super) const SUBTYPE: &str = "pohmelfs";
 
 /// A mounted directory, and all other directories on which the same filesystem was mounted later. Dropping
 /// this value unmounts them all.
@@ -179,24 +176,6 @@ impl Drop for Mountpoint {
     }
 }
 
-/// The absolute path of the directory, if it can be mounted on.
-pub(super) fn check(dir: &Path) -> Result<PathBuf, MountError> {
-    let failed = |e: std::io::Error| match Errno::from_io_error(&e) {
-        Some(Errno::NOENT) => MountError::Missing(dir.to_owned()),
-        Some(Errno::NOTDIR) => MountError::NotDirectory(dir.to_owned()),
-        Some(Errno::NOTCONN | Errno::CONNABORTED) => MountError::Stale(dir.to_owned()),
-        errno => MountError::Directory { dir: dir.to_owned(), errno: errno.unwrap_or(Errno::IO) },
-    };
-    let full = fs::canonicalize(dir).map_err(failed)?;
-    if !fs::metadata(&full).map_err(failed)?.is_dir() {
-        return Err(MountError::NotDirectory(dir.to_owned()));
-    }
-    if find(&full).is_some_and(|entry| entry.fs_type == FS_TYPE) {
-        return Err(MountError::AlreadyMounted(dir.to_owned()));
-    }
-    Ok(full)
-}
-
 fn device_error(errno: Errno) -> MountError {
     match errno {
         Errno::NOENT | Errno::NODEV | Errno::NXIO => MountError::NoDevice,
@@ -292,25 +271,9 @@ pub fn receive(socket: impl AsFd) -> Result<OwnedFd, MountError> {
     Err(MountError::Protocol("no descriptor of /dev/fuse was received: mount again".to_owned()))
 }
 
-/// The topmost mount on `dir`, which must be an absolute path.
-pub(super) fn find(dir: &Path) -> Option<MountEntry> {
-    mounts()?.into_iter().rfind(|entry| entry.dir == dir)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn unusable_directories_are_refused_with_advice() {
-        let dir = tempfile::tempdir().unwrap();
-        let missing = check(&dir.path().join("missing")).unwrap_err().to_string();
-        assert!(missing.contains("mkdir"), "{missing}");
-        fs::write(dir.path().join("file"), "").unwrap();
-        assert!(matches!(check(&dir.path().join("file")), Err(MountError::NotDirectory(_))));
-        assert!(matches!(check(&dir.path().join("file/x")), Err(MountError::NotDirectory(_))));
-        assert!(check(dir.path()).is_ok());
-    }
 
     /// An option that the helper does not know is named in the error.
     #[test]
