@@ -20,7 +20,7 @@ use std::ops::ControlFlow;
 
 use super::dentry::{self, HashRule};
 use super::locks::{LOCKS_MAX, LockCount, StoredLock, Table};
-use super::ops::{nodes, session, xattr};
+use super::ops::{nodes, session, xattr_record};
 use super::records::{
     Block, Healthy, Inode, Orphan, Reclaim, Record, Session, Slot, StoredReply, Superblock, read,
 };
@@ -276,7 +276,7 @@ impl Check<'_> {
             );
             hold!(
                 self,
-                *xattrs <= xattr::XATTR_COUNT_MAX,
+                *xattrs <= xattr_record::XATTR_COUNT_MAX,
                 "inode {id} has {xattrs} extended attributes, which is too many"
             );
             let possible =

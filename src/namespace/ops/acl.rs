@@ -11,7 +11,7 @@ use super::super::records::Inode;
 use super::super::txn::Step;
 use super::super::view::corrupt;
 use super::super::{Txn, View, ViewError, access, keys};
-use super::xattr;
+use super::xattr_record::{XATTR_COUNT_MAX, record_of, value_of};
 use crate::types::{FileKind, FsError, InodeId, UpdateReply, XattrMode};
 
 /// The two lists that an inode can have.
@@ -27,7 +27,7 @@ pub(super) fn default_of(view: &dyn View, id: InodeId, inode: &Inode) -> Result<
         return Ok(None);
     }
     let Some(record) = view.get(&keys::xattr(id, acl::DEFAULT))? else { return Ok(None) };
-    let parsed = Acl::parse(&xattr::value_of(&record));
+    let parsed = Acl::parse(&value_of(&record));
     parsed
         .map_err(|e| corrupt(format!("the default access control list of directory {id} is not valid: {e}")))
 }
@@ -91,7 +91,7 @@ fn set_default(
 ) -> Step<UpdateReply> {
     let key = keys::xattr(id, acl::DEFAULT);
     let count = match (&list, exists) {
-        (Some(_), false) if inode.xattr_count >= xattr::XATTR_COUNT_MAX => {
+        (Some(_), false) if inode.xattr_count >= XATTR_COUNT_MAX => {
             return Err(FsError::NoSpace.into());
         }
         (Some(_), false) => inode.xattr_count + 1,
@@ -100,7 +100,7 @@ fn set_default(
         _ => inode.xattr_count,
     };
     match list {
-        Some(list) => txn.records.put_bytes(&key, xattr::record_of(&list.encode()))?,
+        Some(list) => txn.records.put_bytes(&key, record_of(&list.encode()))?,
         None => txn.records.delete(&key)?,
     }
     txn.with_inode(id, |inode| {
@@ -126,7 +126,7 @@ pub(super) fn get(view: &dyn View, id: InodeId, inode: &Inode, which: Which) -> 
 /// access list and, if it is a subdirectory, the default list itself. The umask is ignored then.
 pub(super) fn inherit(inode: &mut Inode, default: Acl, txn: &Txn<'_>, id: InodeId) {
     if inode.is_dir() {
-        txn.records.put_bytes_fresh(&keys::xattr(id, acl::DEFAULT), xattr::record_of(&default.encode()));
+        txn.records.put_bytes_fresh(&keys::xattr(id, acl::DEFAULT), record_of(&default.encode()));
         inode.xattr_count = 1;
     }
     let (bits, extended) = default.inherited(inode.mode);

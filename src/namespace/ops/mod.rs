@@ -26,6 +26,7 @@ pub(super) mod unlink;
 pub(super) mod unnamed;
 pub(super) mod upkeep;
 pub(super) mod xattr;
+pub(super) mod xattr_record;
 
 #[cfg(test)]
 pub(crate) mod fixture;

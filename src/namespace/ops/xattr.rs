@@ -17,20 +17,14 @@ use super::super::txn::Step;
 use super::super::view::scan;
 use super::super::{Txn, View, ViewError, access, keys};
 use super::acl::Which;
+use super::xattr_record::{XATTR_COUNT_MAX, record_of, value_of};
 use crate::types::{
     Access, Cred, FileKind, FsError, InodeId, Level, RemoveXattr, SetXattr, UpdateReply, XATTR_NAME_LEN_MAX,
     XATTR_VALUE_LEN_MAX, XattrMode,
 };
 
-/// Maximum number of attributes of one inode, not counting its access list. Even with names of 255 bytes, the
-/// list of names fits into the 64 KiB that `listxattr(2)` can return.
-pub(crate) const XATTR_COUNT_MAX: u16 = 255;
-
 /// The attribute that gives a program capabilities, no matter which user runs the program (`setcap(8)`).
 const CAPABILITY: &[u8] = b"security.capability";
-
-/// The first byte of each stored value.
-const VERSION: u8 = 1;
 
 /// The kind of an attribute, according to the beginning of its name.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -127,19 +121,6 @@ pub(crate) fn list(
 /// True if a listing for `cred` shows the name.
 fn is_listed(cred: &Cred, name: &[u8]) -> bool {
     cred.is_root() || !name.starts_with(b"trusted.")
-}
-
-/// The value in a stored record.
-pub(super) fn value_of(record: &Bytes) -> Bytes {
-    if record.is_empty() { Bytes::new() } else { record.slice(1..) }
-}
-
-/// The record that stores a value.
-pub(super) fn record_of(value: &[u8]) -> Bytes {
-    let mut record = Vec::with_capacity(1 + value.len());
-    record.push(VERSION);
-    record.extend_from_slice(value);
-    record.into()
 }
 
 pub(crate) fn set(txn: &mut Txn<'_>, caller: &Caller<'_>, set: &SetXattr) -> Step<UpdateReply> {
