@@ -4,14 +4,15 @@
 //! to `proposer`, which prepares it and puts it into one log entry with others (`batch_timing`), then to
 //! `raft`, and arrives through `machine` in `state`. A query waits until it may be answered (`linearizer`,
 //! `quorum`) and then reads the state (`reader`); a client that waits for a lock is answered when something
-//! has changed (`lock_waits`). `leader` and `worker` watch over sessions and data servers; `data_servers`
+//! has changed (`lock_waits`). `leader` and `leading` watch over sessions and data servers; `data_servers`
 //! answers the requests of data servers. `membership` adds and removes metadata servers, and `backup` dumps
 //! and restores the state. `leases` and `recalls` make sure that an answer stays true while a client may
 //! reuse it. `status` reports how the server and the cluster are, and `upkeep` moves blocks between data
 //! servers. `claims` makes a writer publish what other clients need. `rewrite` compacts and converts files.
 //!
-//! Each part owns its state and is handed what it needs. `service` holds the parts together; only `worker`,
-//! which starts their tasks and builds those of a leader, sees all of them.
+//! Each part owns its state and is handed what it needs. `service` holds the parts together, and `server`
+//! builds it. Two more files see all parts: `tasks` starts the background tasks of every server, and
+//! `leading` does the work of the leader.
 //!
 //! Not here: namespace rules (`namespace`), blocks (`data`), several roles in one process (`cli`).
 
@@ -26,6 +27,7 @@ mod failover;
 mod guard;
 pub(crate) mod identity;
 mod leader;
+mod leading;
 mod leases;
 mod linearizer;
 mod lock_waits;
@@ -46,9 +48,9 @@ mod server;
 mod service;
 pub mod state;
 mod status;
+mod tasks;
 mod trust;
 mod upkeep;
-mod worker;
 
 pub use machine::{Entry, Machine, Position, Room, SnapshotFile, StateHash, StoreError};
 pub use server::MetaServer;

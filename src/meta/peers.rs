@@ -1,7 +1,7 @@
 //! Channels to the other metadata servers: for requests that the leader must answer, and for questions about
 //! the servers themselves. Consensus has its own channels.
 //!
-//! Holds: the channels lead to the members as of the applied state; `worker` passes these members in. Until
+//! Holds: the channels lead to the members as of the applied state; `tasks` passes these members in. Until
 //! that state has members, the channels lead to the configured servers. If the configuration has an address
 //! for a member, that address is used instead of the one in the log, so that a server may move.
 

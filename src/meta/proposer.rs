@@ -1,6 +1,6 @@
 //! The leader's queue of operations on their way into the log.
 //!
-//! `service` and `worker` submit operations. One task turns all queued operations into one entry when
+//! `service` and `leading` submit operations. One task turns all queued operations into one entry when
 //! `batch_timing` says so, and keeps several entries in flight. So many callers share one fsync. Holds:
 //! operations enter the log in the order in which they were submitted.
 //! Not here: finding the leader (`service`), resending (clients do, with the same request id).

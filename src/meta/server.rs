@@ -13,13 +13,14 @@ use std::time::Duration;
 
 use super::identity::Identity;
 use super::leader::NodeTimes;
+use super::leading::LeaderConfig;
 use super::peers::Peers as PeerChannels;
 use super::proposer::Proposer;
 use super::raft::{Consensus, Peers, RaftConfig, Timers};
 use super::service::{Bounds, Entrance, Service};
 use super::state::{State, StateConfig};
 use super::status::MetaStatusSource;
-use super::worker::{self, LeaderConfig};
+use super::tasks::start_tasks;
 use super::{Machine, StoreError};
 use crate::config::MetaConfig;
 use crate::net::{Key, Limits, Server};
@@ -144,7 +145,7 @@ impl MetaServer {
         source.set_listener(server.clone());
 
         let leading = leader_config(&config, configured, is_founding);
-        worker::start(service.clone(), server, identity, leading, tasks);
+        start_tasks(service.clone(), server, identity, leading, tasks);
         let (stop, founds) = (tasks.stopping(), !config.join);
         tasks.spawn("bootstrap", async move {
             tokio::select! {

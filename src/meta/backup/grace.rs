@@ -2,8 +2,8 @@
 //! to them.
 //!
 //! If the restored dump was too old, a newer dump can still be restored, as long as its blocks have not been
-//! deleted. `data_servers` asks here before every answer that makes data servers delete blocks. `worker` asks
-//! before it frees orphans. `status` shows the grace.
+//! deleted. `data_servers` asks here before every answer that makes data servers delete blocks. `leading`
+//! asks before it frees orphans. `status` shows the grace.
 //! Holds: the time of the restore is in the state, so neither a restart nor a new leader shortens the grace;
 //! blocks written or freed after the restore are reclaimed as usual.
 //! Not here: the deletion itself (the data servers).

@@ -1,7 +1,7 @@
 //! What only the leader does, apart from proposing: it watches sessions, orphans, data servers and the
 //! reclaim queue, and turns what it sees into commands.
 //!
-//! `service` and `data_servers` report signs of life; `worker` calls [`Leader::decide`] at every tick.
+//! `service` and `data_servers` report signs of life; `leading` calls [`Leader::decide`] at every tick.
 //! Holds: all tables are volatile. A new leader starts from the namespace and counts every silence from its
 //! own start, so that no session ends early. Not here: timers and proposals. Every method takes `now`, so
 //! that tests choose the time.

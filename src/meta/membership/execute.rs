@@ -1,9 +1,9 @@
 //! Makes the membership changes that an operator asks for: on the leader, one at a time.
 //!
-//! `service` calls this module for `MetaRequest::Members`, and `duties` calls it at each tick. Holds: no
+//! `service` calls this module for `MetaRequest::Members`, and `leading` calls it at each tick. Holds: no
 //! other change runs while the leader gathers the facts about the members from which `rules` decides. If a
 //! change was interrupted or its leader died, a later tick finishes the change. Not here: the decisions
-//! (`rules`); updating the cluster map after a change (`duties`).
+//! (`rules`); updating the cluster map after a change (`leading`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,9 +1,9 @@
 //! The format level of the cluster: which levels the members know, when it is raised, and which commands must
 //! wait for it.
 //!
-//! `execute` raises the level for an operator. `worker` raises it in a new cluster: right after the founding,
-//! or when a failed founder is back. `service` checks the level here before a command goes to the leader, and
-//! the leader checks again.
+//! `execute` raises the level for an operator. `leading` raises it in a new cluster: right after the
+//! founding, or when a failed founder is back. `service` checks the level here before a command goes to the
+//! leader, and the leader checks again.
 //! Holds: the level is raised only after every member has said that it knows the new level, and no server can
 //! join meanwhile; no command above the level is proposed.
 //! Not here: what a level brings (`types/level`), and its record (`namespace`).

@@ -1,7 +1,7 @@
 //! The rewriter: the leader's job that moves ranges of files into new blocks, to compact the files and to
 //! carry out their policies (decision 0032).
 //!
-//! `worker` runs the rewriter while this server leads. `agenda` says when files are scanned, `finder` scans
+//! `leading` runs the rewriter while this server leads. `agenda` says when files are scanned, `finder` scans
 //! them, and `copier` writes the new blocks and swaps them in. Holds: the rewriter may be dropped at any
 //! moment; blocks that it has not swapped in are reclaimed after its session ends.
 

@@ -6,7 +6,7 @@
 //! the request while the caller waits. If that leader fails, this server tries the next one; the request id
 //! makes the repetition harmless.
 //! Not here: the steps of a query and of an update (`queries`, `updates`), namespace rules,
-//! batching (`proposer`), how the leader watches over others (`leader`, `duties`).
+//! batching (`proposer`), how the leader watches over others (`leader`, `leading`).
 
 mod queries;
 mod updates;

@@ -3,24 +3,23 @@
 //! Holds: the leader's tables exist only after everything committed in earlier terms is applied here, and are
 //! dropped with the term; so no decision rests on an old state. Proposals of a lost term fail, and the next
 //! leader decides again.
+//! Not here: the tables from which a tick decides (`leader`), the tasks of every server (`tasks`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::backup::dump;
-use super::identity::Identity;
 use super::leader::{Leader, NodeTimes};
-use super::raft::Members;
+use super::notes;
+use super::raft::{Consensus, Members};
 use super::rewrite::{Rewriter, Tools};
 use super::service::Service;
+use super::state::State;
 use super::upkeep::{Patience, Upkeep};
-use super::{notes, pulse, recalls};
 use crate::namespace::rewrite::Changed;
 use crate::namespace::{self, Op};
-use crate::net::Server;
-use crate::runtime::{self, Failures, StopSignal, Tasks};
-use crate::types::{ClusterId, Layout, Level, MetaNode, NodeId, SessionId};
+use crate::runtime::{self, Failures, StopSignal};
+use crate::types::{ClusterId, Layout, MetaNode, NodeId, SessionId};
 use crate::wire::RpcError;
 
 /// Time between two ticks. This is a tenth of the shortest timeout that a tick checks: the default time after
@@ -28,8 +27,6 @@ use crate::wire::RpcError;
 const TICK: Duration = Duration::from_millis(150);
 /// If a tick is late by more than this, the process was suspended and has missed heartbeats and keep-alives.
 const STOOD_STILL: Duration = Duration::from_secs(2);
-/// Time between two checks of the format level. The level rises rarely: about once in the life of a program.
-const LEVEL_LOOK: Duration = Duration::from_millis(500);
 /// How long a new leader waits for its own first entry to be applied. If the wait times out, the leader tries
 /// again to take over.
 const TAKE_OVER: Duration = Duration::from_secs(5);
@@ -55,131 +52,8 @@ pub struct LeaderConfig {
     pub configured: Vec<MetaNode>,
 }
 
-/// Starts the tasks.
-pub(super) fn start(
-    service: Arc<Service>,
-    server: Server,
-    identity: Identity,
-    config: LeaderConfig,
-    tasks: &Tasks,
-) {
-    let layout = config.founds.then_some(config.layout);
-    tasks.spawn("learn-cluster", learn_cluster(service.clone(), server, identity, layout, tasks.stopping()));
-    let (pulses, consensus, peers) =
-        (service.pulses.clone(), service.consensus.clone(), service.peers.clone());
-    tasks.spawn("pulse", pulse::run(pulses, consensus, peers, tasks.stopping()));
-    if let Some(key) = service.peers.key() {
-        let (trustee, consensus) = (service.trustee.clone(), service.consensus.clone());
-        tasks.spawn("follow-revoked", trustee.clone().follow(key.clone(), tasks.stopping()));
-        tasks.spawn("keep-signing", trustee.keep_signing(consensus, service.node, tasks.stopping()));
-    }
-    tasks.spawn("forget-dumps", dump::forget_idle(service.dumps.clone(), tasks.stopping()));
-    tasks.spawn("forget-silent", recalls::forget_silent(service.recalls.clone(), tasks.stopping()));
-    tasks.spawn("free-buffers", runtime::free_idle_buffers(tasks.stopping()));
-    tasks.spawn("follow-members", follow_members(service.clone(), tasks.stopping()));
-    tasks.spawn("leader-worker", run(service, config, tasks.stopping()));
-}
-
-/// Keeps the channels to the other servers in step with the membership.
-async fn follow_members(service: Arc<Service>, stop: StopSignal) {
-    let mut changes = service.consensus.watch_members();
-    loop {
-        let members = changes.borrow_and_update().clone();
-        // The membership does not list this server in two cases, and then the channels stay as they are.
-        // Before the first log entry, only the configuration names the members. And a server that was removed
-        // keeps its old channels.
-        if members.addresses.contains_key(&service.node) {
-            service.peers.follow(&members.addresses);
-        }
-        // Cancelling `changed` loses no change: each round of the loop reads the newest members.
-        tokio::select! {
-            () = stop.stopped() => return,
-            changed = changes.changed() => if changed.is_err() { return },
-        }
-    }
-}
-
-/// Waits until the cluster id is known, and passes the id to the listener, the channels and the identity
-/// file. Afterwards keeps the format level in that file up to date.
-///
-/// The main task cannot do this work: on the server that founds the cluster, that task is busy leading from
-/// the start. Meanwhile the listener already needs the id, to refuse servers of other clusters.
-async fn learn_cluster(
-    service: Arc<Service>,
-    server: Server,
-    mut identity: Identity,
-    layout: Option<Layout>,
-    stop: StopSignal,
-) {
-    let cluster = loop {
-        if let Some(cluster) = service.cluster() {
-            break cluster;
-        }
-        tokio::select! {
-            () = stop.stopped() => return,
-            () = runtime::sleep(TICK) => {}
-        }
-    };
-    tracing::info!(%cluster, "this server belongs to a cluster");
-    server.set_cluster(cluster);
-    service.peers.set_cluster(cluster);
-    service.consensus.set_cluster(cluster);
-    let has = service.map().map(|map| map.layout);
-    if let (Some(layout), Ok(has)) = (layout, has)
-        && let Some(note) = notes::of_layout(layout, has)
-    {
-        tracing::warn!("{note}");
-    }
-    let keep = move || identity.adopt(cluster).map(|()| identity);
-    match runtime::blocking("keep-cluster", keep).await {
-        Ok(identity) => keep_level(&service, identity, &stop).await,
-        Err(error) => tracing::error!(%error, "cannot store the cluster id in this server's directory"),
-    }
-}
-
-/// Lets the raft log preallocate its files, if the format level in the identity file is high enough. Older
-/// programs cannot read preallocated files, and that level keeps such programs out of the directory.
-fn allow_preallocation(service: &Service, identity: &Identity) {
-    if identity.level() >= Level::PACKED
-        && let Err(error) = service.consensus.room_ahead()
-    {
-        tracing::warn!(%error, "the raft log cannot preallocate its files");
-    }
-}
-
-/// Keeps the format level up to date in the directory's identity file. A program that does not know this
-/// level then leaves the directory unchanged.
-async fn keep_level(service: &Service, mut identity: Identity, stop: &StopSignal) {
-    allow_preallocation(service, &identity);
-    let failures = Failures::new();
-    while identity.level() < service.program.levels.last {
-        match service.level() {
-            Ok(level) if level > identity.level() => {
-                tracing::info!(%level, "the cluster works at a new format level");
-                let keep = move || identity.keep_level(level).map(|()| identity);
-                identity = match runtime::blocking("keep-level", keep).await {
-                    Ok(identity) => identity,
-                    Err(error) => {
-                        return tracing::error!(%error, "cannot store the format level in this server's directory");
-                    }
-                };
-                allow_preallocation(service, &identity);
-            }
-            Ok(_) => {}
-            Err(error) => {
-                if let Some(failures) = failures.failed(&error) {
-                    tracing::warn!(%error, failures, "the format level cannot be read now");
-                }
-            }
-        }
-        tokio::select! {
-            () = stop.stopped() => return,
-            () = runtime::sleep(LEVEL_LOOK) => {}
-        }
-    }
-}
-
-async fn run(service: Arc<Service>, config: LeaderConfig, stop: StopSignal) {
+/// Takes over the duties whenever this server is elected, until the server stops.
+pub(super) async fn run(service: Arc<Service>, config: LeaderConfig, stop: StopSignal) {
     let mut changes = service.consensus.watch_leader();
     let failures = Failures::new();
     while !stop.is_stopping() {
@@ -211,10 +85,10 @@ async fn lead(
         }
         return;
     }
-    if !leads_in(service, term) {
+    if !leads_in(&service.consensus, service.node, term) {
         return;
     }
-    if is_unused(service) {
+    if is_unused(&service.state) {
         // The founder of the cluster may have failed before it raised the level.
         service.membership.begin_to_raise();
     }
@@ -257,8 +131,8 @@ async fn lead(
     tracing::info!(term, node = %service.node, "this server is no longer the leader");
 }
 
-fn leads_in(service: &Service, term: u64) -> bool {
-    service.consensus.leader().is_some_and(|l| l.node == service.node && l.term == term)
+fn leads_in(consensus: &Consensus, node: NodeId, term: u64) -> bool {
+    consensus.leader().is_some_and(|l| l.node == node && l.term == term)
 }
 
 /// Ticks until the term is over.
@@ -272,11 +146,11 @@ async fn tick_through(
 ) {
     let mut interval = runtime::interval(TICK);
     let mut changes = service.consensus.watch_leader();
-    while leads_in(service, term) && !stop.is_stopping() {
+    while leads_in(&service.consensus, service.node, term) && !stop.is_stopping() {
         if let Err(error) = tick(service, config, leader).await
             && let Some(failures) = failures.failed(&error)
         {
-            tracing::warn!(term, %error, failures, "a decision of the leader was not committed: taken again at the next tick");
+            tracing::warn!(term, %error, failures, "a decision of the leader was not committed: the leader decides again at the next tick");
         }
         let rests = runtime::now();
         // It is safe to cancel any of these branches. The loop also wakes up when the leader changes.
@@ -344,8 +218,8 @@ async fn tick(service: &Arc<Service>, config: &LeaderConfig, leader: &Leader) ->
 
 /// True if the cluster was founded and no client has come yet. Then the format level may be raised, because
 /// the cluster holds nothing that an older program would have to read.
-fn is_unused(service: &Service) -> bool {
-    let superblock = service.state.read(namespace::superblock);
+fn is_unused(state: &State) -> bool {
+    let superblock = state.read(namespace::superblock);
     matches!(superblock, Ok(Some(s)) if s.next_session == SessionId(1) && s.restoring.is_none())
 }
 

@@ -1,0 +1,171 @@
+//! Starts the background tasks of every metadata server, whether it leads or not.
+//!
+//! Two of these tasks are here: one follows the membership, and one stores the cluster id and the format
+//! level in the server's directory. Not here: what only the leader does (`leading`).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::backup::dump;
+use super::identity::Identity;
+use super::leading::{self, LeaderConfig};
+use super::peers::Peers;
+use super::raft::Consensus;
+use super::reader::StateReader;
+use super::service::Service;
+use super::{notes, pulse, recalls};
+use crate::net::Server;
+use crate::runtime::{self, Failures, StopSignal, Tasks};
+use crate::types::{Layout, Level, NodeId};
+
+/// Time between two checks whether the cluster id is known.
+const CLUSTER_LOOK: Duration = Duration::from_millis(150);
+/// Time between two checks of the format level. The level rises rarely: about once in the life of a program.
+const LEVEL_LOOK: Duration = Duration::from_millis(500);
+
+/// Starts the tasks.
+pub(super) fn start_tasks(
+    service: Arc<Service>,
+    server: Server,
+    identity: Identity,
+    config: LeaderConfig,
+    tasks: &Tasks,
+) {
+    let layout = config.founds.then_some(config.layout);
+    let parts = Parts {
+        server,
+        reader: service.reader.clone(),
+        peers: service.peers.clone(),
+        consensus: service.consensus.clone(),
+    };
+    let last = service.program.levels.last;
+    tasks.spawn("learn-cluster", learn_cluster(parts, identity, layout, last, tasks.stopping()));
+    let (pulses, consensus, peers) =
+        (service.pulses.clone(), service.consensus.clone(), service.peers.clone());
+    tasks.spawn("pulse", pulse::run(pulses, consensus, peers, tasks.stopping()));
+    if let Some(key) = service.peers.key() {
+        let (trustee, consensus) = (service.trustee.clone(), service.consensus.clone());
+        tasks.spawn("follow-revoked", trustee.clone().follow(key.clone(), tasks.stopping()));
+        tasks.spawn("keep-signing", trustee.keep_signing(consensus, service.node, tasks.stopping()));
+    }
+    tasks.spawn("forget-dumps", dump::forget_idle(service.dumps.clone(), tasks.stopping()));
+    tasks.spawn("forget-silent", recalls::forget_silent(service.recalls.clone(), tasks.stopping()));
+    tasks.spawn("free-buffers", runtime::free_idle_buffers(tasks.stopping()));
+    let (consensus, peers) = (service.consensus.clone(), service.peers.clone());
+    tasks.spawn("follow-members", follow_members(service.node, consensus, peers, tasks.stopping()));
+    tasks.spawn("leader-worker", leading::run(service, config, tasks.stopping()));
+}
+
+/// Keeps the channels to the other servers in step with the membership.
+async fn follow_members(own: NodeId, consensus: Consensus, peers: Arc<Peers>, stop: StopSignal) {
+    let mut changes = consensus.watch_members();
+    loop {
+        let members = changes.borrow_and_update().clone();
+        // The membership does not list this server in two cases, and then the channels stay as they are.
+        // Before the first log entry, only the configuration names the members. And a server that was removed
+        // keeps its old channels.
+        if members.addresses.contains_key(&own) {
+            peers.follow(&members.addresses);
+        }
+        // Cancelling `changed` loses no change: each round of the loop reads the newest members.
+        tokio::select! {
+            () = stop.stopped() => return,
+            changed = changes.changed() => if changed.is_err() { return },
+        }
+    }
+}
+
+/// The parts of a server that have or need the cluster id.
+struct Parts {
+    server: Server,
+    reader: Arc<StateReader>,
+    peers: Arc<Peers>,
+    consensus: Consensus,
+}
+
+/// Waits until the cluster id is known, and passes the id to the listener, the channels and the identity
+/// file. Afterwards keeps the format level in that file up to date, until the level is `last`.
+///
+/// The task in `leading` cannot do this work: on the server that founds the cluster, that task leads from the
+/// start. Meanwhile the listener already needs the id, to refuse servers of other clusters.
+async fn learn_cluster(
+    parts: Parts,
+    mut identity: Identity,
+    layout: Option<Layout>,
+    last: Level,
+    stop: StopSignal,
+) {
+    let Parts { server, reader, peers, consensus } = parts;
+    let cluster = loop {
+        if let Some(cluster) = reader.cluster() {
+            break cluster;
+        }
+        tokio::select! {
+            () = stop.stopped() => return,
+            () = runtime::sleep(CLUSTER_LOOK) => {}
+        }
+    };
+    tracing::info!(%cluster, "this server belongs to a cluster");
+    server.set_cluster(cluster);
+    peers.set_cluster(cluster);
+    consensus.set_cluster(cluster);
+    let has = reader.map().map(|map| map.layout);
+    if let (Some(layout), Ok(has)) = (layout, has)
+        && let Some(note) = notes::of_layout(layout, has)
+    {
+        tracing::warn!("{note}");
+    }
+    let keep = move || identity.adopt(cluster).map(|()| identity);
+    match runtime::blocking("keep-cluster", keep).await {
+        Ok(identity) => keep_level(&reader, &consensus, identity, last, &stop).await,
+        Err(error) => tracing::error!(%error, "cannot store the cluster id in this server's directory"),
+    }
+}
+
+/// Lets the raft log preallocate its files, if the format level in the identity file is high enough. Older
+/// programs cannot read preallocated files, and that level keeps such programs out of the directory.
+fn allow_preallocation(consensus: &Consensus, identity: &Identity) {
+    if identity.level() >= Level::PACKED
+        && let Err(error) = consensus.room_ahead()
+    {
+        tracing::warn!(%error, "the raft log cannot preallocate its files");
+    }
+}
+
+/// Keeps the format level up to date in the directory's identity file. A program that does not know this
+/// level then leaves the directory unchanged. Ends at `last`, the highest level that this program knows.
+async fn keep_level(
+    reader: &StateReader,
+    consensus: &Consensus,
+    mut identity: Identity,
+    last: Level,
+    stop: &StopSignal,
+) {
+    allow_preallocation(consensus, &identity);
+    let failures = Failures::new();
+    while identity.level() < last {
+        match reader.level() {
+            Ok(level) if level > identity.level() => {
+                tracing::info!(%level, "the cluster works at a new format level");
+                let keep = move || identity.keep_level(level).map(|()| identity);
+                identity = match runtime::blocking("keep-level", keep).await {
+                    Ok(identity) => identity,
+                    Err(error) => {
+                        return tracing::error!(%error, "cannot store the format level in this server's directory");
+                    }
+                };
+                allow_preallocation(consensus, &identity);
+            }
+            Ok(_) => {}
+            Err(error) => {
+                if let Some(failures) = failures.failed(&error) {
+                    tracing::warn!(%error, failures, "the format level cannot be read now");
+                }
+            }
+        }
+        tokio::select! {
+            () = stop.stopped() => return,
+            () = runtime::sleep(LEVEL_LOOK) => {}
+        }
+    }
+}
