@@ -141,31 +141,13 @@ const COMMENT_COLUMNS_MAX: usize = 110;
 /// A function with more lines of code does more than one thing. Empty lines and comments do not count.
 const FUNCTION_LINES_MAX: usize = 70;
 
-/// Longer functions: (file, function). Split a function instead of adding it here.
+/// Longer functions: (file, function), grouped by reason. Split a function instead of adding it here.
 const LONG_FUNCTIONS: &[(&str, &str)] = &[
-    ("benches/view.rs", "main"),
-    ("src/cli/check/mod.rs", "check_page"),
-    ("src/cli/mount/stats.rs", "prometheus"),
-    ("src/client/blocks/download.rs", "read_replica"),
-    ("src/client/blocks/upload.rs", "store"),
-    ("src/client/metadata/retry.rs", "exchange"),
-    ("src/client/tests.rs", "an_update_takes_effect_exactly_once"),
-    ("src/data/store/open.rs", "open"),
+    // One `match` with an arm for each kind of request.
     ("src/data/store/tests/model.rs", "run"),
     ("src/data/testing.rs", "answer"),
-    ("src/golden/messages.rs", "golden_meta_messages"),
-    ("src/golden/samples.rs", "updates"),
-    ("src/meta/raft/log/mod.rs", "open_in_boot"),
-    ("src/meta/state/tests.rs", "a_crash_at_any_step_of_an_install_leaves_the_old_or_the_new_state"),
-    ("src/meta/status/mod.rs", "cluster_now"),
-    ("src/meta/status/mod.rs", "server_now"),
     ("src/mount/fuse/parse.rs", "op"),
-    ("src/namespace/golden.rs", "of_files_and_servers"),
-    ("src/namespace/ops/rename.rs", "rename"),
     ("src/namespace/query.rs", "answer"),
-    ("src/namespace/records/tests.rs", "record_bytes_are_frozen"),
-    ("tests/backup/disaster.rs", "new_metadata_servers_take_over_the_data_servers_with_all_their_blocks"),
-    ("tests/backup/refusals.rs", "a_cluster_that_is_not_empty_stays_as_it_is"),
     ("tests/fuse/memory.rs", "call"),
     ("tests/fuse/memory.rs", "names"),
     ("tests/judges/workload.rs", "call"),
@@ -173,6 +155,29 @@ const LONG_FUNCTIONS: &[(&str, &str)] = &[
     ("tests/namespace_golden/main.rs", "look"),
     ("tests/namespace_golden/main.rs", "run"),
     ("tests/namespace_model.rs", "step"),
+    // A list of samples, metrics or fields, with little logic.
+    ("src/cli/mount/stats.rs", "prometheus"),
+    ("src/golden/messages.rs", "golden_meta_messages"),
+    ("src/golden/samples.rs", "updates"),
+    ("src/meta/status/mod.rs", "cluster_now"),
+    ("src/meta/status/mod.rs", "server_now"),
+    ("src/namespace/golden.rs", "of_files_and_servers"),
+    ("src/namespace/records/tests.rs", "record_bytes_are_frozen"),
+    // A loop of attempts, whose branches all change the same local state.
+    ("src/client/blocks/download.rs", "read_replica"),
+    ("src/client/blocks/upload.rs", "store"),
+    ("src/client/metadata/retry.rs", "exchange"),
+    // Checks and steps whose order matters, and that are best read in one piece.
+    ("src/cli/check/mod.rs", "check_page"),
+    ("src/data/store/open.rs", "open"),
+    ("src/meta/raft/log/mod.rs", "open_in_boot"),
+    ("src/namespace/ops/rename.rs", "rename"),
+    // One scenario of a test or benchmark, told from start to end.
+    ("benches/view.rs", "main"),
+    ("src/client/tests.rs", "an_update_takes_effect_exactly_once"),
+    ("src/meta/state/tests.rs", "a_crash_at_any_step_of_an_install_leaves_the_old_or_the_new_state"),
+    ("tests/backup/disaster.rs", "new_metadata_servers_take_over_the_data_servers_with_all_their_blocks"),
+    ("tests/backup/refusals.rs", "a_cluster_that_is_not_empty_stays_as_it_is"),
     ("tests/proof/exactly_once.rs", "appends_under_leader_kills_add_up_exactly"),
     ("tests/siege/run.rs", "window"),
     ("tests/upgrade/rolling.rs", "servers_are_upgraded_one_by_one_and_the_level_follows_the_last"),
@@ -183,24 +188,22 @@ const LONG_FUNCTIONS: &[(&str, &str)] = &[
 const CIRCLES: &[(&str, &[&str], &str)] = &[
     (
         "src/client",
-        &["blocks", "claims", "connection", "metadata", "owner", "records"],
-        "the connection holds the state of each part, and each part sends its requests through it",
+        &["blocks", "claims", "connection", "owner", "records", "ticket"],
+        "the connection holds the state of each part, and the calls are recursive: a query may flush the \
+         owner's log, which uploads a block, which fetches the cluster map by a query",
     ),
     (
         "src/meta/state",
         &["core", "memory", "writer"],
         "the state in memory, and the thread that writes it to disk",
     ),
-    ("src/meta/state", &["packing", "snapshot"], "a snapshot, and how its blocks are compressed"),
     ("src/mount/fs", &["locks", "mapped", "open_files"], "an open file, with its mappings and its locks"),
     (
         "src/mount/fuse",
         &["answer", "dir_page", "encode"],
         "a page of a directory is encoded while it is filled",
     ),
-    ("src/mount/fuse", &["attach", "mountpoint"], "mounting a directory, and what only root can do for it"),
     ("src/namespace", &["dentry", "txn"], "a run finds names among its own changes"),
-    ("src/namespace/ops", &["acl", "xattr"], "access control lists are set and read as extended attributes"),
     ("src/net", &["origin", "serve", "server"], "a server, its connections, and their limits"),
 ];
 
@@ -341,21 +344,54 @@ fn rule_function_length(source: &Source) -> Vec<String> {
     .collect()
 }
 
-/// What `source` uses within its top folder. Each use is (folder, user, used): the innermost folder that
-/// holds both files, and its two entries. An entry is a file without `.rs`, or a whole subfolder.
-fn neighbours_used(source: &Source) -> Vec<(String, String, String)> {
+/// The path of the module of `source`, from the root of the crate.
+fn module_of(source: &Source) -> Vec<String> {
     let path = source.path.trim_start_matches("src/").trim_end_matches(".rs").trim_end_matches("/mod");
-    let module: Vec<String> = path.split('/').map(str::to_owned).collect();
+    if path == "lib" { Vec::new() } else { path.split('/').map(str::to_owned).collect() }
+}
+
+/// Turns a `path` that is written in `module` into a path from the root of the crate.
+fn from_root(module: &[String], path: &[String]) -> Option<Vec<String>> {
+    let ups = path.iter().take_while(|part| *part == "super").count();
+    match path.first()?.as_str() {
+        "crate" => Some(path[1..].to_vec()),
+        "self" => Some([module, &path[1..]].concat()),
+        _ => Some([&module[..module.len().checked_sub(ups)?], &path[ups..]].concat()),
+    }
+}
+
+/// Maps each name that a module imports or re-exports to the path that the name stands for. Both are paths
+/// from the root of the crate.
+type Imports = BTreeMap<Vec<String>, Vec<String>>;
+
+fn imports(source: &Source) -> Imports {
+    let module = module_of(source);
+    let import = |mut path: Vec<String>| {
+        let last = path.pop()?;
+        let (item, name) = last.split_once('=').unwrap_or((&last, &last));
+        path.push(item.to_owned());
+        Some(([&module[..], &[name.to_owned()]].concat(), from_root(&module, &path)?))
+    };
+    // `paths_used` would drop the new name of `A as B`, so write that as one word.
+    paths_used(&source.code.replace(" as ", "=")).into_iter().filter_map(import).collect()
+}
+
+/// What `source` uses within its top folder, directly or through re-exports. Each use is (folder, user,
+/// used): the innermost folder that holds both files, and its two entries. An entry is a file without `.rs`,
+/// or a whole subfolder.
+fn neighbours_used(source: &Source, imports: &Imports) -> Vec<(String, String, String)> {
+    // A function that is re-exported under the name of its module would be followed for ever.
+    const STEPS_MAX: usize = 8;
+    let module = module_of(source);
     let inline = source.code.split(|c: char| !c.is_alphanumeric() && !"_:".contains(c));
     let inline = inline.map(|word| word.split("::").map(str::to_owned).collect::<Vec<_>>());
-    let absolute = paths_used(&source.code).into_iter().chain(inline).filter_map(|path| {
-        let ups = path.iter().take_while(|part| *part == "super").count();
-        match path.first().map(String::as_str) {
-            Some("crate") => Some(path[1..].to_vec()),
-            Some("super") => Some([&module[..module.len().checked_sub(ups)?], &path[ups..]].concat()),
-            _ => None,
-        }
-    });
+    let written = paths_used(&source.code).into_iter().chain(inline);
+    let written = written.filter(|path| path.first().is_some_and(|part| part == "crate" || part == "super"));
+    let follow = |path: &Vec<String>| {
+        (1..=path.len()).find_map(|len| Some([imports.get(&path[..len])?, &path[len..]].concat()))
+    };
+    let absolute =
+        written.flat_map(|path| std::iter::successors(from_root(&module, &path), follow).take(STEPS_MAX));
     let as_use = |path: Vec<String>| {
         let depth =
             module.iter().zip(&path).position(|(ours, theirs)| ours != theirs).filter(|at| *at > 0)?;
@@ -367,7 +403,9 @@ fn neighbours_used(source: &Source) -> Vec<(String, String, String)> {
 /// The circles between the entries of one folder: the folder, and the entries of each circle.
 fn circles(sources: &[Source]) -> Vec<(String, Vec<String>)> {
     let mut folders: BTreeMap<String, BTreeMap<String, BTreeSet<String>>> = BTreeMap::new();
-    for (folder, user, used) in sources.iter().filter(|source| !source.test).flat_map(neighbours_used) {
+    let shipped = || sources.iter().filter(|source| !source.test);
+    let imports: Imports = shipped().flat_map(imports).collect();
+    for (folder, user, used) in shipped().flat_map(|source| neighbours_used(source, &imports)) {
         folders.entry(folder).or_default().entry(user).or_default().insert(used);
     }
     let mut circles = Vec::new();
@@ -547,6 +585,19 @@ fn files_of_one_folder_use_each_other_in_one_direction() {
     let new: Vec<_> = found.iter().filter(|circle| !is_listed(circle)).collect();
     assert!(new.is_empty(), "these files use each other in a circle: {new:#?}");
     assert_eq!(CIRCLES.len(), found.len(), "a listed circle is gone: take it from the list");
+}
+
+#[test]
+fn a_re_export_hides_no_circle() {
+    let source = |name: &str, text: &str| Source::new(&format!("src/x/{name}.rs"), text);
+    let found = |exports: &str, a: &str| {
+        circles(&[source("mod", exports), source("a", a), source("b", "use super::a::A;")])
+    };
+    let circle = [("src/x".to_owned(), ["a", "b"].map(str::to_owned).to_vec())];
+    assert_eq!(found("pub use b::{B, C};", "use super::B;"), circle);
+    assert_eq!(found("pub(crate) use self::b::B as C;", "fn f() { crate::x::C::new() }"), circle);
+    assert_eq!(found("pub use b::b;", "use super::b;"), circle);
+    assert!(found("pub use b::B;\npub use c::C;", "use super::C;").is_empty());
 }
 
 #[test]
