@@ -31,40 +31,37 @@ const THREADS_END_MAX: Duration = Duration::from_secs(2);
 /// Error code of a server that is still starting.
 const STARTING: u16 = 3900;
 
+/// Loads the server's key, and calls [`serve`]. This is a macro because the configurations of the two roles
+/// are different types, whose fields have the same names.
+macro_rules! serve_as {
+    ($role:expr, $start:path, $config:ident, $global:ident, $args:ident) => {{
+        let identity = ServerStatus {
+            role: $role,
+            node: $config.node_id(),
+            name: $config.name.clone(),
+            address: $config.address().0,
+            http: $config.http_address().0,
+            ..starting()
+        };
+        let key = of_server(&$config.key_file, $config.allow_keyless)?;
+        let listen = $config.http_listen.clone();
+        let http = HttpOptions { listen, lists_files: $config.http_files, key: key.clone() };
+        serve($global, $args, identity, &http, || $start($config, key))
+    }};
+}
+
 pub(super) fn meta(global: &Global, args: &ServeArgs) -> Result<ExitCode, Failure> {
     start_log(global)?;
     let config = config::load_meta(&source(args)).map_err(Failure::usage)?;
     #[cfg(any(debug_assertions, feature = "simulation"))]
     let config = pretend(config)?;
-    let identity = ServerStatus {
-        role: ServerRole::Meta,
-        node: config.node_id(),
-        name: config.name.clone(),
-        address: config.address().0,
-        http: config.http_address().0,
-        ..starting()
-    };
-    let key = of_server(&config.key_file, config.allow_keyless)?;
-    let http =
-        HttpOptions { listen: config.http_listen.clone(), lists_files: config.http_files, key: key.clone() };
-    serve(global, args, identity, &http, || roles::start_meta(config, key))
+    serve_as!(ServerRole::Meta, roles::start_meta, config, global, args)
 }
 
 pub(super) fn data(global: &Global, args: &ServeArgs) -> Result<ExitCode, Failure> {
     start_log(global)?;
     let config = config::load_data(&source(args)).map_err(Failure::usage)?;
-    let identity = ServerStatus {
-        role: ServerRole::Data,
-        node: config.node_id(),
-        name: config.name.clone(),
-        address: config.address().0,
-        http: config.http_address().0,
-        ..starting()
-    };
-    let key = of_server(&config.key_file, config.allow_keyless)?;
-    let http =
-        HttpOptions { listen: config.http_listen.clone(), lists_files: config.http_files, key: key.clone() };
-    serve(global, args, identity, &http, || roles::start_data(config, key))
+    serve_as!(ServerRole::Data, roles::start_data, config, global, args)
 }
 
 /// For tests of mixed clusters: with `POHMELFS_PRETEND=VERSION,LEVEL-LEVEL,PROTOCOL-PROTOCOL` a metadata
