@@ -27,8 +27,8 @@
 //! Folders in reading order, which is the order of dependency; each uses only those above it:
 //!
 //! ```text
-//! types  →  namespace, placement (pure)  →  wire  →  runtime, net, config  →  meta, data, client
-//!        →  mount  →  http  →  cli (joins everything)
+//! types  →  namespace, placement (pure)  →  wire  →  runtime, net, config  →  client, data
+//!        →  meta, mount  →  http  →  cli (joins everything)
 //! ```
 //!
 //! `ARCHITECTURE.md` follows one create, one lookup, one write and one read through these folders;
