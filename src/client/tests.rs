@@ -4,8 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
+use futures::stream::{FuturesUnordered, StreamExt};
 
 use super::testing::{Fake, Fault};
 use super::*;
@@ -14,6 +13,7 @@ use crate::types::{FileKind, FsError, Name, NodeId, RenameMode};
 use crate::wire::Applied;
 use rand::{RngExt, SeedableRng};
 
+mod by_inode;
 mod sessions;
 mod std_like;
 
