@@ -67,7 +67,7 @@ pub enum RpcError {
     /// The two ends belong to different clusters.
     #[error(
         "the caller belongs to cluster {caller}, the server to cluster {server}: check the addresses in the configuration; after a restore, \
-         check that the dump was of this cluster, and mount again what was mounted before"
+         check that the dump came from this cluster, and unmount and mount again on all clients"
     )]
     WrongCluster {
         /// Cluster of the caller.
@@ -98,11 +98,11 @@ pub enum RpcError {
         reason: String,
     },
     /// The peer is being shut down.
-    #[error("the server is stopping: ask another")]
+    #[error("the server is stopping: ask another server")]
     Stopping,
     /// The node that answers at this address is not the one that was called.
     #[error(
-        "node {expected} was called, node {found} answered: the cluster map is old; fetch it and ask again"
+        "node {found} answered a call to node {expected}: the cluster map is outdated; fetch the map and ask again"
     )]
     WrongNode {
         /// The node that was called.
@@ -120,16 +120,16 @@ pub enum RpcError {
     #[error("no metadata leader is known: a majority of metadata servers must run; see `pohmelfs status`")]
     NoLeader,
     /// The server runs but cannot answer yet.
-    #[error("the server is not ready ({reason}): ask another or wait")]
+    #[error("the server is not ready ({reason}): wait, or ask another server")]
     NotReady {
         /// What the server waits for.
         reason: String,
     },
     /// The leader changed while the request was on its way into the log.
-    #[error("the metadata leader changed meanwhile: try again")]
+    #[error("the metadata leader changed during the request: try again")]
     LeaderLost,
     /// A disk or database of the server failed.
-    #[error("storage of the server failed ({reason}): see its log and its disks; another replica is asked")]
+    #[error("storage of the server failed ({reason}): see its log and its disks; ask another server")]
     StoreFailed {
         /// The error of the disk or database.
         reason: String,
@@ -141,7 +141,9 @@ pub enum RpcError {
         block: BlockId,
     },
     /// This data server has the block, but the checksum of its bytes is wrong.
-    #[error("block {block} is corrupt on this data server: another replica is read and this one repaired")]
+    #[error(
+        "block {block} is corrupt on this data server: read another replica; the cluster repairs this one"
+    )]
     BlockCorrupt {
         /// Which block.
         block: BlockId,
@@ -162,7 +164,7 @@ pub enum RpcError {
     /// The request exceeds a limit of the server: either a limit for one caller, or a limit on how much the
     /// server keeps in all. A data server also gives this error if it needs a directory or another server
     /// that does not answer.
-    #[error("{peer} refuses this for now ({reason}): ask less often, or again later")]
+    #[error("{peer} refuses this request for now ({reason}): send fewer requests, or try again later")]
     TooMany {
         /// The server that refuses.
         peer: NodeAddress,
