@@ -75,7 +75,7 @@ metrics! {
     DATA_WRITES = "pohmelfs_data_writes_total", Counter, "Blocks written.";
     DATA_WRITE_BYTES = "pohmelfs_data_write_bytes_total", Counter, "Bytes written.";
     DATA_CORRUPT = "pohmelfs_data_corrupt_total", Counter, "Bad copies of blocks found.";
-    DATA_MENDED = "pohmelfs_data_mended_total", Counter, "Bad copies replaced by good ones.";
+    DATA_MENDED = "pohmelfs_data_mended_total", Counter, "Bad or missing copies replaced by good ones.";
     DATA_RECLAIMED = "pohmelfs_data_reclaimed_total", Counter, "Blocks deleted because nothing refers to them.";
     DATA_IN_FLIGHT = "pohmelfs_data_in_flight", Gauge, "Requests in flight.";
     DATA_LACKING = "pohmelfs_data_lacking_blocks", Gauge, "Blocks that this data server is known to lack.";

@@ -377,7 +377,7 @@ pub struct DataCounters {
     pub write_bytes: u64,
     /// Bad copies found: wrong checksum, length or header.
     pub corrupt: u64,
-    /// Bad copies replaced by good ones.
+    /// Bad or missing copies replaced by good ones.
     pub mended: u64,
     /// Blocks deleted because nothing refers to them.
     pub reclaimed: u64,
