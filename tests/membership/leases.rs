@@ -114,3 +114,20 @@ async fn an_idle_client_sees_what_changed_while_another_server_led() {
     keep_record(ROOT_INODE).await;
     assert_eq!(reader.getattr(dir).await.unwrap().mode, 0o700);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_that_pauses_caching_takes_no_lease() {
+    let cluster = Cluster::start(1, 0).await;
+    let (caching, paused) = (cluster.client().await, cluster.client().await);
+    paused.pause_caching(Duration::MAX);
+    let dir = caching.mkdir("/dir", 0o755).await.unwrap().inode;
+    until("an answer from kept records", async || {
+        for client in [&paused, &caching] {
+            client.getattr(dir).await.unwrap();
+        }
+        let used = caching.record_use();
+        if used.answered > 3 { Ok(()) } else { Err(format!("{used:?}")) }
+    })
+    .await;
+    assert_eq!((paused.record_use().answered, paused.lease_count()), (0, 0));
+}

@@ -51,6 +51,9 @@ pub(super) struct MetaArgs {
     /// Measure only creates
     #[arg(long)]
     no_lookups: bool,
+    /// Send every lookup to the servers, instead of answering repeated ones from the client's cache
+    #[arg(long)]
+    uncached: bool,
     /// Number of sessions that the callers share
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=64))]
     clients: u8,
@@ -76,7 +79,11 @@ pub(super) async fn run(global: &Global, args: &MetaArgs) -> Result<(), Failure>
     }
     let mut clients = Vec::new();
     for _ in 0..args.clients {
-        clients.push(super::connect(global, "pohmelfs bench meta").await?);
+        let client = super::connect(global, "pohmelfs bench meta").await?;
+        if args.uncached {
+            client.pause_caching(Duration::MAX);
+        }
+        clients.push(client);
     }
     let lines = super::in_own_directory(&clients[0], async |dir| measure(&clients, &dir, args).await).await;
     for client in clients {

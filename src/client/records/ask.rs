@@ -16,6 +16,7 @@ use crate::types::{Cred, FsResult, Query, QueryReply, codec};
 use crate::wire::RpcError;
 use crate::wire::message::{MetaReply, MetaRequest, RecordsRequest, Terms, kind};
 
+use super::super::Client;
 use super::super::connection::Core;
 use super::{Asked, Local};
 
@@ -36,6 +37,16 @@ const WATCH_SPAN: Duration = Duration::from_millis(100);
 const WATCH_PATIENCE: Duration = Duration::from_millis(300);
 /// Pause after a watch request failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
+
+impl Client {
+    /// For `so_long`, the client fetches no records into its cache, and so sends its queries to the servers.
+    /// Call this right after connecting: records that are cached already stay in use.
+    pub fn pause_caching(&self, so_long: Duration) {
+        // A longer time could overflow the clock.
+        const YEAR: Duration = Duration::from_secs(365 * 86_400);
+        self.core.records.pause(so_long.min(YEAR));
+    }
+}
 
 impl Core {
     /// Answers a query from cached records, or from records fetched from the leader. If it returns `None`,
