@@ -67,16 +67,17 @@ pub struct MetaConfig {
     /// makes it a member of the cluster that `peers` belong to.
     #[serde(default)]
     pub join: bool,
-    /// Number of replicas of each block of new files, 1 to 5.
+    /// Number of replicas of each block, 1 to 5. Counts only when the cluster is founded; later
+    /// `pohmelfs policy set` changes the number.
     #[serde(default = "MetaConfig::default_replicas")]
     pub replicas: u8,
     /// Number of replicas that must be durable before a write is acknowledged while a data server does not
-    /// answer.
+    /// answer: the write rule. Like `replicas`, it counts only when the cluster is founded.
     #[serde(default = "MetaConfig::default_durable_min")]
     pub durable_min: u8,
     /// True: mounts write back, unless they have `-o nowriteback`. A crash of a mount then loses up to a
     /// second of changes that no fsync has covered. Give all metadata servers the same value: a mount asks
-    /// the leader when it starts.
+    /// the leader when it starts. `pohmelfs init` writes true.
     #[serde(default)]
     pub write_back: bool,
     /// Timers of this server.
