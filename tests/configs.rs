@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use pohmelfs::config::{
     DataConfig, Key, Kind, MetaConfig, Source, data_keys, load_data, load_meta, meta_keys,
 };
+use serde_json::Value;
 
 fn files(folder: &str, role: &str) -> Vec<PathBuf> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("cluster-configs").join(folder);
@@ -123,6 +124,83 @@ fn local_servers_do_not_get_in_each_others_way() {
     assert_eq!(taken.len(), count);
 }
 
+/// Dotted paths of keys, each with the value that the page shows as its example, in TOML. Keys that are not
+/// listed show `Key::example`, which often is the default.
+type Examples = [(&'static str, &'static str)];
+
+const META_EXAMPLES: &Examples = &[
+    ("advertise", r#""host1:7001""#),
+    ("allow_keyless", "true"),
+    ("durable_min", "1"),
+    ("http_advertise", r#""host1:8001""#),
+    ("join", "true"),
+    ("key_file", r#""server.key""#),
+    ("limits.cache_bytes", r#""4GiB""#),
+    ("limits.connection_count", "16384"),
+    ("limits.in_flight", "16384"),
+    ("limits.keep_entries", "100000"),
+    ("limits.log_bytes", r#""16GiB""#),
+    ("limits.overlay_bytes", r#""2GiB""#),
+    ("limits.request_bytes", r#""1GiB""#),
+    ("limits.requests_per_second", "5000"),
+    ("limits.sessions", "1000"),
+    ("limits.sled_cache_bytes", r#""256MiB""#),
+    ("limits.snapshot_entries", "500000"),
+    ("replicas", "2"),
+    ("timers.down_ms", r#""30s""#),
+    ("timers.election_ms_max", r#""2s""#),
+    ("timers.election_ms_min", r#""1s""#),
+    ("timers.heartbeat_ms", r#""250ms""#),
+    ("timers.reclaim_grace_ms", r#""3d""#),
+    ("timers.repair_ms", r#""1h""#),
+    ("timers.request_ms", r#""30s""#),
+    ("timers.rewrite_ms", r#""10min""#),
+    ("timers.session_ttl_ms", r#""1min""#),
+    ("timers.suspect_ms", r#""5s""#),
+    ("unix_socket", "false"),
+    ("write_back", "true"),
+];
+
+const DATA_EXAMPLES: &Examples = &[
+    ("advertise", r#""host1:7101""#),
+    ("allow_keyless", "true"),
+    ("directories", r#"["/disk1/pohmelfs", "/disk2/pohmelfs"]"#),
+    ("domain", r#""rack-2""#),
+    ("forget_missing", "true"),
+    ("http_advertise", r#""host1:8101""#),
+    ("key_file", r#""server.key""#),
+    ("limits.connection_count", "16384"),
+    ("limits.in_flight", "32"),
+    ("limits.requests_per_second", "5000"),
+    ("limits.threads", "16"),
+    ("mirror_count", "2"),
+    ("mode", r#""mirror""#),
+    ("reserve_bytes", r#""10GiB""#),
+    ("timers.heartbeat_ms", r#""1s""#),
+    ("timers.request_ms", r#""1min""#),
+    ("timers.scrub_ms", r#""30d""#),
+    ("unix_socket", "false"),
+];
+
+const SIZES: &[(u64, &str)] = &[(1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
+const TIMES: &[(u64, &str)] =
+    &[(86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1_000, "s"), (1, "ms")];
+
+/// A server accepts all examples of the page at once.
+#[test]
+fn the_examples_of_the_page_are_valid() {
+    let with = |role: &str, examples: &Examples| {
+        let mut source = source(files("local", role).remove(0));
+        for (path, value) in examples {
+            // A flag takes a value without the quotes and brackets of TOML.
+            source.flags.push(((*path).to_owned(), value.replace(['"', '[', ']', ' '], "")));
+        }
+        source
+    };
+    load_meta(&with("meta", META_EXAMPLES)).unwrap();
+    load_data(&with("data", DATA_EXAMPLES)).unwrap();
+}
+
 /// `POHMELFS_DOCS=write` updates the page.
 #[test]
 fn the_page_of_the_configuration_lists_every_key() {
@@ -131,11 +209,13 @@ fn the_page_of_the_configuration_lists_every_key() {
     let text = std::fs::read_to_string(&page).unwrap();
     let (before, now) = text.split_once(MARK).unwrap();
     let mut wanted = String::new();
-    for (title, keys) in [("Metadata servers", meta_keys()), ("Data servers", data_keys())] {
+    for (title, keys, examples) in
+        [("Metadata servers", meta_keys(), META_EXAMPLES), ("Data servers", data_keys(), DATA_EXAMPLES)]
+    {
         wanted += &format!(
             "\n## {title}\n\n| key | takes | default | example | meaning |\n|---|---|---|---|---|\n"
         );
-        rows("", &keys, &mut wanted);
+        rows("", &keys, examples, &mut wanted);
     }
     if std::env::var_os("POHMELFS_DOCS").is_some_and(|how| how == "write") {
         std::fs::write(&page, format!("{before}{MARK}{wanted}")).unwrap();
@@ -147,26 +227,38 @@ fn the_page_of_the_configuration_lists_every_key() {
     }
 }
 
-fn rows(table: &str, keys: &[Key], out: &mut String) {
+fn rows(table: &str, keys: &[Key], examples: &Examples, out: &mut String) {
     for key in keys {
         let name = format!("{table}{}", key.name);
         match &key.kind {
-            Kind::Table(keys) => rows(&format!("{name}."), keys, out),
-            Kind::Tables(keys) => rows(&format!("{name}[]."), keys, out),
+            Kind::Table(keys) => rows(&format!("{name}."), keys, examples, out),
+            Kind::Tables(keys) => rows(&format!("{name}[]."), keys, examples, out),
             kind => {
-                let code = |value: &serde_json::Value| match value {
-                    serde_json::Value::Null => "none".to_owned(),
-                    value => format!("`{value}`"),
-                };
-                let default = key.default.as_ref().map_or_else(|| "must be set".to_owned(), code);
+                let default = key
+                    .default
+                    .as_ref()
+                    .map_or_else(|| "must be set".to_owned(), |value| format!("`{}`", in_toml(kind, value)));
+                let listed = examples.iter().find(|(path, _)| *path == name);
+                let example =
+                    listed.map_or_else(|| in_toml(kind, &key.example), |(_, value)| (*value).to_owned());
                 let meaning = key.meaning.replace(['\n', '|'], " ");
-                *out += &format!(
-                    "| `{name}` | {} | {default} | {} | {meaning} |\n",
-                    takes(kind),
-                    code(&key.example)
-                );
+                *out += &format!("| `{name}` | {} | {default} | `{example}` | {meaning} |\n", takes(kind));
             }
         }
+    }
+}
+
+/// The value in TOML. A size or a time has the largest unit that divides it.
+fn in_toml(kind: &Kind, value: &Value) -> String {
+    let units = match kind {
+        Kind::Bytes => SIZES,
+        Kind::Millis => TIMES,
+        _ => return value.to_string(),
+    };
+    let number = value.as_u64().unwrap();
+    match units.iter().find(|(size, _)| number > 0 && number.is_multiple_of(*size)) {
+        Some((size, unit)) => format!("\"{}{unit}\"", number / size),
+        None => number.to_string(),
     }
 }
 
@@ -174,7 +266,7 @@ fn takes(kind: &Kind) -> String {
     match kind {
         Kind::Number => "a number".into(),
         Kind::Bytes => "a size".into(),
-        Kind::Millis => "a time, in ms".into(),
+        Kind::Millis => "a time".into(),
         Kind::Switch => "`true`, `false`".into(),
         Kind::Text => "text".into(),
         Kind::Path => "a path".into(),
