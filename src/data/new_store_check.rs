@@ -1,11 +1,11 @@
-//! Tells whether an empty store is on a new disk, or only looks empty because its disk is not mounted. This
-//! matters if the cluster already expects blocks on a server with this id.
+//! Decides whether a server with an empty store may join, although the cluster expects blocks on it.
 //!
-//! `membership` runs this check before it registers a store that belongs to no cluster yet. After a power
-//! cut, several members of a group may start without their disks. If they were admitted, new blocks would be
-//! written below the mount points, and be hidden once the disks are mounted.
-//! Holds: the store counts as new if no block belongs on this server, or if some server still has one of the
-//! blocks that belong here. In the second case, the store can be refilled from that server.
+//! The store may be on a new disk, or may only look empty because its disk is not mounted; the server cannot
+//! tell which. After a power cut, all members of a group may start without their disks. If they joined, new
+//! blocks would be written below the mount points, and be hidden once the disks are mounted.
+//! `membership` runs this check before it registers a store that belongs to no cluster yet.
+//! Holds: the server is refused if blocks belong on it and no other server has any of them, because the disks
+//! are then probably not mounted. If another server has such a block, the store can be refilled from there.
 
 use std::time::Duration;
 
