@@ -78,7 +78,8 @@ pub(super) struct Core {
     /// `reclaim` counted them in its last pass over all blocks. `None` if no grace period is running, or if
     /// no pass has counted yet.
     pub kept: Mutex<Option<Kept>>,
-    /// The block id after which the next attempt of `new_store_check` continues its search.
+    /// How far `new_store_check` has come in the list of blocks that belong on this server. Its next attempt
+    /// continues after this id.
     pub looked_for: Mutex<Option<BlockId>>,
     pub fetched: AtomicU64,
     pub whole: Mutex<Whole>,
@@ -142,8 +143,10 @@ impl Whole {
     }
 
     /// Notes that a pass found `lacking` blocks missing or damaged. `all` is true if the pass compared every
-    /// block. `absences` is the value of `self.absences` when the pass began; if that count has grown since,
-    /// the call does nothing.
+    /// block. Once there has been such a full pass, a partial pass can only raise `self.lacking`.
+    ///
+    /// `absences` is the value of `self.absences` when the pass began. If that count has grown since, the
+    /// call does nothing.
     pub(super) fn found(&mut self, absences: u64, lacking: u64, all: bool) {
         if self.absences == absences && (all || !self.compared || lacking > self.lacking) {
             self.lacking = lacking;
@@ -260,9 +263,10 @@ impl Core {
         let has_moved = |g: &&Group| map.groups.get(&g.group).is_some_and(|new| new.members != g.members);
         let moved = old.groups.values().filter(|g| g.members.contains(&self.node)).filter(has_moved);
         let (stays, left): (Vec<&Group>, Vec<&Group>) = moved.partition(|g| now.contains(&g.group));
-        // A change of this server's state also starts a hand-over, because the server may have been away.
-        // Meanwhile its groups may have been split, and the new groups may have moved to other servers.
-        // `left` would miss those groups, because the old map does not have them.
+        // `left` can miss a group: while this server was away, one of its groups may have been split, and a
+        // new group from that split may have moved to other servers. The old map does not have that new
+        // group. So any change of this server's state, which may mean that it was away, also starts a
+        // hand-over.
         let state = |map: &ClusterMap| map.data.get(&self.node).map(|own| (own.state, own.since));
         // If the members of a coded group have changed, this server may now be the keeper of a different
         // shard. Then it has to hand over its old shard, although it stays in the group.
@@ -309,8 +313,8 @@ impl Core {
         Duration::from_millis(self.config.timers.request_ms)
     }
 
-    /// Closes the connections to other data servers. The hello on those connections is out of date: it named
-    /// this server's former cluster, or no cluster.
+    /// Closes the connections to other data servers, so that new ones are opened with a new hello. Used when
+    /// the old hello is out of date: it named this server's former cluster, or no cluster.
     pub(super) fn forget_peers(&self) {
         self.peers.lock().clear();
     }

@@ -8,11 +8,14 @@
 //! The queue holds blocks whose last reference was removed. The sweep finds blocks that were uploaded and
 //! never published, deleted copies that reappeared after a crash, and leftovers of groups that this server
 //! has left.
+//!
 //! Holds: a block is deleted only if a metadata server answered that nothing refers to it and nothing ever
-//! will. That answer must come from a linearizable read, made after this server listed the block. An
-//! unpublished block stays while the session of its writer lives (`Pending`). After a restore, older blocks
-//! that the namespace does not know stay for a grace period, and are counted. Without an answer nothing is
-//! deleted. An answer is ignored if it comes from a cluster that this server has left meanwhile.
+//! will. That answer must come from a linearizable read; in a sweep, from one made after this server listed
+//! the block. An answer is ignored if it comes from a cluster that this server has left meanwhile.
+//!
+//! Two kinds of blocks stay although nothing refers to them (`Pending`). An unpublished block stays while the
+//! session of its writer lives. After a restore, older blocks that the namespace does not know stay for a
+//! grace period; the sweep counts them.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -39,9 +42,9 @@ const UNLINK_PAUSE: Duration = Duration::from_millis(2);
 const QUEUE_PERIOD: Duration = Duration::from_secs(30);
 /// Shortest time between two looks at the reclaim queue.
 const HINT_PAUSE: Duration = Duration::from_secs(1);
-/// The pause after a pass that deleted nothing. The worker waits this long even if the answer to a heartbeat
-/// says that the queue has blocks. Those blocks may be in the queue only because another server has yet to
-/// delete its replicas.
+/// The pause after a pass that deleted nothing. A heartbeat answer which says that the queue has blocks does
+/// not cut this pause short: the queue may hold only blocks that wait for another server to delete its
+/// replicas.
 const IDLE_PAUSE: Duration = Duration::from_secs(15);
 /// Time between two sweeps. It can be long: a sweep seldom finds garbage, and garbage costs only space.
 const SWEEP_PERIOD: Duration = Duration::from_secs(600);
@@ -63,8 +66,9 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
         let began = runtime::now();
         let work = async {
             let mut deleted = queue(&core).await?;
-            // After a restore, a sweep counts the blocks that are kept for the grace period. `grace` sends
-            // this count to the leader again in every pass, because a new leader would not know it.
+            // If the last sweep kept blocks for the grace period after a restore, ask in every pass whether
+            // that period is over; if so, sweep at once. The question also repeats the count of kept blocks
+            // to the leader, because a new leader would not know it.
             let keeps = core.kept.lock().is_some();
             let is_over = keeps && grace(&core).await?.is_none();
             let cluster = core.store.cluster();

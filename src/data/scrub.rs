@@ -18,7 +18,7 @@ const PAGE: usize = 256;
 /// the store has only a few blocks, this limit makes the pass end sooner.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// Shortest pause between two blocks. Without it, a scrub of many tiny blocks would keep a thread busy all
-/// the time. With it, the thread is busy for at most half of the time.
+/// the time.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 
 /// The pause before each block, so that `count` blocks take `period`.

@@ -1,6 +1,7 @@
-//! The status line of a background worker (what it does now, in words), its progress, and its errors.
+//! What a background worker shares with other tasks: its status, and the means to wake or pause it.
 //!
-//! Each worker owns one `Worker`. The module `status` reads it, and other tasks use it to wake the worker.
+//! Each worker owns one `Worker`. It contains the status line (what the worker does now, in words), the
+//! progress of the current pass, and the errors. The module `status` reads it.
 //! Holds: the status line is always replaced as a whole.
 
 use std::collections::BTreeSet;

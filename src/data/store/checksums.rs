@@ -32,10 +32,12 @@ pub(super) fn of_whole(sectors: &[u32], len: usize) -> Checksum {
     Checksum(last.iter().fold(BY_SECTOR.join(full), append))
 }
 
-/// A table for joining checksums quickly. A CRC is linear, so the checksum of two consecutive parts A and B
-/// is `shift(crc(A)) ^ crc(B)`. The function `shift` depends only on the length of B. This table has its
-/// precomputed results for one such length; a shift is then one lookup for each of the four bytes of
-/// `crc(A)`. Without the table, the shift for a sector would take as long as computing the sector's checksum.
+/// A table for joining checksums quickly. The checksum of a part A followed by a part B is `shift(crc(A)) ^
+/// crc(B)`, where `shift` is a linear function that depends only on the length of B.
+///
+/// The table holds `shift` for one such length, precomputed for each value of each of the four bytes of
+/// `crc(A)`. A shift is then the XOR of four lookups. Without the table, a shift by the length of a sector
+/// would take as long as computing the checksum of a sector.
 struct Shift([[u32; 256]; 4]);
 
 impl Shift {

@@ -1,10 +1,10 @@
-//! Remembers which blocks were recently read as a whole. A block that is read again is worth a place in the
-//! kernel's page cache.
+//! Remembers which blocks were recently read as a whole, so that the module `read` can tell a first read from
+//! a repeated one. A first read bypasses the kernel's page cache; a repeated read uses it.
 //!
-//! The module `read` looks here before it reads a whole block. There are two generations of ids: each block
-//! that is read joins the younger generation; when the younger is full, the older is dropped. Holds: at most
-//! [`BLOCKS_MAX`] ids of some 40 bytes each. If an id is dropped, the only cost is that the next read of that
-//! block bypasses the page cache.
+//! The ids are kept in two sets. Each read adds its id to `young`. When `young` is full, it replaces `old`,
+//! and a new `young` begins. Forgetting an id costs little: the next read of that block counts as a first
+//! read.
+//! Holds: at most [`BLOCKS_MAX`] ids are kept, of some 40 bytes each.
 
 use std::collections::HashSet;
 
