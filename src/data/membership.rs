@@ -191,8 +191,9 @@ async fn capacity(core: &Core) -> Capacity {
     capacity
 }
 
-/// Notes that this server was away. Meanwhile clients may have stored blocks without it, and an operator may
-/// have paused workers.
+/// Notes that this server was out of touch with the cluster. It can no longer assume that it has all its
+/// blocks, because clients may have stored some without it. Nor can it assume that its workers may run,
+/// because an operator may have paused them.
 fn note_absence(core: &Core) {
     core.whole.lock().was_away();
     core.workers().iter().for_each(|worker| worker.was_away());
@@ -227,10 +228,12 @@ async fn heartbeat(core: &Core) -> Result<(), Problem> {
     if epoch > core.map().epoch {
         fetch_map(core, core.map().epoch).await?;
     }
-    // The map is at least as new as this server's registration, so a different address in the map means that
-    // another server has registered later. This server must then stop its heartbeats. The reason: the leader
-    // cannot tell two servers with the same id apart. If this server reported that it has all its blocks, the
-    // leader would believe the same of the other server, which may lack them.
+    // Check whether another server has registered under this server's id. A different address in the map
+    // proves it, because the map is at least as new as this server's own registration.
+    //
+    // This server must then stop its heartbeats, because the leader cannot tell the two servers apart. If
+    // this server reported that it has all its blocks, the leader would believe the same of the other server,
+    // which may lack them.
     let own = core.map().data.get(&core.node).map(|own| own.address.clone());
     if let Some(address) = own.filter(|address| *address != core.address) {
         return Err(Problem::Replaced { node: core.node, address });

@@ -225,8 +225,8 @@ pub(super) fn reseal(bytes: &[u8]) -> ([u8; HEAD_LEN], StoredBlock) {
     let u64_at = |at: usize| u64::from(u32_at(at)) | u64::from(u32_at(at + 4)) << 32;
     let block = StoredBlock {
         id: BlockId { session: SessionId(u64_at(16)), index: u64_at(24) },
-        // Clamp the length, because the store passes only valid lengths to `Head::decode`. The store takes
-        // the length from the file name, and `parse_name` has checked it.
+        // Clamp the length, so that the fuzzer calls `Head::decode` only with a valid one, as the store does.
+        // The store's lengths come from file names, which `parse_name` has checked.
         len: u32_at(12).clamp(1, BLOCK_LEN_MAX),
         checksum: Checksum(u32_at(32)),
     };

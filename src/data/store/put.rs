@@ -48,8 +48,9 @@ impl BlockStore {
             return Err(StoreError::TooManyBlocks(self.config.block_count_max));
         }
 
-        // First replace damaged copies where they are, because that takes no extra room. If the block needs
-        // more copies, write them into directories with free space.
+        // If the index knows the block, the repair above has failed, so treat all its copies as damaged.
+        // Replace them where they are, because that takes no extra room. Then write the copies that are still
+        // lacking (for a new block, all of them) into directories with free space.
         let damaged = known.map_or(0, |entry| entry.copies);
         let mut copies: DirectorySet = 0;
         for (index, directory) in self.holders(damaged).filter(|(_, directory)| directory.takes_writes()) {

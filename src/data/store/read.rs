@@ -139,7 +139,8 @@ impl BlockStore {
                 }
             }
         }
-        // The block may have been deleted, or moved to another directory, after its index entry was read.
+        // No copy could be read, but perhaps only because the block was deleted or moved meanwhile. Look it
+        // up again. If it now has a copy in another directory, start over.
         let copies = self.index.lock().get(id).ok_or(StoreError::NotFound(id))?.copies;
         if copies & !entry.copies != 0 {
             return self.read_any(id, read);
@@ -244,9 +245,9 @@ impl BlockStore {
             surplus = self.holders(good).skip(wanted).fold(0, |set, (index, _)| set | 1 << index);
             (copies, good) = (copies & !surplus, good & !surplus);
         }
-        // A copy in a failed directory stays marked as bad even if its bytes are intact. The mark matters if
-        // the block's other copies go bad later: then all copies are marked, so the block at once counts as
-        // damaged.
+        // Keep a copy in a failed directory marked as bad, even if its bytes are intact. A block counts as
+        // damaged only when all its copies are marked. Without the mark, this copy would hide the loss of the
+        // other copies.
         self.index.lock().set(id, Entry { copies, bad: copies & !sound, ..entry });
         for (_, directory) in self.holders(surplus) {
             if let Err(error) = directory.unlink(&block) {

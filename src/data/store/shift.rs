@@ -259,10 +259,11 @@ impl BlockStore {
         })
     }
 
-    /// The shifts that are due now. During a drain, the shifts move all copies out of the leaving
-    /// directories. Otherwise the shifts make the directories equally full, starting with the fullest
-    /// directory that has copies to move. With mirrors, a shift may move nothing, because the target may
-    /// already have a copy of every block in the source.
+    /// The shifts that are due now. During a drain, there is one for each leaving directory, to empty it.
+    /// Otherwise the shifts lead from fuller directories to emptier ones, the fullest source first.
+    ///
+    /// With mirrors, a shift may find nothing to move: its target may already have a copy of every block in
+    /// its source.
     #[must_use]
     pub fn shifts(&self) -> Vec<Shift> {
         let leaving =
@@ -318,9 +319,9 @@ impl BlockStore {
         }
         let entry = || self.index.lock().get(id).ok_or(StoreError::NotFound(id));
         let from: DirectorySet = 1 << shift.from;
-        // Before deleting this copy, make sure that the other copies are good. `repair_locked` reads all
-        // copies, and writes those that are bad or missing. If it wrote a copy, call it again to read that
-        // copy back. If the second call has to write too, give up.
+        // If the block has other copies, make sure that they are good before deleting this one.
+        // `repair_locked` reads all copies, and writes those that are bad or missing. It does not read back
+        // what it wrote, so after a write, call it a second time. If that call has to write too, give up.
         let had_to_write = || Ok::<_, StoreError>(self.repair_locked(id, entry()?)?.mended_count > 0);
         if entry()?.copies != from && had_to_write()? && had_to_write()? {
             return Err(StoreError::BlockCorrupt { block: id, fault: CopyFault::Io });

@@ -129,8 +129,8 @@ fn a_block_found_at_open_is_durable_before_a_resend_is_answered() {
     let data = bytes_of(block, 5000);
     let disk = plain_disk();
     let store = open(&disk, config(Spread::Spread, 1)).unwrap();
-    // The put makes five calls: statvfs, create, write, fsync and rename. Then the machine stops, before the
-    // fsync of the folder.
+    // Interrupt the put after five disk calls: statvfs, create, write, fsync and rename. So the folder is not
+    // fsynced. `CrashKeeps::All` then acts as a killed process, `CrashKeeps::Nothing` as a power cut.
     let (calls, renames) = (disk.calls(), disk.renames());
     disk.stop_after(5);
     put(&store, block, &data).unwrap_err();
