@@ -1,12 +1,13 @@
 //! The metadata servers that a data server talks to. A request goes to each server in turn, until one
 //! answers.
 //!
-//! `membership` and the workers call [`MetaChannels::ask`]. Holds: each attempt has a timeout; a server that
-//! failed is asked last; addresses from the cluster map are added to the configured ones, and a configured
-//! address is dropped once its server was removed from the cluster. This data server turns to another cluster
-//! only when no server of its own cluster answers, and the only request that it sends there is a
-//! registration.
-//! A request may reach the metadata servers twice, because it is sent to the next server after a timeout.
+//! `membership` and the workers call [`MetaChannels::ask`]. Each attempt has a timeout, after which the
+//! request goes to the next server. So a request may reach the metadata servers twice.
+//!
+//! Holds: a server that failed is asked last. Addresses from the cluster map are added to the configured
+//! ones, and a configured address is dropped once its server was removed from the cluster. The only request
+//! that goes to another cluster is a registration, and only when no server of this data server's own cluster
+//! answers: that cluster may have been lost, and restored into the other one.
 //! Not here: what is asked and how often.
 
 use std::time::Duration;
@@ -114,10 +115,12 @@ impl MetaChannels {
         self.round(request, timeout).await.map_err(|failed| failed.error)
     }
 
-    /// Registers this server. `cluster` is its current cluster, and `formerly` lists its earlier clusters. If
-    /// no server of `cluster` answers, the known addresses may lead to another cluster. The function then
-    /// asks the other cluster to admit this server. The other cluster agrees if it was restored from a dump
-    /// of `cluster`, or of a cluster in `formerly`. This server never returns to a cluster in `formerly`.
+    /// Registers this server with `cluster`, its current cluster.
+    ///
+    /// If no server of `cluster` answers, that cluster may have been lost and restored into a new one. So if
+    /// a known address now leads to another cluster, this server asks to be admitted there. The other cluster
+    /// agrees if it was restored from a dump of `cluster`, or of one of this server's earlier clusters, which
+    /// `formerly` lists. This server never returns to an earlier cluster itself.
     ///
     /// # Errors
     /// As [`MetaChannels::ask`].
@@ -153,9 +156,9 @@ impl MetaChannels {
     ) -> Result<(MetaReply, NodeAddress), Failed> {
         let channels = self.state.lock().channels.clone();
         let mut last = RpcError::NoLeader;
-        // `foreign` collects the servers of other clusters. `own` is the error of a metadata server that
-        // might belong to this data server's cluster. If `own` is set, that cluster may still exist, and this
-        // data server must not switch to another cluster. So `foreign` is returned only if `own` is `None`.
+        // `foreign` collects the servers of other clusters, to which `register` may switch. It must not
+        // switch while this data server's own cluster may still exist. So if an error comes from a server
+        // that might belong to that cluster, the error is kept in `own`, and `foreign` is not returned.
         let (mut foreign, mut own) = (Vec::new(), None);
         for channel in channels {
             let error = match call(&channel, request, timeout).await {

@@ -1,10 +1,10 @@
 //! Reads blocks from other data servers, and finds blocks that are not where the map says.
 //!
-//! The map can mislead in three cases: the block was uploaded under an older map, its reader has an older
-//! map, or an older map was restored from a dump. `catch_up` searches in order to fetch a block. `service`
+//! A block may be elsewhere in three cases: it was uploaded under an older map, its reader has an older map,
+//! or an older map was restored from a dump. `catch_up` searches in order to fetch a block. `service`
 //! searches in order to answer a client. `hand_over` searches for other replicas of an unpublished block.
-//! Holds: a search causes no further search. A server that lacks a requested block searches for it only if
-//! the request came from a client.
+//! Holds: a search causes no further search, because a server that lacks a requested block searches for it
+//! only if the request came from a client.
 
 use std::time::Duration;
 

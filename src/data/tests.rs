@@ -273,9 +273,10 @@ async fn only_unreferenced_blocks_are_deleted() {
     fake.tasks.stop().await;
 }
 
-/// After a restore, the server keeps some blocks only because of the grace period, and counts them. All
-/// blocks here belong to session 7. While the grace lasts, the fake metadata server reports these blocks as
-/// `Pending` (to be kept for now), as a real one does.
+/// After a restore, the server counts the blocks that it keeps only because of the grace period. The grace
+/// covers the blocks of sessions that began before the restore: those with an id less than `Grace::below`.
+/// All blocks here belong to session 7. While the grace lasts, the fake metadata server reports these blocks
+/// as `Pending` (to be kept for now), as a real one does.
 #[tokio::test]
 async fn blocks_kept_for_the_grace_period_after_a_restore_are_counted() {
     let place = tempfile::tempdir().unwrap();
@@ -421,10 +422,10 @@ async fn a_server_that_was_away_catches_up_by_itself() {
     fake.tasks.stop().await;
 }
 
-/// When `pohmelfs check` finds that a block is missing, the server starts a catch-up. This matters if the
-/// writer of the block could not reach the server, but everyone else could. The cluster has then never seen
-/// the server as away, so no catch-up has started. Without the check, the server would notice the missing
-/// block only ten minutes later.
+/// When `pohmelfs check` finds that a server lacks a block, that server starts a catch-up. This matters if
+/// the block's writer left the server out because it alone could not reach it. The cluster has then never
+/// seen the server as away, so nothing else starts a catch-up. Without the check, the server would notice
+/// the missing block only ten minutes later.
 #[tokio::test]
 async fn blocks_that_a_check_finds_missing_are_fetched() {
     let place = tempfile::tempdir().unwrap();

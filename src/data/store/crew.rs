@@ -178,9 +178,9 @@ impl<T> Ticket<T> {
     }
 }
 
-/// Unlike a waiting thread, a task that awaits a [`Ticket`] does not call [`Crew::look`] to check for hanging
-/// calls. If the directory has a watchdog, the check still happens at each heartbeat: the server asks
-/// `Directory::space` for the free space, and that function calls `look`.
+/// If a call hangs, its [`Ticket`] becomes ready only when [`Crew::look`] notices the hang. A waiting thread
+/// calls `look` itself, but a task that awaits the ticket does not. The task relies on other callers: if the
+/// directory has a watchdog, each heartbeat calls `look`, through `Directory::space`.
 impl<T> Future for Ticket<T> {
     type Output = Result<T, Silent>;
 

@@ -117,7 +117,8 @@ fn a_failed_directory_takes_no_blocks_and_the_others_go_on() {
 
 /// When a directory fails, its blocks at once count as damaged, and get a copy in another directory.
 /// Otherwise nobody would repair these blocks until a read found the loss. Meanwhile two more disks could
-/// fail, and destroy the remaining replicas.
+/// fail, and destroy the remaining replicas. When the directory is back, such a block has two copies, and
+/// `verify` deletes one of them.
 #[test]
 fn blocks_of_a_failed_directory_get_new_copies_and_keep_one_when_it_is_back() {
     let disk = Arc::new(MemoryDisk::new());
