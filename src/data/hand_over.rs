@@ -5,12 +5,18 @@
 //! ```
 //!
 //! Holds: if a block is in use and should have N replicas, this server deletes its replica only after N other
-//! servers have each read their own replica to the last byte. Before this server asks them, it marks its
-//! replica, and from then on reports that replica as missing. So two servers never rely on each other's
-//! replica, however old their maps are (decision 0027). A shard that belongs elsewhere is deleted only after
-//! its keeper has read its own copy. An unpublished block normally stays here. But if this server is being
-//! drained, it copies such a block to other servers and then deletes its own replica.
-//! Not here: copying to stayers. A stayer fetches a block when it is asked for a replica that it lacks.
+//! servers have each read their own replica to the last byte. A shard is deleted only after its keeper has
+//! read its own copy.
+//!
+//! Two servers whose maps differ in age may each believe that a block belongs on the other, and both could
+//! delete it. To prevent that, a server marks its replica before it asks the stayers. While the mark is set,
+//! it answers the same question from others with "missing" (decision 0027).
+//!
+//! An unpublished block has no group yet, and so no stayers; it normally stays here. A server that is being
+//! drained copies such a block to other servers, and then treats those as the stayers.
+//!
+//! Not here: copying published blocks. A stayer that is asked about a replica that it lacks fetches the block
+//! itself (`catch_up`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -147,9 +153,10 @@ impl Pass<'_> {
         core.marked.lock().extend(blocks.iter().map(|block| block.id));
         let mut proven = blocks.to_vec();
         // Ask each stayer three times whether its replicas are good:
-        // 1. From memory. If one stayer lacks a block, the others need not read it in step 2.
-        // 2. By reading the replicas (`deep`). A readable replica passes even if its directory has failed.
-        // 3. From memory again. This rules out the replicas in failed directories.
+        // 1. It answers from its index, which is cheap. If one stayer lacks a block, none reads it in step 2.
+        // 2. It reads the replicas (`deep`). An intact replica passes, even if its directory has failed since
+        //    step 1 and the replica may soon be lost.
+        // 3. It answers from its index again, where a replica in a failed directory counts as damaged.
         for deep in [false, true, false] {
             if proven.is_empty() {
                 break;

@@ -1,13 +1,17 @@
 //! The data server: keeps blocks in its directories and serves them.
 //!
-//! [`DataServer`] is started by `cli` and by tests. `store` is the block store, synchronous code over a disk;
-//! `service` answers requests; `membership` keeps the server registered and sends its heartbeats; `reclaim`,
-//! `catch_up`, `hand_over` and `scrub` are its background workers; `search` reads from other data servers;
-//! `directories` watches each directory; `troubles` tells the leader what is wrong; `report` tells the leader
-//! how far the workers have come; `shards` reads coded blocks; `shift` moves blocks between directories.
+//! [`DataServer`] is started by `cli` and by tests. Its modules:
+//!
+//! - Blocks: `store` is the block store, synchronous code over a disk; `service` answers requests; `search`
+//!   reads from other data servers; `shards` reads coded blocks.
+//! - Background work: the workers `reclaim`, `catch_up`, `hand_over`, `scrub` and `shift`; `directories`
+//!   watches each directory.
+//! - Messages to the metadata servers: `membership` keeps the server registered and sends its heartbeats;
+//!   `troubles` says what is wrong; `report` says how far the workers have come.
+//!
 //! Holds: the server starts and serves the blocks it has, even if no other server answers; a block is deleted
 //! only after a metadata server has said that nothing refers to it, or after other data servers have verified
-//! their own replicas of it.
+//! their own replicas of it, or when `catch_up` replaces wrong bytes with the right ones.
 //! Not here: which blocks should be stored. The metadata servers know that and are asked through `wire`.
 
 mod catch_up;

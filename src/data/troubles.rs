@@ -1,9 +1,9 @@
-//! What is wrong with this server although it is up. Shown in its own status, and sent to the leader for the
-//! status of the whole cluster.
+//! Finds two kinds of trouble that heartbeats do not show: a directory of this server that is not healthy,
+//! and a data server that sends heartbeats but does not answer calls at its address.
 //!
-//! This module finds two kinds of trouble that a heartbeat does not show: a directory that is not in use, and
-//! another data server that does not answer at its address. Holds: each trouble comes with advice; the leader
-//! hears of a change within seconds, and so does a new leader.
+//! The troubles appear in this server's status, and are sent to the leader for the status of the cluster.
+//! Holds: each trouble comes with advice; the leader hears of a change within seconds, and a new leader hears
+//! of the current troubles as quickly.
 //! Not here: how troubles affect the health of the cluster (`meta/status/health`).
 
 use std::collections::BTreeMap;
@@ -22,8 +22,8 @@ use crate::wire::message::{DataRequest, MetaReply, MetaRequest, Trouble, kind};
 
 /// Time between two checks of the directories.
 const PERIOD: Duration = Duration::from_secs(2);
-/// Once in this many checks of the directories, the server calls the other data servers. It then also sends
-/// its troubles to the leader even if they have not changed, because the leader may be new.
+/// On every `AGAIN`th check of the directories, the server also calls the other data servers, and sends its
+/// troubles to the leader even if they have not changed: a new leader would not know them.
 const AGAIN: u32 = 5;
 /// Timeout for a call to another data server.
 const ANSWER_MAX: Duration = Duration::from_secs(2);

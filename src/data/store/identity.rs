@@ -63,10 +63,11 @@ pub(super) struct Record {
     pub directory: u128,
     /// All directories of the store, including this one, in the order in which they joined.
     pub members: Vec<Member>,
-    /// The server's earlier clusters, the newest last. Each was dumped and restored into the next. The list
-    /// lets the store accept an outdated identity record, which still names an earlier cluster. A record is
-    /// outdated if its directory was out of use when the server switched to a restored cluster, or if the
-    /// machine stopped during the switch.
+    /// The server's earlier clusters, the newest last. Each was dumped and restored into the next.
+    ///
+    /// Another directory of the store may have missed a switch to a restored cluster, because it was out of
+    /// use or the machine stopped midway. Its identity record then still names an earlier cluster. The store
+    /// accepts that directory if the cluster is in this list.
     #[serde(skip)]
     pub formerly: Vec<ClusterId>,
 }

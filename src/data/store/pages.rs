@@ -1,9 +1,11 @@
 //! Reads a few pages (4 KiB each) of a large block, without the rest of their sectors.
 //!
-//! The module `directory` tries such a read first. The page table in a block's file has a checksum for each
-//! page. Holds: bytes are returned only if they match the page table, and the table matches the sector
-//! checksums in the file's header. If the table is missing or damaged, the caller reads whole sectors
-//! instead. So files with and without a table can share one version of the file format.
+//! The header of a block's file has checksums only for whole sectors (64 KiB). To verify less than a sector,
+//! this module uses the page table, which follows the data in the file and has a checksum for each page.
+//! Holds: bytes are returned only if they match the page table, and the table matches the header's checksums.
+//!
+//! The table is optional: if it is missing or damaged, the caller (`directory`) reads whole sectors instead.
+//! That is why files with and without a table have the same format version.
 
 use bytes::Bytes;
 
