@@ -3,9 +3,12 @@
 //! The store may be on a new disk, or may only look empty because its disk is not mounted; the server cannot
 //! tell which. After a power cut, all members of a group may start without their disks. If they joined, new
 //! blocks would be written below the mount points, and be hidden once the disks are mounted.
-//! `membership` runs this check before it registers a store that belongs to no cluster yet.
-//! Holds: the server is refused if blocks belong on it and no other server has any of them, because the disks
-//! are then probably not mounted. If another server has such a block, the store can be refilled from there.
+//!
+//! So `membership` runs this check before it registers a store that belongs to no cluster yet. The check gets
+//! a listing of the blocks that belong on this server from a metadata server, and asks the other data servers
+//! for those blocks.
+//! Holds: if one of the blocks is found, the server may join, because its store can be refilled. If blocks
+//! are listed but none is found, the server is refused, because the disks are then probably not mounted.
 
 use std::time::Duration;
 
@@ -22,9 +25,9 @@ use crate::wire::message::{BLOCKS_MAX, DataReply, DataRequest, MetaReply, MetaRe
 
 /// A metadata server scans this many blocks for one page of the listing of this server's blocks.
 const PAGE: u32 = 1024;
-/// One call of [`is_new`] searches for the blocks on at most this many pages of the metadata server's
-/// listing. The next call continues from there. So the search gets past the start of the listing even if no
-/// server has any of the blocks there.
+/// One call of [`is_new`] checks at most this many non-empty pages of the listing. The next call continues
+/// where this one stopped. Otherwise, lost blocks at the start of the listing could keep the server out
+/// forever.
 const PAGES: usize = 16;
 /// The check looks for the shards of at most this many coded blocks from each page of the listing.
 const CODED_MAX: usize = 8;
@@ -97,9 +100,9 @@ async fn has_shards(core: &Core, map: &ClusterMap, block: BlockRef) -> bool {
         >= block.group.class().needed()
 }
 
-/// True if `node` was a member before the group began to move to other servers. Only such a member proves
-/// that the group's older blocks still exist. A stayer that a repair has added proves nothing, because it
-/// takes new blocks at once, before it has any of the older ones.
+/// True if `node` is a member of the group, and was not added by a move that is still under way. Only such a
+/// member is asked for blocks. An added member takes new blocks at once, before it has any of the older ones.
+/// So finding a block there would not show that the group's older blocks still exist.
 fn is_old_member(map: &ClusterMap, group: &Group, node: NodeId) -> bool {
     let (stayers, leavers) = group.members.split_at(map.stayers(group).len());
     // Each move of a group turns one member into a leaver, and appends one new server to the stayers. So the

@@ -74,7 +74,7 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
         };
         let moved = tokio::select! {
             () = stop.stopped() => return,
-            // If the move of a block has begun, that move still runs to its end.
+            // A stop drops `work`, but a block that is being moved at that moment still finishes its move.
             moved = work => moved,
         };
         pause = if moved > 0 { PAUSE } else { (pause * 2).min(PAUSE_MAX) };

@@ -45,10 +45,10 @@ use crate::types::{PAGE_LEN, SECTOR_LEN};
 const SYNC_FOLDER: &str = "fsync of the folder";
 /// The reason that is shown for a *silent* directory: one that has not answered in time.
 pub(super) const NO_ANSWER: &str = "does not answer: check its disk, or the program that serves its mount";
-/// Readers of whole blocks take turns, so that one block is checked and sent while the disk reads the next.
-/// Without turns, all reads would end together, and the disk would be idle while their blocks are sent. A
-/// reader waits at most this long for its turn, and then reads anyway. If one block takes longer, turns do
-/// not help: the disk is the bottleneck in any case, or it works better with several requests at a time.
+/// A direct read of a whole block waits at most this long for its turn, and then runs anyway. Such reads take
+/// turns so that one block is checked and sent while the disk reads the next. Without turns, they would all
+/// end together, and the disk would be idle while their blocks are sent. The wait is short because turns do
+/// not help a slower disk: that disk is the bottleneck in any case, or it works better with parallel reads.
 const TURN_PATIENCE: Duration = Duration::from_millis(10);
 /// The timeout for a filesystem to report its space. It can be short, because a filesystem answers this from
 /// memory, or only has to ask the program that serves its mount.
@@ -77,8 +77,8 @@ pub(super) struct Directory {
     condition: Mutex<Condition>,
     /// True once the store's index marks the copies in this directory as bad.
     distrusted: AtomicBool,
-    /// Bytes of all writes that were begun in this directory. Of all directories, `put` picks the one with
-    /// the lowest ratio of this number to free space.
+    /// Bytes of all writes that were begun in this directory. `put` prefers the directory where this number
+    /// is lowest relative to the free space, so directories get new bytes in proportion to their free space.
     given_bytes: AtomicU64,
     taken: Mutex<Taken>,
     /// The lock of the directory, unless its watchdog holds it.
@@ -307,7 +307,7 @@ impl Directory {
         }
     }
 
-    /// True once for each failure: at the first call after [`Directory::is_trusted`] has become false.
+    /// True at the first call after [`Directory::is_trusted`] turns false, so each failure is reported once.
     pub(super) fn is_newly_failed(&self) -> bool {
         !self.is_trusted() && !self.distrusted.swap(true, Relaxed)
     }
@@ -365,8 +365,8 @@ impl Directory {
         self.given_bytes.load(Relaxed)
     }
 
-    /// Takes the directory out of use after an error, except in three cases: the disk is full, this process
-    /// has run out of a resource such as file descriptors, or the directory is silent (see `fall_silent`).
+    /// Takes the directory out of use after an error, unless the disk is full or this process has run out of
+    /// a resource such as file descriptors. Also ignores silence, which `fall_silent` has handled already.
     pub(super) fn note_error(&self, what: &str, error: &io::Error) {
         if !is_full(error) && !is_ours(error) && !is_silence(error) {
             self.condemn(what, error);

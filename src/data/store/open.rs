@@ -162,7 +162,7 @@ pub(super) fn open(disk: &Arc<dyn Disk>, config: &StoreConfig, who: &Identity) -
     Ok(Opened { directories, records, node, missing })
 }
 
-/// While a directory of the store is missing, an empty directory stays unused. This message says why.
+/// The reason shown for an empty directory that is left unused because a directory of the store is missing.
 const NOT_MOUNTED: &str = "empty, while a directory of this store is missing: probably a disk that is not mounted, so \
                            nothing is created there";
 
@@ -290,8 +290,8 @@ pub(super) fn lock(directory: &Directory) -> Result<Result<(), String>, StoreErr
 /// Returns the node id, the cluster and the earlier clusters of the store. All directories and the
 /// configuration must agree on the node id and the cluster.
 ///
-/// There is one exception. When the server switches to a restored cluster, a directory may miss the switch,
-/// and still name an earlier cluster. The newest cluster that any directory names then counts.
+/// One exception: a directory may still name an earlier cluster, because it missed the server's switch to a
+/// restored cluster. The store then belongs to the newest cluster that any directory names.
 pub(super) fn agree(
     paths: &[PathBuf],
     known: &[(usize, &Record)],
