@@ -23,7 +23,7 @@ pub(super) async fn run(core: Arc<Core>, index: usize, stop: StopSignal) {
         };
         let is_back = tokio::select! {
             () = stop.stopped() => return,
-            // A check that is interrupted still runs to its end, and its result is ignored.
+            // If the server stops during a check, the check still runs to its end; its result is ignored.
             is_back = work => is_back,
         };
         if is_back {

@@ -52,9 +52,10 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
 
 async fn send(core: &Core) -> Result<(), RpcError> {
     let map = core.map();
-    // The order matters: the map was read above, and the counter `puts` is read now. A put does the opposite:
-    // it first increments `puts`, and then reads the map. So if this map says that the server takes no new
-    // blocks, a put that is not counted yet will see the same, and will be refused.
+    // `is_closed` means that no put is running and no further put will be accepted. To be sure of that, read
+    // the map first and the counter `puts` second. A put goes in the opposite order: it increments `puts`,
+    // and then reads the map. So if this map says that the server takes no new blocks, a put that is not
+    // counted yet will see the same, and will be refused.
     let is_closed = core.is_closed(&map) && core.puts.load(SeqCst) == 0;
     let (capacity, usage) = core.with_store("report", |store| (store.capacity(), store.usage())).await;
     let copy_count = u64::from(spread(&core.config).copy_count().max(1));
@@ -74,8 +75,9 @@ async fn send(core: &Core) -> Result<(), RpcError> {
     let kept_garbage = core.reclaim.is_paused();
     core.workers().iter().for_each(|worker| worker.obey(&duties.paused));
     if kept_garbage && !core.reclaim.is_paused() {
-        // An operator has resumed `reclaim`, so garbage may be deleted again. Wake `hand_over` too: it
-        // deletes the garbage of groups that this server has left, which the reclaim queue does not list.
+        // An operator has resumed `reclaim`. `hand_over` also deletes garbage, but skips it while `reclaim`
+        // is paused, so wake `hand_over` now. Its garbage is that of groups which this server has left; the
+        // reclaim queue does not list those blocks for this server.
         core.hand_over.call();
     }
     let begun = core.whole.lock().begun;

@@ -1,9 +1,11 @@
 //! Answers requests: puts, reads, questions about blocks.
 //!
-//! `net` calls [`Entrance`] for each request. Holds: bytes are verified before they are sent. A reader names
-//! the length and checksum of the block, so it never gets a different block that has the same id. A put is
-//! answered when its block is durable. The bytes of a put are verified by the store, not by `net`. A request
-//! holds at most one block (4 MiB) in memory, and `net` limits the number of requests in flight.
+//! `net` calls [`Entrance`] for each request.
+//! Holds:
+//! - Bytes are verified before they are sent to a reader.
+//! - A read names the block's length and checksum, so it never gets a different block with the same id.
+//! - A put is answered only when its block is durable. The store verifies the bytes of a put; `net` does not.
+//! - Memory is bounded: a request holds at most one block (4 MiB), and `net` limits the requests in flight.
 //! Not here: deleting. No request can delete a block; `reclaim` asks the metadata servers which ones may go.
 
 use std::sync::atomic::Ordering::SeqCst;
@@ -184,9 +186,10 @@ async fn verify(core: &Core, blocks: Vec<BlockRef>, deep: bool) -> Result<Vec<Re
     let map = core.map();
     let blocks: Vec<_> =
         blocks.into_iter().map(|block| map.share(block, core.node).unwrap_or(block)).collect();
-    // `hand_over` marks a replica in `core.marked`, deletes the replica, and then removes the mark. So read
-    // the marks first, and look at the replicas afterwards. In the other order, this call could see a replica
-    // just before its deletion, find no mark afterwards, and report a deleted replica as good.
+    // A replica in `core.marked` is reported as missing, because `hand_over` may be about to delete it.
+    // `hand_over` removes the mark after the deletion, so read the marks before looking at the replicas. In
+    // the other order, this call could see a replica just before its deletion, find no mark afterwards, and
+    // report a deleted replica as good.
     let marked = core.marked.lock().clone();
     let mut states = Vec::with_capacity(blocks.len());
     let batch_len = if deep { DEEP_BATCH } else { BLOCKS_MAX };
@@ -215,8 +218,9 @@ pub(super) fn look(store: &BlockStore, blocks: &[BlockRef], deep: bool) -> (Vec<
         // A missing replica calls for a fetch, just as a damaged replica does. The block's writer may have
         // skipped this server, and nobody may have noticed until now.
         let lacks = replica_state(store, block, false) != ReplicaState::Good;
-        // Fetch the block even if its damage was already known, because some server may have a good replica
-        // by now. But in that case, fetch only if this server has room for the block.
+        // A missing or newly damaged replica always sets `to_fetch`. Known damage sets it only if this server
+        // has room for the block: another try is worthwhile, since some server may have a good replica by
+        // now.
         to_fetch = to_fetch || (lacks && (!was_known || store.has_place(block.id, block.len)));
         state
     };

@@ -285,8 +285,9 @@ impl BlockStore {
                     blocks.into_iter().for_each(|block| store.add_copy(index, block));
                     store.note_listed(index);
                 }
-                // Blocks that the scan found before the error are ignored too. The scan may not have fsynced
-                // their folder, so they may not be durable.
+                // Take the directory out of use, and enter none of its blocks into the index, not even those
+                // found before the error. The scan may not have fsynced their folder, so they may not be
+                // durable.
                 Some(Err(error)) => store.directories[index].condemn("scan", &error),
                 None => {}
             }
@@ -317,8 +318,9 @@ impl BlockStore {
             if known.block(block.id) == block {
                 (entry.copies, entry.bad) = (known.copies | bit, known.bad & !bit);
             } else {
-                // Two files have the same block id, but differ in length or checksum. Use the file whose
-                // header agrees with its file name.
+                // Two files have the same block id, but their names give different lengths or checksums. Keep
+                // the file that the index already has. Switch to the new file only if its head is intact and
+                // no known copy has an intact head.
                 tracing::error!(block = %block.id, dir = %directory.path.display(),
                     "two files with different lengths or checksums carry the same block id");
                 let known_is_whole =

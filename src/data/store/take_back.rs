@@ -2,13 +2,13 @@
 //! opened.
 //!
 //! The data server calls [`BlockStore::look_after`] every second, in a task for each directory.
-//! Holds: a directory must pass the same checks as at a start. It must belong to this server, be locked and
-//! take writes. Its blocks are listed and made durable. Writes and deletes that timed out while the directory
-//! was silent may have taken effect or not. The store need not remember these calls, because the listing
-//! shows which blocks the directory really has.
-//! Not here: creating directories. If a directory of the store is missing and its path is empty, that path is
-//! most likely the mount point of a disk that is not mounted. So nothing is created there. An operator can
-//! declare the disk lost for good, but only when the server starts.
+//! Holds: a directory is taken back only if it passes the same checks as when the server starts: it belongs
+//! to this server, this server gets its lock, and it takes writes. The store then lists the directory's
+//! blocks, makes them durable, and corrects the index to match. So the store need not remember the writes and
+//! deletes that timed out while the directory was silent: the listing shows which of them took effect.
+//! Not here: creating directories (`open`). If the path of a directory is empty, it is most likely the mount
+//! point of a disk that is not mounted, so nothing is created there. Giving up a directory as lost for good
+//! (`forget_missing`) is possible only when the server starts.
 
 use std::path::PathBuf;
 
