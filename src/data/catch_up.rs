@@ -1,8 +1,8 @@
 //! The worker that fetches the blocks which this server should hold but lacks, or holds damaged.
 //!
 //! ```text
-//! ask, a part at a time, for the blocks of this server's groups that extents refer to
-//!   compare with the store -> fetch each missing one from another server -> verify -> put
+//! one pass: ask a metadata server, page by page, which blocks this server should hold
+//!   for each page: compare with the store -> fetch each missing block from another server -> verify -> put
 //! ```
 //!
 //! A pass runs after registration, after the server was away, when one of its groups has changed, when the
@@ -35,16 +35,17 @@ use crate::wire::RpcError;
 use crate::wire::message::{MetaReply, MetaRequest, ReplicaState};
 use crate::wire::upkeep::Comparison;
 
-/// A metadata server scans this many blocks for one page of the listing of this server's blocks.
+/// For one page of the listing, a metadata server scans this many blocks of the whole cluster. It returns
+/// only those that belong to this server's groups.
 const PAGE: u32 = 1024;
-/// Timeout for one page of the listing: the metadata server has to scan the extents of [`PAGE`] blocks.
+/// Timeout for one page of the listing: the metadata server has to scan [`PAGE`] blocks.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Parallel fetches: enough to hide the latency of the other server, and at most 16 MiB of memory.
 const FETCHES_MAX: usize = 4;
 /// Time between two passes if nothing calls for one earlier.
 const PERIOD: Duration = Duration::from_secs(600);
-/// Pause after a pass that failed or left blocks missing. Doubles, up to [`PERIOD`], while no block can be
-/// fetched.
+/// Pause after a pass that failed or left blocks missing. Doubles, up to [`PERIOD`], after each pass in which
+/// every fetch has failed.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// Maximum number of blocks that one pass logs as failed; the rest is only counted.
 const FAILURES_TOLD: u64 = 10;
@@ -132,8 +133,8 @@ pub(super) async fn pass(core: &Core) -> Result<Pass, RpcError> {
         let map = core.map();
         let mut wanted = lacking_of(core, map.clone(), blocks).await;
         wanted.retain(|block| part(&map, core.node, block) != Part::Leaves);
-        // A block does not count as lacking while its group moves to this server or away from it: other
-        // servers hold its replicas.
+        // If this server is still joining a group, it fetches the group's blocks, but does not count them in
+        // `lacking`: the old members still hold the replicas.
         let counts = |block: &BlockRef| u64::from(part(&map, core.node, block) == Part::Keeps);
         lacking += wanted.iter().map(counts).sum::<u64>();
         core.catch_up.found(wanted.len() as u64);
@@ -263,8 +264,8 @@ async fn fetch_shard(core: &Core, block: BlockRef, shard: BlockRef) -> Result<()
     }
     match shards::rebuild(core, block, shard).await {
         Ok(data) => {
-            // Charge the rate limit for the shards that were read, which add up to the length of the block.
-            // `store` charges the length of one shard, so only the rest is charged here.
+            // To rebuild one shard, the whole block was read, so its full length counts towards the rate
+            // limit. `store` charges only the length of the shard; charge the rest here.
             book(core, block.len.saturating_sub(shard.len));
             store(core, shard, data, "other shards").await
         }
@@ -285,9 +286,8 @@ fn book(core: &Core, len: u32) -> runtime::Instant {
 
 /// Stores a block that was fetched.
 async fn store(core: &Core, block: BlockRef, data: Bytes, from: &str) -> Result<(), String> {
-    // Enforce the rate limit: this fetch waits until `due`, the moment when it would end if it ran at that
-    // rate. While it waits, it counts as one of the `FETCHES_MAX` running fetches, and so holds back later
-    // ones.
+    // Enforce the rate limit: store the block at once, but do not return before `due`. Until then, this fetch
+    // counts as one of the `FETCHES_MAX` running fetches, and so holds back later ones.
     let due = book(core, block.len);
     let stored = core.with_store("catch-up", move |store| match store.put(block.id, block.checksum, &data) {
         Err(StoreError::Conflict { .. }) => {

@@ -196,9 +196,9 @@ impl DataServer {
         Arc::new(DataStatusSource(self.core.clone()))
     }
 
-    /// Stops all tasks. A put that is under way is acknowledged only if it completes. When this call returns,
-    /// the ports and directories are free. The exception is a directory that hangs: the process cannot end
-    /// until that directory answers, and the log says so.
+    /// Stops all tasks, and frees the ports and directories. A put that is under way is acknowledged only if
+    /// it completes. If a directory hangs, this call logs an error and returns without freeing it; the
+    /// process then cannot end until that directory answers.
     pub async fn stop(self) {
         self.tasks.stop().await;
         let store = self.core.store.clone();

@@ -1,7 +1,9 @@
 //! Reads coded blocks from their shards: for clients, and to rebuild a shard (decision 0033).
 //!
 //! ```text
-//! the shards with the wanted bytes -> other shards, and decode -> look for shards on all servers
+//! 1. ask the keepers of the shards that contain the wanted bytes
+//! 2. ask the keepers of other shards, and decode the wanted bytes from those shards
+//! 3. search all servers for shards
 //! ```
 //!
 //! A read tries these three steps in order. Each step begins when the previous one fails or takes long.
@@ -112,9 +114,9 @@ async fn gather(
     {
         return Ok([(wanted.start, bytes)].into());
     }
-    // This server handles only `limits.in_flight` requests at a time. Reads that wait for a permit of
-    // `core.gathers` count towards that limit, and could crowd out other servers that ask for this server's
-    // shards. So if more than half of the limit is in use, refuse a read that would have to wait.
+    // Keep room for requests from other servers, which need this server's shards. This server handles only
+    // `limits.in_flight` requests at a time, and reads that wait for a permit of `core.gathers` count too.
+    // So if more than half of that limit is in use, refuse a read that would have to wait.
     if core.gathers.available_permits() == 0
         && 2 * core.server.in_flight() > core.config.limits.in_flight as usize
     {
@@ -156,10 +158,11 @@ async fn gather(
     Ok(known)
 }
 
-/// Chooses the error for the reader when several shards fail: returns the worse of `so_far` and the new
-/// `error`. Damage ranks highest, because `BlockCorrupt` makes the reader try smaller ranges. A missing shard
-/// ranks lowest. Any other failure, such as a silent server, ranks in between, and makes the reader ask
-/// again.
+/// Chooses the error for the reader when several shards fail: the worse of `so_far` and the new `error`.
+/// From worst to mildest:
+/// 1. A damaged shard gives `BlockCorrupt`, which makes the reader try smaller ranges.
+/// 2. A shard that cannot be read, say from a silent server, gives `TooMany`: the reader asks again.
+/// 3. A missing shard gives `BlockNotFound`.
 fn worse(core: &Core, block: BlockRef, so_far: RpcError, error: &RpcError) -> RpcError {
     match (&so_far, error) {
         (RpcError::BlockCorrupt { .. }, _) | (_, RpcError::BlockNotFound { .. }) => so_far,

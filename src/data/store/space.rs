@@ -1,8 +1,7 @@
 //! Computes the room in a store, for the status and for heartbeats. Writers choose a server by its room.
 //!
-//! Holds: all space reported as free can be written. A block cannot be split between directories, so small
-//! remainders in several directories do not add up to room for a block. Each copy of a block needs a
-//! different directory.
+//! Holds: all space reported as free can be written. So the room may be less than the sum of the free bytes:
+//! a block cannot be split between directories, and each of its copies needs a different directory.
 
 use std::collections::BTreeMap;
 
@@ -20,8 +19,8 @@ struct Filesystem {
     healthy_count: u64,
 }
 
-/// Tracks the bytes that were written since the watchdog of a directory last measured the free space. The
-/// watchdog numbers its measurements.
+/// Tracks the bytes that were written since the watchdog of a directory last measured the free space. They
+/// have to be subtracted from that measurement to estimate how much is free now.
 #[derive(Debug, Default)]
 pub(super) struct Taken {
     /// The number of the watchdog's newest measurement that was passed to [`Taken::note`].
@@ -33,11 +32,11 @@ pub(super) struct Taken {
 }
 
 impl Taken {
-    /// Works out which writes the watchdog's newest measurement of the free space includes. `number`
-    /// identifies that measurement. `ended` is the total size of all writes that have ended by now.
+    /// Records the `number` of the watchdog's newest measurement, and `ended`, the total size of all writes
+    /// that have ended by now.
     ///
-    /// If `number` is new, the watchdog has measured since the previous call of this function. So the
-    /// measurement includes all writes that had ended by the time of that call.
+    /// A new `number` means that the watchdog has measured at some time between the previous call and this
+    /// one. So only the writes that had ended by the previous call are sure to be in that measurement.
     pub(super) fn note(&mut self, number: u64, ended: u64) {
         if self.number != Some(number) {
             (self.number, self.before) = (Some(number), self.last);
@@ -62,13 +61,13 @@ fn room(filesystems: impl Iterator<Item = (u64, u64)>, copies: u64) -> u64 {
 }
 
 impl BlockStore {
-    /// How many bytes of whole blocks fit into the store, if each block gets all its copies. A directory that
-    /// takes no writes counts as full.
+    /// The total and the free space of the store, in bytes. Both count only room for whole blocks with all
+    /// their copies. A directory that takes no writes counts as full.
     #[must_use]
     pub fn capacity(&self) -> Capacity {
         let mut filesystems: BTreeMap<u64, Filesystem> = BTreeMap::new();
-        // Subtract the copies in leaving directories from the free space, because these copies have to move
-        // into the other directories.
+        // Bytes stored in leaving directories. They have to move into the other directories, so they are
+        // subtracted from the free space below.
         let mut promised = 0;
         for (index, directory) in self.directories.iter().enumerate() {
             if self.is_leaving(index) {

@@ -56,11 +56,11 @@ pub struct StoreCounters {
     pub get_bytes: u64,
     /// Blocks deleted.
     pub delete_count: u64,
-    /// Blocks whose copies were all verified.
+    /// Checks of a block with all its copies, whether or not they found damage.
     pub verify_count: u64,
     /// Damaged copies found.
     pub bad_copy_count: u64,
-    /// Copies rewritten from a good one, or added.
+    /// Damaged or missing copies that were written again from a good copy.
     pub mended_count: u64,
     /// Fsyncs of folders; several puts share one.
     pub directory_sync_count: u64,

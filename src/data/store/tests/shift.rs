@@ -46,9 +46,9 @@ fn a_drain_outlasts_a_power_cut_at_every_call() {
     }
 }
 
-/// One call to the disk fails, either while the store opens or during a drain. If the new copy of the block
-/// cannot be read back, the old copy must stay. If the drained directory cannot be listed, it must not count
-/// as empty.
+/// A drain loses no block, whichever single call to the disk fails, during the drain or earlier while the
+/// store opens. For example, if the new copy of the block cannot be read back, the old copy must stay. And if
+/// the drained directory cannot be listed, it must not count as empty.
 #[test]
 fn no_failed_call_retires_a_directory_whose_block_is_nowhere_else() {
     for (is_at_start, call) in (0..30).flat_map(|call| [(true, call), (false, call)]) {

@@ -44,9 +44,9 @@ fn a_silent_directory_stops_no_other_and_comes_back_with_its_blocks() {
     for index in 10..14 {
         put(&store, id(1, index), &data(index)).unwrap();
     }
-    // Both `again` and `gone` lie in the silent directory. `again` is sent a second time, and goes to the
-    // working directory: it will have two copies once the silent directory is back. `gone` is deleted, but
-    // will reappear when the silent directory is back.
+    // Put one block of the silent directory again, and delete another. The put goes to the working directory.
+    // Once the silent directory is back, `again` has a surplus copy, which `verify` drops, and `gone`
+    // reappears.
     let (again, gone) = (id(1, there[0]), id(1, there[1]));
     put(&store, again, &data(again.index)).unwrap();
     assert!(store.delete(gone).unwrap());
@@ -66,9 +66,9 @@ fn a_silent_directory_stops_no_other_and_comes_back_with_its_blocks() {
     assert_eq!(store.list(None, 99).len(), 14, "the deleted block is back, until it is deleted again");
 }
 
-/// The store stops waiting for a write because the directory has fallen silent. No harm is done if the disk
-/// completes that write later. Once the directory is back, the block has both its copies, and no stray file
-/// is left.
+/// A block is mirrored in two directories. One falls silent during the write, so the store stops waiting for
+/// that copy, but the disk may still complete it later. Once the directory is back, the block has both its
+/// copies, and no stray file is left.
 #[test]
 fn an_abandoned_write_does_no_harm() {
     let disk = Arc::new(MemoryDisk::new());
