@@ -50,7 +50,7 @@ async fn write_until(client: &Client, what: &str, end: impl Future<Output = ()>)
     println!("{what}: {rate:.0} writes/s for {time:.1?}, the longest {longest:.2?}");
 }
 
-/// Prints the figures of `docs/data-servers.md`. `POHMELFS_ROUNDS` multiplies the size of the disks.
+/// Prints the figures of `docs/results.md`. `POHMELFS_ROUNDS` multiplies the size of the disks.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "measures: run it with --no-capture"]
 async fn writers_go_on_during_a_rebalance() {
