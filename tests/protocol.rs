@@ -43,7 +43,7 @@ fn variants(source: &str, name: &str) -> Vec<String> {
     .collect()
 }
 
-/// First and second cell of each row of the first table whose head begins with `head`.
+/// Finds the first table whose header line begins with `head`. Returns the first two cells of each row.
 fn table(document: &str, head: &str) -> Vec<(String, String)> {
     let from =
         document.lines().position(|l| l.starts_with(head)).unwrap_or_else(|| panic!("no table {head}"));
@@ -106,7 +106,7 @@ fn retry(class: RetryClass) -> &'static str {
 }
 
 #[test]
-fn codes_and_classes_of_errors_are_those_of_the_code() {
+fn documented_error_codes_and_classes_match_the_sources() {
     let document = document();
     let answers = FsError::ALL
         .iter()

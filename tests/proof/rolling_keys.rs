@@ -35,7 +35,8 @@ async fn restart_each(cluster: &mut Cluster, load: &Load, allow_keyless: bool) {
     }
 }
 
-/// Copies the files in two halves, so that old and new keys meet in both directions.
+/// Copies the new key files to half of the servers first, and then to the rest. So old keys call new ones,
+/// and new keys call old ones.
 async fn copy_all(cluster: &Cluster, load: &Load, round: usize) {
     for half in [0, 1] {
         let nodes = || cluster.nodes.iter().skip(half).step_by(2);
@@ -65,7 +66,7 @@ async fn writers(cluster: &Cluster, dir: &str) -> Load {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn keys_come_are_renewed_and_change_their_authority_without_a_failed_call() {
+async fn no_call_fails_while_keys_are_introduced_renewed_and_moved_to_a_new_authority() {
     let tcp = || "unix_socket = false\n".to_owned();
     let mut cluster = Cluster::of(Shape { meta_keys: tcp(), data_keys: tcp(), ..Shape::default() }).await;
     run(&cluster, "keys --dir @/keys init --hosts meta-1,meta-2,meta-3,data-1,data-2,data-3").unwrap();

@@ -1,5 +1,6 @@
-//! If no data server has its disk mounted after a power cut, their empty directories are not used as new
-//! ones. Otherwise all that is written from then on would be hidden once the disks are mounted.
+//! After a power cut, all data servers may start without their disks mounted. They must not take the empty
+//! directories for new ones. Otherwise they would write blocks there, and mounting the disks would hide these
+//! blocks.
 
 use crate::common::load::{read_all, write_file};
 use crate::common::{Cluster, content_of, until};

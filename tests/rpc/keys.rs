@@ -159,7 +159,7 @@ async fn is_welcome(setup: &Setup, authority: &Authority, shown: Option<(&str, &
 }
 
 #[tokio::test]
-async fn certificates_that_no_key_file_holds_are_refused() {
+async fn forged_malformed_or_missing_certificates_are_refused() {
     let (authority, setup) = cluster().await;
     let (good, other) = (authority.issue(&client()).unwrap(), authority.issue(&client()).unwrap());
     assert!(is_welcome(&setup, &authority, Some((&good, &good))).await);
@@ -228,7 +228,7 @@ async fn a_bound_key_stays_bound_over_a_unix_socket() {
 }
 
 #[tokio::test]
-async fn a_changed_file_is_used_and_the_old_authority_ends_with_the_second_change() {
+async fn a_server_reloads_its_key_file_and_trusts_the_old_authority_until_the_file_drops_it() {
     let (dir, old) = (tempfile::tempdir().unwrap(), Authority::new().unwrap());
     let file = dir.path().join("host.key");
     write(&file, &old.issue(&server()).unwrap(), 0o600);
@@ -252,7 +252,7 @@ async fn a_changed_file_is_used_and_the_old_authority_ends_with_the_second_chang
 }
 
 #[test]
-fn a_bad_file_is_refused_and_nothing_shows_a_secret() {
+fn a_bad_key_file_is_refused_and_no_message_shows_the_private_key() {
     let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::new().unwrap());
     let (file, good) = (dir.path().join("a.key"), authority.issue(&server()).unwrap());
     let other = authority.issue(&client()).unwrap();
@@ -311,9 +311,9 @@ fn a_flood_displaces_only_connections_of_its_own_address() {
     assert_eq!(flood.into_iter().filter_map(|guest| guest.displaced().now_or_never()).count(), 6);
 }
 
-/// Key files contain these bytes.
+/// The encoding of `KeyInfo` must never change, because existing key files contain it.
 #[test]
-fn the_bytes_of_what_a_key_says_never_change() {
+fn the_encoding_of_key_info_never_changes() {
     let users = pohmelfs::types::KeyUsers::Only { uid: 7, gid: 8 };
     let info = KeyInfo { read_only: true, users, begins: Timestamp(3), expires: Timestamp(5), ..client() };
     assert_eq!(codec::encode(&info).unwrap(), b"\x02\x06laptop\x02\x01\x07/photos\x01\x02\x07\x08\x06\x0a");

@@ -27,8 +27,8 @@ async fn large_replies_are_made_only_as_fast_as_they_are_read() {
             (1..=COUNT as u64).flat_map(|id| frame(Flags::REQUEST, kind, id, b"", b"")).collect();
         raw.send_bytes(&flood).await;
         until(|| setup.rig.0.made.load(Ordering::SeqCst) > 0).await;
-        // All requests have arrived. The calls of another caller give the server time to make all the large
-        // replies that its limit allows.
+        // All requests have arrived. Make some calls on another connection, only to let time pass. Meanwhile
+        // the server makes as many large replies as its limit allows.
         let other = setup.channel();
         for _ in 0..50 {
             echo(&other, ECHO_LATER, "beside").await.unwrap();
@@ -66,14 +66,14 @@ async fn calls_that_wait_take_no_place_from_others() {
 
 /// Flags that came with version 2 are not sent to a peer of version 1, which would close the connection.
 #[tokio::test]
-async fn to_a_peer_of_the_first_version_nothing_is_sent_that_came_later() {
+async fn newer_flags_are_not_sent_to_a_peer_of_version_1() {
     let first = VersionRange { first: 1, last: 1 };
     let setup = serve_as(any(), Limits::default(), first).await;
     let channel = setup.channel();
     let reply = channel.call_waiting(ECHO_LATER, b"old".to_vec(), LONG).await.unwrap();
     assert_eq!(&reply.meta[..], b"old");
     assert!(channel.is_connected());
-    // A caller of version 1 is served by a newer server, and may not use that flag.
+    // A newer server serves a caller of version 1, but refuses the flag `WAITS` from that caller.
     let setup = serve().await;
     let hello = Hello { versions: first, ..Hello::new(Role::Client, "old") };
     let channel = setup.channel_with(hello.clone(), ChannelOptions::default());
@@ -117,8 +117,8 @@ async fn a_flood_of_requests_leaves_places_for_others() {
     assert_eq!(setup.server.in_flight(), 0);
 }
 
-/// Connections from one address get at most three quarters of the places; older connections are not
-/// disturbed.
+/// One address gets at most three quarters of `connections_max`. A flood of new connections does not disturb
+/// the older ones.
 #[tokio::test]
 async fn a_flood_of_connections_leaves_places_for_others() {
     let setup = serve_at(any(), Limits { connections_max: 8, ..Limits::default() }).await;

@@ -1,4 +1,4 @@
-//! Channels and servers over real sockets: they keep their promises, with and without failures.
+//! Tests channels and servers over real sockets, with and without failures.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![allow(clippy::cast_possible_truncation, reason = "patterns of bytes are cut to bytes")]
@@ -32,11 +32,11 @@ const PANIC: u16 = 0x103;
 const PANIC_LATER: u16 = 0x104;
 const REFUSE: u16 = 0x105;
 const TOO_LONG: u16 = 0x106;
-/// Allows one byte of meta and two of payload.
+/// A request of this kind may have at most one byte in `meta`, and two bytes of payload.
 const TINY: u16 = 0x107;
 /// Answers with the address of the caller.
 const WHENCE: u16 = 0x10a;
-/// Answers with what the caller has proved.
+/// Answers with `PeerInfo::proof`: what the server knows about the caller's key.
 const PROOF: u16 = 0x10b;
 /// Answer with one MiB, at once or after a moment.
 const LARGE: u16 = 0x108;
@@ -275,7 +275,7 @@ async fn a_break_is_noticed(setup: Setup) {
 }
 
 #[tokio::test]
-async fn a_dead_peer_fails_fast_and_one_that_is_back_serves_again() {
+async fn calls_to_a_dead_peer_fail_fast_and_succeed_once_it_is_back() {
     let setup = serve().await;
     let address = setup.address();
     let channel = setup.channel();
@@ -295,7 +295,8 @@ async fn a_dead_peer_fails_fast_and_one_that_is_back_serves_again() {
     .unwrap();
 }
 
-/// A caller uses TCP while there is no Unix socket, and the socket again once there is one.
+/// A caller uses the server's Unix socket if there is one, and TCP otherwise. It chooses again after each
+/// restart of the server.
 #[tokio::test]
 async fn a_server_is_found_over_each_kind_of_address() {
     let over_tcp = async |channel: &Channel| {
@@ -309,7 +310,7 @@ async fn a_server_is_found_over_each_kind_of_address() {
         });
         &answered.await.unwrap()[..] != b"127.0.0.1:0"
     };
-    // Only root can create the socket.
+    // Only root can create the Unix socket, so other users always get TCP.
     let is_root = rustix::process::geteuid().is_root();
     let setup = serve_beside().await;
     let address = setup.address();
@@ -337,7 +338,7 @@ async fn a_dropped_call_is_cancelled_and_gives_its_slot_back() {
     for _ in 0..20 {
         let (first, second) = (start(), start());
         setup.waiting(2).await;
-        // All places are taken: a third call waits, and reaches its deadline before it was sent.
+        // Both slots are taken, so a third call waits, and reaches its deadline without being sent.
         let full = channel.call(ECHO, Vec::new(), Bytes::new(), Duration::from_millis(5)).await.unwrap_err();
         assert!(matches!(full, RpcError::TimedOut { applied: Applied::No, .. }), "{full}");
         drop((first, second));
@@ -402,7 +403,7 @@ async fn a_peer_that_falls_silent_times_out_and_is_given_up() {
 }
 
 #[tokio::test]
-async fn more_requests_than_the_server_takes_get_busy() {
+async fn a_request_over_the_limit_is_refused_as_busy() {
     let setup = serve_at(any(), Limits { in_flight_max: 3, ..Limits::default() }).await;
     let channel = setup.channel();
     let start = || {
@@ -420,7 +421,7 @@ async fn more_requests_than_the_server_takes_get_busy() {
 }
 
 #[tokio::test]
-async fn one_connection_too_many_is_told_so() {
+async fn a_connection_over_the_limit_is_refused_as_busy() {
     let setup = serve_at(any(), Limits { connections_max: 1, ..Limits::default() }).await;
     let first = setup.channel();
     assert!(echo(&first, ECHO, "").await.is_ok());
@@ -429,7 +430,7 @@ async fn one_connection_too_many_is_told_so() {
 }
 
 #[tokio::test]
-async fn another_cluster_version_or_node_is_refused_by_name() {
+async fn a_wrong_cluster_or_version_or_node_is_refused_with_its_own_error() {
     let setup = serve().await;
     let call = async |hello: Hello, options: ChannelOptions| {
         echo(&setup.channel_with(hello, options), ECHO, "").await.unwrap_err()
@@ -625,9 +626,9 @@ async fn no_requests_are_read_from_a_caller_that_reads_no_replies() {
         }
         sent
     };
-    // At most four blocks are held in memory, and some more in the sockets. After that the server reads
-    // nothing more, until it closes the connection to the peer that reads nothing. The stall timeout is long
-    // enough that more blocks would pass without this limit.
+    // The server holds at most four blocks in memory, and a few more fit into the sockets. Then the server
+    // stops reading, and closes the connection after the stall timeout. That timeout is long, so a server
+    // without the limit would have time to take many more blocks.
     let sent = timeout(LONG, flood).await.expect("the flood ends");
     assert!(sent < 16, "{sent} blocks were taken");
     until(|| setup.server.connection_count() == 0).await;

@@ -1,4 +1,5 @@
-//! The first minute of a user: `try`, `init`, `config`, `serve` and the package.
+//! What a new user runs first: the commands `try`, `init`, `config` and `serve`, and the package's
+//! installation.
 
 use std::fs;
 use std::path::Path;
@@ -73,7 +74,7 @@ impl Folder {
         self.read("out").split_once(words).unwrap().1.lines().next().unwrap_or_default().to_owned()
     }
 
-    /// Writes `one.toml` for a cluster of one machine, and returns its first port.
+    /// Writes `one.toml` for a cluster of one machine. Returns the first of the ports that the machine uses.
     fn init_one(&self) -> u16 {
         let is_free = |port: &u16| [0, 10, 20, 50].iter().all(|n| pohmelfs::net::is_free(&at(port + n)));
         let port = std::iter::repeat_with(|| rand::rng().random_range(10_000..32_000)).find(is_free).unwrap();
@@ -187,7 +188,9 @@ fn each_server_of_a_machine_fails_alone_and_none_outlives_serve() {
     folder.wait_until(|| folder.read("out").matches("server stopped role=").count() == 2);
 }
 
-/// A new cluster answers for a moment before it is founded. Of many clients, some ask in that moment.
+/// Clients that connect during the first start of a cluster are served. For a moment, the server already
+/// answers although the cluster is not founded yet. The test starts many clients, so that some hit that
+/// moment.
 #[tokio::test]
 async fn clients_that_wait_for_the_first_start_are_served() {
     let folder = Folder::new();
@@ -227,7 +230,7 @@ fn a_mount_names_the_data_server_that_it_cannot_reach() {
 }
 
 #[test]
-fn keys_say_what_was_asked_for_and_only_their_owner_reads_them() {
+fn key_files_have_the_requested_rights_and_only_their_owner_can_read_them() {
     use std::os::unix::fs::PermissionsExt;
     let folder = Folder::new();
     folder.refused("keys client a", 2, "`pohmelfs keys init`");
@@ -243,7 +246,7 @@ fn keys_say_what_was_asked_for_and_only_their_owner_reads_them() {
         before.begins.plus_millis(86_400_000) < pohmelfs::runtime::wall_clock(),
         "a clock may be a day late"
     );
-    // As an editor on Windows saves them.
+    // Save the files as an editor on Windows does: with CRLF and a byte order mark.
     for name in ["authority.secret", "keys.json"] {
         let file = folder.0.path().join("pohmelfs-keys").join(name);
         let text = fs::read_to_string(&file).unwrap().replace('\n', "\r\n");
@@ -303,7 +306,7 @@ fn init_writes_files_that_agree_and_replaces_none() {
 }
 
 #[test]
-fn the_example_its_defaults_and_what_check_prints_mean_the_same() {
+fn the_example_config_means_the_same_with_defaults_uncommented_and_as_printed_by_check() {
     let folder = Folder::new();
     let example = folder.done("config example");
     folder.write("example", &example);
@@ -331,7 +334,7 @@ fn the_example_its_defaults_and_what_check_prints_mean_the_same() {
 }
 
 #[test]
-fn check_names_all_mistakes_at_once_and_none_that_only_follows_from_another() {
+fn config_check_reports_all_mistakes_at_once_but_not_their_consequences() {
     let folder = Folder::new();
     folder.done("init --hosts a,b,c");
     let text = folder

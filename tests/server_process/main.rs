@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use rand::RngExt;
 use rustix::process::{Pid, Signal, kill_process};
 
-/// Several times as long as a slow machine needs.
+/// The limit for each wait: several times as long as a slow machine needs.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 fn pohmelfs() -> Command {
@@ -43,8 +43,8 @@ struct Server {
 
 impl Server {
     fn new() -> Self {
-        // Ports below the range from which the system takes ports for outgoing connections: one of those
-        // could take the port before the server does.
+        // Choose ports below the range that the system uses for outgoing connections. Otherwise such a
+        // connection could take a port before the server binds it.
         let bind = || TcpListener::bind(("127.0.0.1", rand::rng().random_range(10_000..32_000)));
         let held: Vec<TcpListener> = std::iter::repeat_with(bind).flatten().take(2).collect();
         let at = |i: usize| held[i].local_addr().unwrap().to_string();
@@ -126,7 +126,7 @@ fn a_server_becomes_ready_and_stops_at_a_signal() {
 }
 
 #[test]
-fn a_port_in_use_is_exit_code_1_and_names_it() {
+fn a_port_in_use_gives_exit_code_1_and_is_named_in_the_error() {
     let server = Server::new();
     let taken = TcpListener::bind(&server.http).unwrap();
     let out = output(&["meta", "--config", &server.config()]);
@@ -201,7 +201,7 @@ fn an_interrupted_bench_leaves_nothing_behind() {
     child.wait().unwrap();
 }
 
-/// If the address is that of the HTTP port, the command says so at once, without retries.
+/// A command that is given a server's HTTP port by mistake reports this at once, without retries.
 #[test]
 fn a_wrong_port_is_named_at_once() {
     let server = Server::new();
@@ -218,7 +218,7 @@ fn a_wrong_port_is_named_at_once() {
 }
 
 #[test]
-fn status_asks_over_the_wire_and_without_servers_says_so() {
+fn status_asks_the_cluster_and_reports_when_no_server_answers() {
     let out = output(&["status"]);
     assert_eq!(out.status.code(), Some(2));
     assert!(stderr(&out).contains("POHMELFS_CLUSTER"), "{}", stderr(&out));

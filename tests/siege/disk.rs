@@ -31,7 +31,7 @@ const BLOCK_LEN: u32 = 4096;
 const O_EXCL: u32 = 0o200;
 const O_TRUNC: u32 = 0o1000;
 const O_APPEND: u32 = 0o2000;
-/// `O_SYNC` has this bit too.
+/// The value of `O_SYNC` includes this bit, so a test for this bit finds both flags.
 const O_DSYNC: u32 = 0o10_000;
 
 /// The current faults of a disk.
@@ -147,7 +147,8 @@ impl FailingDisk {
     /// Mounts the disk at `dir`.
     pub async fn mount(self: &Arc<Self>, dir: &Path) -> Result<Mount, String> {
         let options = Options {
-            // Uses one device file, and no threads for each processor, because there are many such disks.
+            // A siege has many such disks, so use plain `/dev/fuse`: io_uring would start threads for each
+            // processor.
             transport: Transport::Dev,
             source: "failing-disk".into(),
             reader_count: 2,
@@ -207,7 +208,8 @@ impl FailingDisk {
 
     fn forget_names(&self) {
         let mut names = self.names.lock();
-        // The kernel may still use older numbers: they must not lead to new files.
+        // Keep counting from the last inode number. The kernel may still use the old numbers, so new files
+        // must not get them.
         let last = names.last.max(Request::ROOT);
         *names = Names { last, ..Names::default() };
         names.paths.insert(Request::ROOT, PathBuf::from("/"));
@@ -399,7 +401,8 @@ impl FailingDisk {
         self.disk.sync_dir(&path).map(|()| Answer::Done).map_err(|e| errno(&e))
     }
 
-    /// One lock for each file, always on the whole file: servers need no more to keep other processes out.
+    /// Each file has one lock, which covers the whole file. That is enough for a server to keep other
+    /// processes out.
     fn lock(&self, inode: u64, owner: u64, kind: LockKind) -> Result<Answer, Errno> {
         let mut names = self.names.lock();
         match (kind, names.locks.get(&inode)) {

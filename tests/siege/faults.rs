@@ -1,6 +1,6 @@
 //! The kinds of faults, which servers they hit, and what the machine must be able to do for them.
 //!
-//! `nemesis` draws from this list. Not here: how a fault is made and ended.
+//! `nemesis` picks faults at random from this list. Not here: how a fault is made and ended.
 
 use super::hosts::Abilities;
 
@@ -21,11 +21,11 @@ pub enum Kind {
     Replace,
     /// The disk is replaced by an empty one.
     Wipe,
-    /// A data server never returns, so others take its place; then a new one joins.
+    /// A data server is lost for good, so other servers take its place. Then a new server joins.
     Lost,
     /// A data server is drained and wiped; then a new one joins.
     Drain,
-    /// A drain begins, and is called off unless it has ended.
+    /// A drain begins. If it has not finished after a while, it is cancelled.
     DrainCalledOff,
     /// Files get another number of replicas, or are coded.
     Policy,
@@ -37,7 +37,7 @@ pub enum Kind {
     ForgottenSyncs,
     /// The disk has no more room.
     DiskFull,
-    /// Reads, writes, syncs fail with EIO.
+    /// Three faults: reads, writes or syncs fail with EIO.
     ReadErrors,
     WriteErrors,
     SyncErrors,
@@ -165,9 +165,9 @@ impl Kind {
 
     /// True if the fault may hit these servers.
     ///
-    /// A metadata server whose disk loses synced writes cannot know that it has forgotten a promise. The
-    /// cluster could then keep no promise if another server were lost before this one has caught up: so this
-    /// fault hits data servers only.
+    /// `ForgottenSyncs` hits only data servers. A metadata server whose disk loses synced writes cannot know
+    /// that it has forgotten votes or log entries. If another server were lost before the victim has caught
+    /// up, the cluster could not keep its promises.
     pub fn may_hit(self, victims: Victims) -> bool {
         match self {
             Self::Transfer | Self::Replace => victims == Victims::Meta,
@@ -197,8 +197,8 @@ impl Kind {
         )
     }
 
-    /// True if acknowledged data is lost from one disk. All other servers must have it before such a fault,
-    /// and the victim must have it again before the next one.
+    /// True if the fault destroys acknowledged data on one disk. Such a fault may strike only while all other
+    /// servers have their data. The victim must get its data back before the next such fault.
     pub fn loses_something(self) -> bool {
         matches!(self, Self::Wipe | Self::Lost | Self::BitRot | Self::ForgottenSyncs | Self::Replace)
     }

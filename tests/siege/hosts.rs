@@ -26,7 +26,8 @@ const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 /// Length of each disk, in bytes: more than is ever used. Only used bytes take memory.
 pub const DISK_LEN: u64 = 2 << 30;
 
-/// Kinds of faults that this machine can produce, besides those of processes.
+/// The kinds of faults that this machine can produce. Faults of processes, such as a kill, are always
+/// possible.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Abilities {
     /// Network namespaces and packet filters, to cut hosts off.
@@ -69,8 +70,8 @@ fn call(words: &[&str]) -> Result<(), String> {
 }
 
 impl Hosts {
-    /// Servers as plain processes on the loopback of this machine, each with a directory below that of the
-    /// cluster.
+    /// Hosts without isolation: the servers are plain processes that listen on the loopback interface. Each
+    /// has a subdirectory in the cluster's directory.
     pub fn plain(count: usize, why: &str) -> Self {
         let host = |number| Host {
             number,
@@ -204,7 +205,7 @@ impl Host {
     pub fn next_boot(&mut self) {
         self.boots += 1;
         let id = format!("{:08x}-0000-4000-8000-{:012x}\n", self.number, self.boots);
-        // Overwritten in place, because servers see the file through a mount of their own.
+        // Overwrite the file in place: servers see it through a bind mount, which would not show a new file.
         std::fs::write(&self.boot, id).unwrap();
     }
 
@@ -243,7 +244,8 @@ fn filter(host: usize, rule: &str) -> Result<(), String> {
 /// Makes a bridge, and connects a namespace for each host to it.
 fn connect_all(count: usize) -> Result<(), String> {
     let line = |text: &str| call(&text.split(' ').collect::<Vec<_>>());
-    // Names of namespaces are files: on a tmpfs of this mount namespace, they vanish with this process.
+    // `ip netns` keeps a file for each namespace in `/run/netns`. Mount a private tmpfs there, so that these
+    // files vanish with this process.
     std::fs::create_dir_all("/run/netns").map_err(|e| format!("/run/netns: {e}"))?;
     line("mount -t tmpfs tmpfs /run/netns")?;
     line("ip link set lo up")?;

@@ -1,10 +1,11 @@
-//! A siege: a cluster of real processes runs under load while everything fails that can fail on this machine,
-//! for as long as you like.
+//! A siege: a cluster of real processes runs under load, for as long as you like. Meanwhile it is hit by
+//! every kind of fault that this machine can produce.
 //!
-//! Every test run has a short siege, with faults that need no rights. `scripts/faults --minutes N` runs a
-//! long one in namespaces of its own, with partitions, power cuts with torn writes, full and failing disks,
-//! and clocks that jump, besides servers that are killed, stopped, wiped and replaced.
-//! Holds: durations are not judged; the seed is printed, and each fault with its time.
+//! Every test run has a short siege, with faults that need no privileges: for example, servers are killed,
+//! stopped, wiped and replaced. `scripts/faults --minutes N` runs a long siege in Linux namespaces of its
+//! own. The long siege adds partitions, power cuts with torn writes, full and failing disks, and clocks that
+//! jump.
+//! Holds: durations are not judged; the seed is printed, and so is each fault with its time.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
 #[path = "../common/mod.rs"]
@@ -37,7 +38,8 @@ fn number(name: &str) -> Option<u64> {
 }
 
 fn shape() -> Shape {
-    // Repairs begin during the longer faults, and files follow a policy soon.
+    // The timers are short, so that repairs begin during the longer faults, and files are converted soon
+    // after their policy changes.
     let meta_timers = "down_ms = 3000\nrepair_ms = 4000\nrewrite_ms = 1000\n".into();
     // Snapshots are taken, sent and installed many times an hour.
     Shape { data: 4, meta_timers, ..Shape::default() }.with_snapshots(3_000, 1_000)
@@ -102,8 +104,8 @@ fn a_long_siege_breaks_no_promise() {
     assert!(status.success(), "the siege broke a promise, or itself");
 }
 
-/// Not to be run by hand: [`a_long_siege_breaks_no_promise`] runs it, in namespaces of its own if the machine
-/// has them.
+/// Do not run this test by hand. [`a_long_siege_breaks_no_promise`] runs it, in new network and mount
+/// namespaces if the machine allows that.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run by the one above"]
 async fn a_siege_inside() {

@@ -3,7 +3,7 @@
 
 use super::run::{Plan, Verdict};
 
-/// Number of last events to print if a promise was broken.
+/// If a promise was broken, this many of the most recent events are printed.
 const EVENTS_SHOWN: usize = 60;
 
 fn mib(bytes: u64) -> u64 {

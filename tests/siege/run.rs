@@ -6,8 +6,9 @@
 //! at the end: every byte of every replica, the files that each window leaves, memory
 //! ```
 //!
-//! Each directory of a window has a history of its own, so that the search for a valid order of its calls
-//! ends. Holds: the verdict is about answers and bytes, never about durations.
+//! The judge searches for a valid order of the recorded calls. Each directory of a window has its own history
+//! of calls, so that this search is small enough to finish.
+//! Holds: the verdict is about answers and bytes, never about durations.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -26,17 +27,18 @@ use super::judges::{Clock, judge};
 use super::nemesis::Nemesis;
 use super::watch::{Memory, Seen};
 
-/// The client number of the reads at the end of a window.
+/// The reads that check the files at the end of a window are recorded under this client number.
 const JUDGE: u32 = 1_000;
-/// After all faults are over, calls and connects may take up to half a minute; this is a multiple of that.
+/// How long to wait for clients, and for a clean check, once all faults are over. A call or a connect may
+/// still take half a minute then, so this limit is several times as long.
 const QUIET_WITHIN: Duration = Duration::from_secs(120);
-/// Written data reaches the disk by itself after this time, as kernels do it.
+/// At this interval, unsynced writes are made durable, as a kernel does in the background.
 const WRITE_BACK_EVERY: Duration = Duration::from_secs(10);
 /// Lengths of the files that each window leaves, in bytes: inline, one block, several blocks.
 const KEPT_LENS: [usize; 3] = [300, 9_000, 400_000];
 
-/// From this length on, a siege also judges memory: after a quarter of it, the processes of two servers are
-/// spared.
+/// A siege that lasts at least this long also judges memory use. After the first quarter of such a siege, two
+/// servers are spared: faults no longer end their processes.
 pub const MEMORY_FROM: Duration = Duration::from_secs(20 * 60);
 
 /// Length and size of a siege.
@@ -44,13 +46,13 @@ pub const MEMORY_FROM: Duration = Duration::from_secs(20 * 60);
 pub struct Plan {
     pub seed: u64,
     pub length: Duration,
-    /// Length of the load and the faults of a window, before it is judged.
+    /// How long the load and the faults go on in each window. Then the window is judged.
     pub window: Duration,
-    /// Directories of each window, each with a history of its own.
+    /// Number of directories in each window. Each directory has its own history of calls.
     pub dirs: u32,
-    /// Clients of each directory.
+    /// Number of clients that work in each directory.
     pub clients: u32,
-    /// Calls in each directory.
+    /// Number of calls in each directory.
     pub calls: usize,
 }
 
@@ -64,14 +66,15 @@ pub struct Verdict {
     pub calls: u64,
     pub unknown: u64,
     pub killed_clients: u64,
-    /// Records written to files, and reads of them.
+    /// Number of records that clients wrote to files, and number of reads of these files.
     pub records: u64,
     pub reads: u64,
-    /// In the load beside the histories: acknowledged calls, failed calls, and compared files.
+    /// Counts for the extra load, whose calls are in no history: acknowledged calls, failed calls, and
+    /// compared files.
     pub acked: u64,
     pub failed: u64,
     pub compared: u64,
-    /// Files that were kept and found right at the end.
+    /// Number of files in `/kept` that had the right bytes at the end of the siege.
     pub kept: u64,
     /// Blocks and good replicas at the end.
     pub blocks: u64,
@@ -103,7 +106,7 @@ pub async fn run(plan: &Plan, cluster: Cluster, hosts: Hosts) -> Verdict {
         }
         window(plan, &mut nemesis, &mut verdict).await;
         if !verdict.broken.is_empty() || !nemesis.broken.is_empty() || !seen.broken().is_empty() {
-            // More windows would only bury the cause.
+            // Stop at the first failure: the output of more windows would only hide its cause.
             break;
         }
     }
@@ -156,7 +159,7 @@ async fn client(addresses: &[NodeAddress]) -> Client {
         .await
 }
 
-/// One window: load, faults, quiet, verdict.
+/// Runs one window: starts the load, strikes with faults, waits for the last calls, and judges the result.
 async fn window(plan: &Plan, nemesis: &mut Nemesis, verdict: &mut Verdict) {
     let number = verdict.windows;
     verdict.windows += 1;
@@ -187,7 +190,8 @@ async fn window(plan: &Plan, nemesis: &mut Nemesis, verdict: &mut Verdict) {
     names.set_rest(Duration::from_millis(40));
     files.set_rest(Duration::from_millis(400));
 
-    // Some clients die during their calls. The first client of each directory creates its files, and stays.
+    // Some clients die during their calls. The first client of each directory is never killed, because it
+    // creates the files of that directory.
     let dying: Vec<usize> =
         (0..tasks.len()).filter(|t| tasks[*t].1 > 0 && dice.random_range(0..8) == 0).collect();
     let deaths: Vec<_> = dying
@@ -222,7 +226,7 @@ async fn window(plan: &Plan, nemesis: &mut Nemesis, verdict: &mut Verdict) {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     for (_, _, task) in tasks {
-        // For a killed client, the error only says that it was aborted.
+        // The task of a killed client also ends with an error ("aborted"), so only a panic counts.
         if task.await.is_err_and(|e| e.is_panic()) {
             verdict.broken.push("a client panicked".into());
         }
@@ -299,7 +303,7 @@ fn kept_name(window: u64, at: usize) -> String {
     format!("kept-{window}-{at}")
 }
 
-/// Checks that all kept files are there, and that every byte of every replica is right.
+/// Checks the files that the windows left in `/kept`, and every byte of every replica.
 async fn at_the_end(nemesis: &mut Nemesis, verdict: &mut Verdict) {
     nemesis.calm().await;
     for host in &mut nemesis.hosts.all {
@@ -321,7 +325,8 @@ async fn at_the_end(nemesis: &mut Nemesis, verdict: &mut Verdict) {
         }
     }
     owner.close().await;
-    // A check that finds replicas missing makes their servers fetch them.
+    // If a check finds that replicas are missing, the data servers fetch them. So repeat the check until it
+    // is clean.
     let began = Instant::now();
     loop {
         let report = nemesis.check_deep();

@@ -17,9 +17,10 @@ use super::judges::invariants::Watch;
 
 /// Time between two rounds of questions.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// An older status does not count as current.
+/// A status counts as current for this long.
 const FRESH: Duration = Duration::from_secs(2);
-/// The memory of a younger process is not judged, because its caches are still filling.
+/// The memory of a process is judged only if the process has lived this long. Before that, its caches are
+/// still filling.
 const LIFE_MIN: Duration = Duration::from_secs(10 * 60);
 
 /// What was seen so far.
@@ -46,7 +47,7 @@ impl Seen {
         self.0.lock().targets = targets;
     }
 
-    /// Begins to ask, until the task is aborted.
+    /// Starts a task that asks the servers for their status again and again, until it is aborted.
     pub fn begin(&self) -> JoinHandle<()> {
         let seen = self.clone();
         tokio::spawn(async move {
@@ -54,7 +55,7 @@ impl Seen {
                 let targets = seen.0.lock().targets.clone();
                 let looks = targets.into_iter().map(|(name, address)| {
                     let seen = seen.clone();
-                    // Each by itself, so that a silent server does not delay the others.
+                    // All servers are asked concurrently, so that a silent one does not delay the others.
                     async move {
                         let look = http::get_json::<ServerStatus>(&address, "/status");
                         if let Ok(Ok(status)) = tokio::time::timeout(FRESH, look).await {
@@ -142,8 +143,8 @@ struct Sample {
     bytes: u64,
 }
 
-/// Resident memory of a spared server, in bytes: medians of the second and of the last quarter of the time it
-/// was watched.
+/// Resident memory of a spared server, in bytes. The time for which the server was watched is cut into four
+/// quarters: `second` is the median of the second quarter, and `last` is the median of the last.
 #[derive(Clone, Debug)]
 pub struct Memory {
     pub name: String,
@@ -154,7 +155,7 @@ pub struct Memory {
 
 impl Memory {
     fn of(name: &str, samples: &[Sample]) -> Self {
-        // If the process ended all the same, the newest one counts.
+        // Even a spared server may have been restarted. Then only the samples of its newest process count.
         let born = samples.windows(2).rposition(|pair| pair[1].age < pair[0].age).map_or(0, |at| at + 1);
         let samples = &samples[born..];
         let (first, last) = (samples.first().map(|s| s.age), samples.last().map(|s| s.age));
@@ -169,8 +170,8 @@ impl Memory {
         Self { name: name.to_owned(), lived, second: median(1), last: median(3) }
     }
 
-    /// Maximum amount of memory that the last quarter may use: a quarter more than the second one, and the
-    /// buffers of one more batch of blocks.
+    /// The limit for `last`: 25 % more than `second`, plus 16 MiB for the buffers of one more batch of
+    /// blocks.
     pub fn allowed(&self) -> Option<u64> {
         self.second.map(|second| second + second / 4 + (16 << 20))
     }

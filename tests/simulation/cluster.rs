@@ -44,8 +44,8 @@ pub struct Shared {
     pub sources: Arc<Mutex<BTreeMap<HostId, Arc<dyn StatusSource>>>>,
     /// Tells the server on a host to shut down cleanly.
     stops: Arc<Mutex<BTreeMap<HostId, Arc<Notify>>>>,
-    /// If true, the leader replaces silent data servers so soon that many of them come back only after they
-    /// have been replaced.
+    /// If true, the leader replaces a silent data server very soon. Many data servers then come back to find
+    /// that they have been replaced.
     repairs_soon: bool,
     /// If true, files are rewritten while clients write to them.
     rewrites_soon: bool,
@@ -85,7 +85,7 @@ pub struct Cluster {
     pub hosts: Vec<Host>,
     pub at: Duration,
     pub shared: Shared,
-    /// The role of each metadata server.
+    /// The standing of each metadata server: voter, learner and so on.
     pub roll: Roll,
     /// Hosts of metadata servers that may be added.
     newcomers: Vec<HostId>,

@@ -325,8 +325,8 @@ pub fn strike(cluster: &mut Cluster, fault: &Fault) {
         Fault::DiskFull(host) => cluster.hosts[host].disk.set_total(0),
         Fault::DiskRoom(host) => cluster.hosts[host].disk.set_total(1 << 40),
         Fault::Wipe(host) => {
-            // A wiped server must ask a voter for the current members, and its configuration names only the
-            // founders. So another founder must still be a voter.
+            // A wiped server must ask a voter for the current members, but its configuration names only the
+            // founders. So a server is wiped only if one of the other founders is still a voter.
             let voters = cluster.roll.all(Standing::Voter);
             let named = (0..META).filter(|peer| *peer != host).map(node_of);
             if cluster.roll.may_wipe(host) && named.into_iter().any(|peer| voters.contains(&peer)) {

@@ -142,7 +142,7 @@ impl Host {
     }
 
     fn end(&mut self, keeps: CrashKeeps) {
-        // Tasks that are dropped now must not write any more.
+        // Stop the disk first, so that the program's tasks cannot write while they are dropped.
         self.disk.stop_after(0);
         drop(self.running.take());
         self.disk.crash(keeps);
@@ -193,7 +193,7 @@ fn a_clock_keeps_the_time_of_the_cluster_or_gains_one_percent() {
 }
 
 #[test]
-fn a_stopped_program_sees_no_moment_of_its_stop() {
+fn the_clock_of_a_paused_program_jumps_over_the_pause() {
     let seen = readings(false, 2_000..7_000);
     assert_eq!(seen.iter().find(|millis| (2_000..6_999).contains(*millis)), None);
 }

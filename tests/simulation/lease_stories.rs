@@ -28,7 +28,7 @@ use super::workload;
 
 /// A story that takes longer than this is abandoned.
 const STORY_MAX: Duration = Duration::from_secs(8);
-/// Longer than a request and its commit take, unless there are faults.
+/// Enough time for a request and its commit, unless there are faults.
 const MOMENT: Duration = Duration::from_millis(20);
 /// How long the distant reader receives no messages: longer than a lease lasts.
 const DEAF_FOR: Duration = Duration::from_millis(500);
@@ -162,9 +162,9 @@ async fn lives(client: &Client, session: SessionId) -> Held {
     Ok(matches!(client.request(&request, STORY_MAX).await?, MetaReply::KeptAlive { .. }))
 }
 
-/// Many sessions each get a keep-alive just after their ttl, one after the other, so that some keep-alives
-/// arrive while the leader commits the end of their session. If the cluster answers that a session is alive,
-/// that session must not be gone a moment later.
+/// If the cluster answers that a session is alive, that session must not be gone a moment later. The story
+/// opens many sessions, and waits until their ttl ends. Then it sends a keep-alive for one session after the
+/// other, so that some keep-alives arrive while the leader commits the end of their session.
 async fn late_keep_alive(client: &Client) -> Held {
     let mut sessions = try_join_all((0..LATE_COUNT).map(|_| open_session(client))).await?;
     sessions.sort_unstable();

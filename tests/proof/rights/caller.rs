@@ -1,4 +1,4 @@
-//! Sends single requests with a key, with any tokens, to one server.
+//! Sends single requests to one server, with a key and tokens that the test chooses.
 
 use bytes::Bytes;
 use pohmelfs::net::{Channel, ChannelOptions, Reply};
@@ -26,7 +26,8 @@ impl Caller {
         ))
     }
 
-    /// Sends a request until the server itself answers it.
+    /// Sends a request and returns the server's answer. Tries again after a passing failure, such as a lost
+    /// connection or a timeout.
     pub async fn send(&self, kind: u16, meta: Vec<u8>, payload: Bytes) -> Result<Reply, RpcError> {
         until("an answer", async || match self.0.call(kind, meta.clone(), payload.clone(), LONG).await {
             Err(
@@ -53,7 +54,7 @@ impl Caller {
         Ok((codec::decode(&reply.meta).unwrap(), tokens))
     }
 
-    /// A put stores [`STORED`].
+    /// Sends a request to a data server. A `Put` carries [`STORED`] as its payload.
     pub async fn data(&self, request: &DataRequest, tokens: &[Token]) -> Result<Bytes, RpcError> {
         let meta = attach(codec::encode(request).unwrap(), tokens).unwrap();
         let payload = if matches!(request, DataRequest::Put { .. }) { STORED } else { &[] };

@@ -49,7 +49,8 @@ impl Attempts {
         self.0.insert((family.into(), name), (frame, codec::encode(request).unwrap()));
     }
 
-    /// Each address in a sample is replaced by `own`, so the servers call nobody else.
+    /// One request of each kind, made from the samples. Each address in a sample is replaced by `own`, so
+    /// that the servers call nobody outside the test's cluster.
     fn all(session: SessionId, own: &NodeAddress) -> Self {
         let mut all = Self::default();
         all.add_namespace(session);
@@ -135,7 +136,7 @@ fn documented() -> BTreeMap<Kind, Vec<bool>> {
 }
 
 #[test]
-fn the_document_and_the_attempts_have_every_kind_of_request() {
+fn every_kind_of_request_is_documented_and_tried() {
     let tried: BTreeSet<Kind> = Attempts::all(SessionId(1), &NodeAddress::default()).0.into_keys().collect();
     let documented = documented().into_keys().collect();
     let differing: Vec<_> = tried.symmetric_difference(&documented).collect();
@@ -171,10 +172,10 @@ async fn servers_allow_and_refuse_what_the_document_says() {
     let keys =
         [key_for("/photos"), read_only, key(KeyRole::Client), key(KeyRole::Admin), key(KeyRole::Server)];
     let (documented, mut count) = (documented(), 0);
-    // The session does not exist, so updates that pass the rule change nothing.
+    // The session does not exist, so even an update that the key may send changes nothing.
     let attempts = Attempts::all(SessionId(1000), &keyed.cluster.data()[0].node_address()).0;
     for (column, key) in keys.iter().enumerate() {
-        // A follower forwards what it has allowed.
+        // Try a follower too: it checks the key itself, and then forwards the request to the leader.
         for meta in [keyed.cluster.leader().await, keyed.cluster.follower().await] {
             let callers = [(meta, Role::Client), (meta, Role::Meta), (3, Role::Client)];
             let [client, peer, data] = callers.map(|(server, role)| Caller::new(&keyed, server, key, role));

@@ -1,5 +1,5 @@
-//! A token is valid only for its bytes, with its key, and until it expires. A revoked key is refused
-//! everywhere.
+//! A token is valid only for the bytes that it names, only with the key that it was given to, and only until
+//! it expires. A revoked key is refused everywhere.
 
 use std::process::Stdio;
 
@@ -113,7 +113,8 @@ async fn only_servers_learn_the_signing_key(keyed: &Keyed) {
     assert_eq!(format!("{:?}", signing.current), "(secret)");
 }
 
-/// `fs get -r` lists the whole tree first. A client keeps only so many tokens, and only for so long.
+/// `fs get -r` must work even if the tokens from its listing are gone. The command lists the whole tree
+/// before it copies, but a client keeps a limited number of tokens, for a limited time.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tree_is_copied_although_the_tokens_of_its_listing_are_gone() {
     let (mut keyed, admin) = Keyed::start(1, 1).await;

@@ -66,7 +66,8 @@ impl Browser {
         panic!("the browser has ended");
     }
 
-    /// Acts like a person who goes on after the warning about an unknown authority.
+    /// Ignores certificate errors, like a person who clicks past the browser's warning about an unknown
+    /// authority.
     pub fn accept_certificates(&mut self) {
         self.call("Security.setIgnoreCertificateErrors", json!({"ignore": true}));
     }
@@ -89,7 +90,8 @@ impl Browser {
         result[key].take()
     }
 
-    /// Waits until the expression has this value. No figure on the page may be garbled then.
+    /// Waits until `script` evaluates to `expected`. Then checks that the page shows no garbled value, such
+    /// as `NaN`.
     pub async fn gives(&mut self, script: &str, expected: Value) {
         until(script, async || match self.run(script) {
             value if value == expected => Ok(()),

@@ -26,7 +26,7 @@ async fn names_of_files_need_a_login() {
     let token = String::from_utf8(cluster.command(&["keys", "login", "--dir", &dir]).stdout).unwrap();
     let (token, page) = (token.trim(), &cluster.data()[0].http);
 
-    // More silent connections than the server has places.
+    // Open more connections than the server keeps at a time, and send nothing on them.
     let mut silent = Vec::new();
     for _ in 0..400 {
         silent.push(tokio::net::TcpStream::connect(page).await.unwrap());

@@ -1,4 +1,5 @@
-//! The metrics follow the cluster, and the files in `monitoring/` fit them. Prometheus' `promtool` judges.
+//! The metrics show the current state of the cluster, and the files in `monitoring/` agree with the metrics.
+//! Prometheus' `promtool` checks both.
 
 use std::fs;
 use std::process::{Command, Stdio};
@@ -19,7 +20,7 @@ fn promtool(arguments: &[&str], input: impl Into<Stdio>) {
     assert!(status.success(), "promtool {arguments:?}");
 }
 
-/// The metrics of a server, once they have all these lines.
+/// Waits until the metrics of a server contain all of `lines`, and returns the metrics.
 async fn scrape(address: &str, lines: &[&str]) -> String {
     until("metrics", async || {
         let (_, text) = http::get(address, "/metrics").await?;
@@ -32,7 +33,7 @@ async fn scrape(address: &str, lines: &[&str]) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn metrics_follow_the_cluster_and_have_all_that_rules_and_board_use() {
+async fn metrics_show_the_state_of_the_cluster_and_cover_the_alerts_and_the_dashboard() {
     let mut cluster = Cluster::start(3, 1).await;
     let _writer = writer(&cluster, "writer").await;
     let leader = cluster.leader().await;
@@ -88,7 +89,7 @@ fn every_alert_fires_when_it_should_and_the_queries_of_the_board_are_valid() {
     promtool(&["check", "rules", file.path().to_str().unwrap()], Stdio::null());
 }
 
-/// `POHMELFS_DOCS=write` updates the page.
+/// `docs/monitoring.md` lists every metric. With `POHMELFS_DOCS=write`, the test updates that list.
 #[test]
 fn the_page_about_monitoring_lists_every_metric() {
     const PAGE: &str = "docs/monitoring.md";

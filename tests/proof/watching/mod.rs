@@ -12,7 +12,7 @@ use pohmelfs::client::{Client, ClientOptions, PutOptions};
 
 use crate::common::Cluster;
 
-/// The first of these programs that runs. Without one, the test says so and passes.
+/// The first of `programs` that is installed. If there is none, prints that the test is skipped.
 fn installed<'a>(programs: &[&'a str]) -> Option<&'a str> {
     let runs =
         |program: &&str| Command::new(program).arg("--version").output().is_ok_and(|o| o.status.success());
@@ -23,7 +23,7 @@ fn installed<'a>(programs: &[&'a str]) -> Option<&'a str> {
     found
 }
 
-/// A client with this name that has written `/data/one`: one block of 1 MiB.
+/// Connects a client called `name`, and lets it write `/data/one`: one block of 1 MiB.
 async fn writer(cluster: &Cluster, name: &str) -> Client {
     let client = cluster.client_with(ClientOptions { label: name.into(), ..ClientOptions::default() }).await;
     client.mkdir("/data", 0o777).await.unwrap();

@@ -1,4 +1,5 @@
-//! The page in a real browser, from a healthy cluster to one whose servers are all dead.
+//! Watches the status page in a real browser. The cluster is healthy at first, and in the end all its servers
+//! are dead.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -12,7 +13,7 @@ use super::browser::{Browser, FOREIGN_HOST};
 use super::{installed, writer};
 use crate::common::{Cluster, Shape, http, until};
 
-/// A name that has a meaning in HTML and in addresses.
+/// A name full of characters that must be escaped in HTML and in URLs.
 const ODD: &str = "<img src=x onerror=fail()> #?&+%41 \u{e9}";
 
 #[tokio::test(flavor = "multi_thread")]
@@ -77,7 +78,8 @@ async fn files_can_be_browsed(browser: &mut Browser) {
     browser.click("Files").await;
     browser.has_column("#listing", "name", &["data/", "many/"]).await;
     browser.has_column("#usage", "user", &["uid 0", "uid 1000"]).await;
-    // Two entries, then two owners. The file with two names counts once.
+    // The first two rows are the entries of the directory, and the last two are the users. The file with two
+    // names counts once.
     browser.has_column("#usage", "space", &["1.5 MiB", "0 B", "1.0 MiB", "512 KiB"]).await;
     browser.has_column("#usage", "inodes", &["3", "511", "513", "1"]).await;
     browser.click("many/").await;
@@ -167,7 +169,7 @@ async fn a_dead_data_server_has_no_rates_and_its_replicas_are_missed(
 
 async fn another_server_is_asked_while_the_own_one_is_dead(browser: &mut Browser, cluster: &mut Cluster) {
     let killed_at = http::get_json::<History>(&cluster.meta()[0].http, "/history").await.unwrap().at;
-    // The server hangs before it dies: a request to it gets no refusal.
+    // Pause the server before killing it, so that the page's requests hang instead of being refused.
     cluster.nodes[0].pause();
     browser.shows("#moved", "meta-1 does not answer").await;
     cluster.nodes[0].kill();

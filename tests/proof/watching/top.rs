@@ -1,4 +1,5 @@
-//! `pohmelfs top` counts what a client does, and behaves in a pipe.
+//! `pohmelfs top` counts what a client does. In a pipe, it prints no escape codes, and ends when its reader
+//! does.
 
 use std::io::Read;
 use std::process::Stdio;

@@ -1,16 +1,16 @@
 //! Makes things fail, one after the other and at the same time, and ends the faults again.
 //!
-//! There are two lanes, which draw their faults from the seed. One lane hits metadata servers, and the other
-//! hits data servers. Each hits only one server at a time, so that a majority and enough replicas are left.
-//! Now and then, while both lanes rest, a fault hits all servers at once.
+//! There are two lanes, each a sequence of random faults that follows from the seed. One lane hits metadata
+//! servers, and the other hits data servers. Each hits only one server at a time, so that a majority and
+//! enough replicas are left. Now and then, while both lanes rest, a fault hits all servers at once.
 //!
 //! ```text
 //!  rest ──> struck (for some seconds) ──> mending (until the victim has recovered) ──> rest
 //! ```
 //!
-//! Holds: data is lost for good on one disk at a time, and only while all other servers have it; the
-//! processes of veterans are spared. The seed alone decides the kinds and times of faults; it does not decide
-//! which server leads when a fault strikes.
+//! Holds: a fault destroys data on only one disk at a time, and only while all other servers have their data.
+//! No fault ends the process of a veteran (a server whose memory use is watched). The seed alone decides the
+//! kinds and times of faults; it does not decide which server leads when a fault strikes.
 //! Not here: the load, and the verdict.
 
 mod moves;
@@ -34,14 +34,14 @@ use super::watch::Seen;
 
 /// Time between two steps.
 const STEP: Duration = Duration::from_millis(50);
-/// Longest time for a victim to recover, even on a slow and busy machine.
+/// A victim must recover within this time, even on a slow and busy machine.
 const MENDED_WITHIN: Duration = Duration::from_secs(180);
-/// How often a server may end by itself after its fault is over; more often counts as broken.
+/// How often a server may end by itself after its fault is over. If it ends more often, the siege fails.
 const STARTS_MAX: u32 = 6;
-/// Maximum characters of a log line that an event quotes from a server that ended by itself.
+/// When a server ends by itself, the event quotes a line of its log, cut to this many characters.
 const LINE_LEN_MAX: usize = 200;
 
-/// State of a lane.
+/// State of a lane: a sequence of faults that hits either metadata servers or data servers.
 enum Phase {
     Rest(Instant),
     Struck { kind: Kind, node: u64, until: Instant },
@@ -367,8 +367,8 @@ impl Nemesis {
         }
     }
 
-    /// Why the victim has not recovered yet; none if it has. `starts` counts how often it had to be started
-    /// again.
+    /// Returns why the victim has not recovered yet, or `None` if it has recovered. `starts` counts how often
+    /// the victim had to be started again.
     async fn ails(&mut self, kind: Kind, node: u64, starts: &mut u32) -> Option<String> {
         let at = self.at(node);
         let name = self.cluster.nodes[at].name.clone();
@@ -446,8 +446,8 @@ impl Nemesis {
         }
     }
 
-    /// Starts a new server on the spare machine in place of an old one, which is either killed first or
-    /// leaves in order.
+    /// Replaces the metadata server `old` by a new one on the spare machine. `draw` decides whether the old
+    /// server is killed first, or still runs while it is replaced.
     async fn replace(&mut self, old: u64, draw: u64) -> Result<(), String> {
         let used: Vec<usize> = self.host_of.values().copied().collect();
         let spare =

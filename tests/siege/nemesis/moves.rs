@@ -1,7 +1,7 @@
 //! Faults that make blocks move: a data server is drained or lost for good, or a policy changes.
 //!
-//! Holds: every policy outlasts the loss of one server, and fits on three of the four; a server that was
-//! removed comes back empty, under a new id.
+//! Holds: every policy used here survives the loss of one server, and needs at most three of the four data
+//! servers. A server that was removed comes back empty, under a new id.
 
 use std::time::{Duration, Instant};
 
@@ -29,15 +29,16 @@ impl Nemesis {
         if output.status.success() { Ok(()) } else { Err(said) }
     }
 
-    /// The order may be committed although the command fails, so the fault has to be ended in any case.
+    /// Starts a drain. The drain may begin even if the command fails, so the caller must always end the
+    /// fault.
     pub(super) fn begin_drain(&mut self, node: u64) {
         if let Err(why) = self.command(&["drain", &node.to_string(), "--no-wait"]) {
             self.say(format!("    {why}"));
         }
     }
 
-    /// Calls the drain off, or completes the removal and prepares a new server on the same machine. Returns
-    /// the id of the server there.
+    /// For `DrainCalledOff`, cancels the drain. Otherwise completes the removal, and prepares a new server on
+    /// the same machine. Returns the id of the server that is now on that machine.
     pub(super) async fn end_removal(&mut self, kind: Kind, node: u64) -> u64 {
         let (id, began) = (node.to_string(), Instant::now());
         let cancels = kind == Kind::DrainCalledOff;
@@ -71,7 +72,8 @@ impl Nemesis {
         new
     }
 
-    /// True if no group moves: then a server that lacks nothing has all blocks of its groups.
+    /// True if no group is moving. Only then does a data server that reports no missing blocks really have
+    /// all blocks of its groups.
     pub(super) async fn moves_have_ended(&self) -> bool {
         let Ok(status) = self.cluster.cluster_status().await else { return false };
         let is_idle = |job| {
