@@ -1,4 +1,4 @@
-//! Load for etcd: puts and linearizable gets over its v3 API, for the comparison in `scripts/bench-meta`.
+//! Measures puts and linearizable gets of etcd, over its v3 API, for the comparison in `scripts/bench-meta`.
 //!
 //! Speaks gRPC by hand (`tests/common/grpc.rs`), so that only etcd itself is measured. The callers are spread
 //! over all members; each has one call in flight. Not here: starting etcd, and our own figures.
@@ -23,7 +23,8 @@ use grpc::{SendRequest, field};
 #[path = "../tests/common/grpc.rs"]
 mod grpc;
 
-/// Maximum number of connections to each member. Further callers share them, each as a stream of HTTP/2.
+/// Maximum number of connections to each etcd member. If there are more callers than connections, several
+/// callers share a connection, each with its own HTTP/2 stream.
 const CONNECTIONS_MAX: usize = 16;
 /// Size of a value: about the size of a small file's records.
 const VALUE_LEN: usize = 128;
@@ -80,7 +81,8 @@ async fn call(send: &SendRequest<Bytes>, op: Op, key: &str, value: &[u8]) {
             field(&mut message, 2, value);
             grpc::PUT
         }
-        // A range over one key; without the flag `serializable` it is linearizable.
+        // In etcd, a get is a `Range` request for one key. The request is linearizable, because we do not set
+        // its flag `serializable`.
         Op::Get => grpc::RANGE,
     };
     let answer = grpc::call(send, path, &message).await.unwrap();

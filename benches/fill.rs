@@ -1,5 +1,5 @@
-//! Makes a namespace large, and measures creates and lookups in a large one, for `scripts/bench-memory` and
-//! `scripts/bench-size`.
+//! Fills a namespace with many files, or measures creates and lookups in a namespace that was filled before.
+//! `scripts/bench-memory` and `scripts/bench-size` use this program.
 //!
 //! ```text
 //! # Makes empty files, 1,000 in a directory.

@@ -1,13 +1,14 @@
-//! The transport alone: a filesystem in memory behind the kernel, over `/dev/fuse` and over io_uring.
+//! Measures the two FUSE transports, `/dev/fuse` and io_uring, with a filesystem that lives in memory.
 //!
 //! ```sh
 //! sudo -E cargo bench --bench fuse              # 2 s a figure, about two minutes
 //! sudo -E cargo bench --bench fuse -- 0.5       # shorter
 //! ```
 //!
-//! The kernel caches nothing (times to live of zero, direct I/O), so each call is one request or more: a
-//! create is a lookup, a create, a flush and a release. "Waiting handler" is the same stat with a handler
-//! that yields once, like a handler that asks a server; it shows the cost of continuing in another thread.
+//! The kernel caches nothing, because all ttls are zero and files use direct I/O. So each call causes at
+//! least one FUSE request. For example, creating a file causes four: lookup, create, flush and release.
+//! The row "stat, waiting handler" measures `stat` with a handler that yields once, like a handler that asks
+//! a server. That row shows the cost of continuing in another thread.
 //! The callers, the kernel and the handlers share the processors, so the figures only compare transports on
 //! one machine.
 
@@ -30,7 +31,8 @@ use pohmelfs::mount::fuse::{
 };
 
 const WORKERS: [usize; 3] = [1, 4, 16];
-/// An array with one element for each worker, at the largest number of workers.
+/// The length of this array is the largest number in `WORKERS`. It is an array so that `map` can make one
+/// value for each worker.
 const WORKERS_MAX: [(); 16] = [(); 16];
 /// Size of the file that is read and written.
 const FILE_LEN: usize = 64 << 20;
@@ -138,7 +140,8 @@ fn rates(time: Duration, call: impl Fn(usize, u64) + Sync) -> Vec<String> {
 }
 
 fn create(dir: &Path, worker: usize, call: u64) {
-    // The counter is static, so that no name from an earlier measurement is used again.
+    // The first two calls of a worker always use the names 0 and 1, which `stat` and `rename` need. All other
+    // names come from a static counter, so they differ from the names of earlier measurements.
     static NEXT: AtomicU64 = AtomicU64::new(0);
     let number = if call < 2 { call } else { 2 + NEXT.fetch_add(1, Ordering::Relaxed) };
     let path = dir.join(format!("{worker}/{number}"));
@@ -165,7 +168,7 @@ fn large(dir: &Path) -> File {
 }
 
 fn place(len: usize, worker: usize, call: u64) -> u64 {
-    // Steps through the file, each worker from a place of its own.
+    // Each worker starts at a different offset in the file, and advances by `len` with each call.
     let places = (FILE_LEN / len) as u64;
     (worker as u64 * places / 16 + call) % places * len as u64
 }

@@ -11,7 +11,8 @@
 //!       [--only PART] [--millis N]
 //! ```
 //!
-//! Each directory is a column. The figures of each `--here` are also given as a ratio to those of `--base`.
+//! Each directory to compare is called a side, and has a column in the table. The figures of each `--here`
+//! are also given as a ratio to those of `--base`.
 #![allow(clippy::unwrap_used, reason = "a measurement that fails is no measurement")]
 
 use std::cell::RefCell;
@@ -26,14 +27,15 @@ use std::time::{Duration, Instant};
 const WORKERS: [usize; 2] = [1, 16];
 /// Number of files in the directory that is listed and stat'ed.
 const LISTED: usize = 10_000;
-/// Number of files in the tree that is unpacked and searched, and in each of its directories.
+/// The benchmark unpacks and searches a tree of `TREE` files, with `TREE_WIDTH` files in each directory.
 const TREE: usize = 5_000;
 const TREE_WIDTH: usize = 100;
 const MIB: usize = 1 << 20;
-/// Files of the tree that are read again and again.
+/// Number of files of the tree that the measurements with warm caches read again and again.
 const WARM: usize = 1_000;
 
-/// A part of the load. It works in the directory that its last argument names, on every side.
+/// A part of the benchmark. Its last argument names the subdirectory to work in; that subdirectory exists in
+/// each of the compared directories.
 type Part = fn(&Bench, &Plan, &str);
 const PARTS: [(&str, Part); 7] = [
     ("metadata", metadata),
@@ -47,11 +49,12 @@ const PARTS: [(&str, Part); 7] = [
 
 /// How much work the benchmark does.
 struct Plan {
-    /// Length of a measurement that counts calls.
+    /// For how long calls are made, in the measurements that run for a fixed time.
     time: Duration,
     /// Size of the large file.
     mebibytes: usize,
-    /// How many of the listed files are stat'ed by `workers`.
+    /// Given the number of workers, returns how many files they `stat` in total in the measurement "stat,
+    /// cold".
     stats: fn(workers: usize) -> usize,
     runs: usize,
 }
@@ -65,9 +68,10 @@ struct Row {
     figures: Vec<Vec<f64>>,
 }
 
-/// The directories, and the table as it grows.
+/// The directories to compare, and the results so far.
 struct Bench {
-    /// The directories to compare: all of `--other`, then `--base`, then all of `--here`.
+    /// The directories to compare, in this order: those given with `--other`, with `--base`, and with
+    /// `--here`.
     sides: Vec<PathBuf>,
     /// The heading of each side's column.
     names: Vec<String>,
@@ -79,7 +83,8 @@ struct Bench {
 }
 
 impl Bench {
-    /// Takes one figure on all sides. Higher is better, always.
+    /// Runs `measure` in each of the compared directories, and adds the results to the table. A higher result
+    /// is always better.
     fn figure(&self, what: &str, workers: usize, unit: &'static str, measure: impl Fn(&Path) -> f64) {
         let measure = |side: &PathBuf| {
             // All sides are on one disk. Without this sync, a side would wait for the writes of the previous
@@ -178,7 +183,7 @@ fn main() {
     bench.print();
 }
 
-/// Creates, renames, removals and directories, each worker in a directory of its own.
+/// Measures `create`, `rename`, `unlink` and `mkdir`. Each worker has a directory of its own.
 fn metadata(bench: &Bench, plan: &Plan, root: &str) {
     for workers in WORKERS {
         let name = format!("{root}/meta-{workers}");
@@ -204,8 +209,8 @@ fn metadata(bench: &Bench, plan: &Plan, root: &str) {
                 true
             })
         });
-        // Removes the files that the creates made, except the renamed one. The files may run out before the
-        // time is over.
+        // Removes the files that the measurement "create" made, except `f0`, which was renamed. The files may
+        // run out before the time is over.
         bench.figure("unlink", workers, "1/s", |dir| {
             rate(workers, plan.time, |worker, call| {
                 match fs::remove_file(place(dir, worker).join(format!("f{}", call + 1))) {
@@ -313,7 +318,8 @@ fn large_file(bench: &Bench, plan: &Plan, root: &str) {
     });
 }
 
-/// A log that grows line by line, and a reader that takes one byte at a time, as `read` of a shell does.
+/// Measures appends of single lines to a log. Then measures reads of one byte at a time, which is how the
+/// shell command `read` works.
 fn lines(bench: &Bench, plan: &Plan, root: &str) {
     let name = format!("{root}/log");
     bench.figure("append of 100 bytes", 1, "1/s", |dir| {
@@ -347,8 +353,8 @@ fn tree(bench: &Bench, plan: &Plan, root: &str) {
         through(dir, grep)
     });
     for side in &bench.sides {
-        // Make an index without objects: `git status` needs none, and storing them would take longer than all
-        // measurements together.
+        // Fill git's index, but do not store the files as git objects. `git status` needs no objects, and
+        // storing them would take longer than all measurements together.
         through(side, "git init -q && git update-index --add --info-only dir-*/*");
     }
     for (what, command) in
@@ -381,7 +387,7 @@ fn tree(bench: &Bench, plan: &Plan, root: &str) {
     });
 }
 
-/// Whole programs: a compiler, and the load of a file server.
+/// Measures whole programs: `cargo build`, and `dbench`, which imitates the load of a file server.
 fn programs(bench: &Bench, plan: &Plan, root: &str) {
     bench.figure("`cargo build` of a small crate", 1, "1/min", |dir| {
         let dir = dir.join(root).join("small-crate");
@@ -394,7 +400,7 @@ fn programs(bench: &Bench, plan: &Plan, root: &str) {
         fs::write(dir.join("src/mount.rs"), "").unwrap();
         let mut cargo = Command::new("cargo");
         cargo.args(["build", "--quiet", "--offline", "--target-dir"]).current_dir(&dir);
-        // The first build loads the compiler into memory.
+        // The first build is not timed: it only loads the compiler into memory.
         run(Command::new("cargo").args(cargo.get_args()).arg(bench.scratch.join("target")).current_dir(&dir));
         let began = Instant::now();
         run(cargo.arg("target"));
@@ -477,7 +483,8 @@ fn per_second(count: usize, began: Instant) -> f64 {
     count as f64 / began.elapsed().as_secs_f64()
 }
 
-/// Writes dirty data, then drops cached names, attributes and pages, also those of local filesystems.
+/// Runs `sync`, and then makes the kernel drop its cached names, attributes and pages. This affects all
+/// filesystems, local ones too.
 fn drop_caches() {
     run(&mut Command::new("sync"));
     fs::write("/proc/sys/vm/drop_caches", "3").expect("dropping caches needs root");

@@ -63,8 +63,8 @@ fn make(parent: InodeId, name: String, kind: FileKind) -> Update {
     })
 }
 
-/// Time that this thread has spent on a CPU, in nanoseconds: it does not depend on other load. None except on
-/// Linux.
+/// Time that this thread has spent on a CPU, in nanoseconds. This time does not depend on other load on the
+/// machine. Only Linux reports it; other systems give `None`.
 fn on_cpu() -> Option<u64> {
     let text = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
     text.split_whitespace().next()?.parse().ok()
@@ -103,7 +103,8 @@ fn main() {
     let creates: Vec<Command> = (0..FILES)
         .map(|f| {
             index += 1;
-            // Runs of creates in one directory, as tar and build systems do.
+            // Create 256 files in a row in the same directory: tar and build systems also fill one directory
+            // at a time.
             let dir = dirs[usize::try_from(f / 256 % DIRS).unwrap_or(0)];
             client(index, make(dir, format!("file-{f}.dat"), FileKind::File))
         })

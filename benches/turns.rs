@@ -1,4 +1,5 @@
-//! Load of two clients that share one directory or one file, so that each needs what the other has cached.
+//! A benchmark in which two clients share one directory or one file, so that each client needs what the other
+//! has cached.
 //!
 //! Prints a table in Markdown: the calls per second of both clients together, the share of the client that
 //! made fewer calls, and the longest call. Uses the standard library alone.
@@ -17,12 +18,12 @@ use std::time::{Duration, Instant};
 
 /// One of the two clients.
 struct Side {
-    /// 0 or 1.
+    /// The number of this client: 0 or 1.
     number: u64,
     dir: PathBuf,
     /// A file that both clients have open all the time.
     file: File,
-    /// Another such file, opened for appending.
+    /// A second file that both clients have open all the time. They append to it.
     log: File,
     calls: u64,
     longest: Duration,
@@ -97,7 +98,7 @@ fn at_the_same_time(sides: &mut [Side; 2], work: Work, time: Duration) {
     });
 }
 
-/// A cell of the table.
+/// Measures one kind of work in one order, and returns the text for its cell of the table.
 fn measure(dirs: [PathBuf; 2], work: Work, order: Order, time: Duration) -> String {
     let mut sides = [Side::new(0, &dirs[0]), Side::new(1, &dirs[1])];
     let began = Instant::now();

@@ -1,7 +1,12 @@
 //! What the state of a metadata server costs: `cargo bench --bench view [records [MiB of cache]]`.
 //!
-//! Prints rates of apply and of hot, cold and absent lookups, times to open, to snapshot and to install, and
-//! memory. The figures in docs/decisions/0005-view.md and in comments of `src/meta/state` come from here.
+//! Prints:
+//! - how fast changes are applied;
+//! - how fast lookups are, for cached (hot), random (cold) and absent keys;
+//! - how long it takes to open the state, to build a snapshot, and to install one;
+//! - how much memory is used.
+//!
+//! The figures in docs/decisions/0005-view.md and in comments of `src/meta/state` come from here.
 
 use std::ops::ControlFlow;
 use std::time::Instant;
@@ -14,7 +19,8 @@ use pohmelfs::types::LogIndex;
 
 type Failure = Box<dyn std::error::Error>;
 
-/// Changes in one change set: about as many as raft applies at once with some tens of concurrent creates.
+/// Number of changes in one change set. Raft applies about this many at once when a few dozen creates run
+/// concurrently.
 const SET: usize = 64;
 
 fn resident_mib() -> u64 {

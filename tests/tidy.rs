@@ -1,4 +1,4 @@
-//! Rules for the sources that the compiler does not know; these tests read the sources to check them.
+//! These tests read the sources, and check rules that the compiler cannot check.
 //!
 //! Each rule is a function from a source file to the lines that break it, and has a self-test with a bad
 //! snippet. Code in `#[cfg(test)]` modules, `tests.rs` and `testing.rs` has to follow fewer rules.
@@ -13,7 +13,8 @@ mod source;
 
 use source::{Source, blank, folders_used, functions, lines_with, paths_used, sources};
 
-/// Which folders of `src` each folder may use: those above it in the order of dependency.
+/// Each folder of `src`, with the folders that it may use. A folder may use only folders that come earlier in
+/// this list.
 const MAY_USE: &[(&str, &[&str])] = &[
     ("types", &[]),
     ("namespace", &["types"]),
@@ -87,7 +88,8 @@ const CONFINED: &[(&str, &[&str], &str)] = &[
     ("Instant::now", &["src/runtime/"], "a simulation owns the clock"),
     ("SystemTime", &["src/runtime/"], "a simulation owns the clock"),
     ("rand", &["src/runtime/"], "a simulation owns the dice"),
-    // http and the status socket of a mount are used by people and Prometheus, and never run in a simulation.
+    // `src/http` and the status socket of a mount may bypass `src/net`: they serve people and Prometheus, and
+    // never run in a simulation.
     ("tokio::net", &["src/net/", "src/http/", "src/mount/status.rs"], "a simulation owns the network"),
     ("std::net::TcpStream", &["src/net/"], "a simulation owns the network"),
     ("std::net::TcpListener", &["src/net/"], "a simulation owns the network"),
@@ -100,13 +102,13 @@ const CONFINED: &[(&str, &[&str], &str)] = &[
         "std::fs",
         &[
             "src/runtime/",
-            // Names of sockets.
+            // The names of Unix sockets are files.
             "src/net/unix.rs",
-            // A simulation has its keys in memory.
+            // A simulation needs no key files: it has its keys in memory.
             "src/net/keys/file.rs",
             // sled opens its files by itself.
             "src/meta/state/engine.rs",
-            // Files of the user or the kernel, not of a server.
+            // These folders access files of the user or of the kernel, not the files of a server.
             "src/cli/",
             "src/config/",
             "src/mount/",
@@ -132,16 +134,18 @@ const CONFINED: &[(&str, &[&str], &str)] = &[
 const ALLOWED: &[(&str, &str, &str)] =
     &[("src/cli/logging.rs", "SystemTime", "the library of the log writes the time of its other lines so")];
 
-/// A longer file contains more than one idea.
+/// A file must have fewer lines than this. A longer file contains more than one idea.
 const LINES_MAX: usize = 700;
 
-/// Columns of the widest comment: those of the code.
+/// Maximum width of a comment line, in columns. Code has the same limit.
 const COMMENT_COLUMNS_MAX: usize = 110;
 
-/// A function with more lines of code does more than one thing. Empty lines and comments do not count.
+/// Maximum number of lines in a function, without empty lines and comments. A longer function does more than
+/// one thing.
 const FUNCTION_LINES_MAX: usize = 70;
 
-/// Longer functions: (file, function), grouped by reason. Split a function instead of adding it here.
+/// Functions that may exceed `FUNCTION_LINES_MAX`, as (file, function), grouped by reason. Split a function
+/// instead of adding it here.
 const LONG_FUNCTIONS: &[(&str, &str)] = &[
     // One `match` with an arm for each kind of request.
     ("src/data/store/tests/model.rs", "run"),
@@ -155,7 +159,7 @@ const LONG_FUNCTIONS: &[(&str, &str)] = &[
     ("tests/namespace_golden/main.rs", "look"),
     ("tests/namespace_golden/main.rs", "run"),
     ("tests/namespace_model.rs", "step"),
-    // A list of samples, metrics or fields, with little logic.
+    // Each of these functions lists samples, metrics or fields, and has little logic.
     ("src/cli/mount/stats.rs", "prometheus"),
     ("src/golden/messages.rs", "golden_meta_messages"),
     ("src/golden/samples.rs", "updates"),
@@ -167,7 +171,8 @@ const LONG_FUNCTIONS: &[(&str, &str)] = &[
     ("src/client/blocks/download.rs", "read_replica"),
     ("src/client/blocks/upload.rs", "store"),
     ("src/client/metadata/retry.rs", "exchange"),
-    // Checks and steps whose order matters, and that are best read in one piece.
+    // Each of these functions is a sequence of checks and steps whose order matters. Such a sequence is best
+    // read in one piece.
     ("src/cli/check/mod.rs", "check_page"),
     ("src/data/store/open.rs", "open"),
     ("src/meta/raft/log/mod.rs", "open_in_boot"),
@@ -183,8 +188,8 @@ const LONG_FUNCTIONS: &[(&str, &str)] = &[
     ("tests/upgrade/rolling.rs", "servers_are_upgraded_one_by_one_and_the_level_follows_the_last"),
 ];
 
-/// Files of one folder that use each other in a circle, because they are one idea: (folder, files, idea). The
-/// list may only become shorter.
+/// The dependency cycles ("circles") that are allowed among the files of one folder. Each entry is (folder,
+/// files, the one idea that these files implement together). The list may only become shorter.
 const CIRCLES: &[(&str, &[&str], &str)] = &[
     (
         "src/client",
@@ -260,7 +265,7 @@ fn rule_header(source: &Source) -> Vec<String> {
 }
 
 fn rule_unfinished(source: &Source) -> Vec<String> {
-    // Split in two, because this file would otherwise break its own rule.
+    // Each forbidden word is split in two, because this file would otherwise break its own rule.
     let words = [concat!("TO", "DO"), concat!("FIX", "ME"), concat!("X", "XX"), concat!("to", "do!")];
     let mut breaches = Vec::new();
     for word in words {
@@ -270,7 +275,8 @@ fn rule_unfinished(source: &Source) -> Vec<String> {
     breaches
 }
 
-/// An installed program has no repository, so its messages name neither scripts nor pages of one.
+/// Messages must not mention the scripts or documents of the repository, because a user who has installed the
+/// program does not have them.
 fn rule_installed(source: &Source) -> Vec<String> {
     if source.test || source.folder().is_none_or(|folder| folder == "golden") {
         return Vec::new();
@@ -295,14 +301,16 @@ fn rule_length(source: &Source) -> Vec<String> {
     }
 }
 
-/// A guard lives until the end of its statement. A second guard of the same lock then waits for ever, also
-/// for reading: a writer that comes in between keeps new readers out.
+/// A statement must not take the same lock twice. The first guard lives until the end of the statement, so
+/// the second attempt would wait for ever. Even two read locks can hang: if a writer starts to wait between
+/// them, it keeps the second reader out.
 fn rule_lock_once(source: &Source) -> Vec<String> {
     const TAKES: [&str; 5] = [".lock()", ".read()", ".write()", ".borrow()", ".borrow_watched()"];
     if source.test {
         return Vec::new();
     }
-    // The guards in a condition or in an arm end with that condition or arm.
+    // Treat `if` conditions and `match` arms as separate statements, because a guard that is taken in one of
+    // them ends there.
     let code = source.code.replace("=>", ";").replace("if ", ";").replace("fn ", ";");
     let (mut line, mut breaches) = (0, Vec::new());
     for statement in code.split(';') {
@@ -372,15 +380,17 @@ fn imports(source: &Source) -> Imports {
         path.push(item.to_owned());
         Some(([&module[..], &[name.to_owned()]].concat(), from_root(&module, &path)?))
     };
-    // `paths_used` would drop the new name of `A as B`, so write that as one word.
+    // `paths_used` would drop the `B` of `A as B`, so turn that into the single word `A=B`.
     paths_used(&source.code.replace(" as ", "=")).into_iter().filter_map(import).collect()
 }
 
-/// What `source` uses within its top folder, directly or through re-exports. Each use is (folder, user,
-/// used): the innermost folder that holds both files, and its two entries. An entry is a file without `.rs`,
-/// or a whole subfolder.
+/// Finds the files that `source` uses, directly or through re-exports, within its own top-level folder.
+/// Returns (folder, user, used) for each. `folder` is the innermost folder that contains both files. `user`
+/// and `used` are the entries of that folder that lead to the two files. For example, if `src/x/a.rs` uses
+/// `src/x/b/c.rs`, the result is `("src/x", "a", "b")`.
 fn neighbours_used(source: &Source, imports: &Imports) -> Vec<(String, String, String)> {
-    // A function that is re-exported under the name of its module would be followed for ever.
+    // Limits how many re-exports are followed. Without a limit, `pub use b::b` would be followed for ever,
+    // because the function `b` has the same name as its module.
     const STEPS_MAX: usize = 8;
     let module = module_of(source);
     let inline = source.code.split(|c: char| !c.is_alphanumeric() && !"_:".contains(c));
@@ -400,7 +410,8 @@ fn neighbours_used(source: &Source, imports: &Imports) -> Vec<(String, String, S
     absolute.filter_map(as_use).collect()
 }
 
-/// The circles between the entries of one folder: the folder, and the entries of each circle.
+/// Finds dependency cycles among the files and subfolders of each folder. For each cycle, returns the folder
+/// and the names of the entries that form the cycle.
 fn circles(sources: &[Source]) -> Vec<(String, Vec<String>)> {
     let mut folders: BTreeMap<String, BTreeMap<String, BTreeSet<String>>> = BTreeMap::new();
     let shipped = || sources.iter().filter(|source| !source.test);
@@ -445,7 +456,7 @@ fn breaks(rule: fn(&Source) -> Vec<String>, path: &str, text: &str) -> bool {
 }
 
 #[test]
-fn folders_know_only_those_above_them() {
+fn a_folder_uses_only_the_folders_above_it() {
     assert!(breaks(rule_order, "src/meta/x.rs", "use crate::data::Store;"));
     assert!(breaks(rule_order, "src/data/x.rs", "fn f() { crate::meta::g() }"));
     assert!(breaks(rule_order, "src/wire/x.rs", "use crate::{types::Attr, namespace::View};"));
@@ -481,7 +492,7 @@ fn namespace_and_placement_are_pure() {
 }
 
 #[test]
-fn time_dice_tasks_and_parts_stay_in_their_places() {
+fn clocks_randomness_tasks_and_libraries_are_used_only_where_allowed() {
     for bad in [
         "tokio::spawn(f)",
         "let now = std::time::Instant::now();",
@@ -543,7 +554,7 @@ fn no_statement_takes_a_lock_twice() {
 }
 
 #[test]
-fn comments_are_as_wide_as_the_code() {
+fn comments_are_no_wider_than_the_code() {
     let wide = "x".repeat(COMMENT_COLUMNS_MAX);
     assert!(breaks(rule_comment_width, "src/x.rs", &format!("fn f() {{\n    /// {wide}\n}}")));
     assert!(!breaks(rule_comment_width, "src/x.rs", &format!("const X: &str = \"\n// {wide}\";")));

@@ -172,7 +172,8 @@ fn a_run() {
     for timed in plan.disturbances.iter().flatten() {
         println!("{timed}");
     }
-    // Servers catch panics of single requests and go on, so panics are collected here.
+    // A server catches a panic in a request and goes on, so the test would not notice the panic. This hook
+    // records every panic for the verdict.
     let usual = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         PANICS.lock().unwrap().push(format!("something panicked: {panic}"));
@@ -243,7 +244,7 @@ fn a_cluster_with_an_older_server_gives_no_lease() {
 
 /// Every patch for `scripts/simulate --broken` still applies to the sources.
 #[test]
-fn broken_builds_fit_the_sources() {
+fn the_patches_of_broken_builds_still_apply() {
     let root = env!("CARGO_MANIFEST_DIR");
     let patches = std::fs::read_dir(format!("{root}/tests/simulation/broken")).unwrap();
     let mut count = 0;
@@ -262,7 +263,7 @@ fn broken_builds_fit_the_sources() {
 }
 
 #[test]
-fn seeds_that_broke_a_rule_once_hold() {
+fn seeds_that_once_found_a_bug_pass() {
     assert_none_failed(run_all(BROKE_ONCE.into_iter(), |_| false));
 }
 

@@ -1,8 +1,8 @@
 //! Metadata servers are added, replaced and removed while other faults strike. The events are chosen from the
 //! seed before the run; which servers they affect is decided when they happen.
 //!
-//! For that, an event carries a random number (`draw`), with which `roll` picks one of the servers that are
-//! eligible at the time, if any.
+//! An event carries a random number (`draw`). When the event happens, the module `roll` uses that number to
+//! pick one of the eligible servers, if there are any.
 //! Holds: this module has its own stream of random numbers, so it does not change the other faults of a seed.
 
 use std::time::Duration;
@@ -329,7 +329,7 @@ fn strike_one(cluster: &mut Cluster, host: HostId, blow: Blow, begins: bool) {
     }
 }
 
-/// Starts an operator on a host of its own, who repeats the order until it is finished. The operator knows
+/// Starts an operator on a new host. The operator repeats the order until the order is finished, and knows
 /// the addresses of all metadata servers that are in service.
 fn ask(cluster: &mut Cluster, order: Order) {
     let roll = cluster.roll.clone();

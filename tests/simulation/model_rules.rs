@@ -85,7 +85,7 @@ fn renames_follow_the_rules() {
 }
 
 #[test]
-fn links_are_one_node() {
+fn hard_links_name_the_same_node() {
     run(
         &mut empty(),
         &[
@@ -172,14 +172,14 @@ fn a_node_is_known_by_its_identity_until_it_is_gone() {
     assert_eq!(model.accept(&unlink("/e/moved/f"), &ok()), Ok(()));
     // A client that still has the unlinked file open may use it, but the file cannot get a name again.
     assert_eq!(model.accept(&chmod(Path::of(Identity(7)), 0o600), &ok()), Ok(()));
-    // Reading a missing extended attribute of such a file may fail with `NoXattr`.
+    // Reading a missing extended attribute of the unlinked file may fail with `NoXattr`.
     let xattr = Op::GetXattr { path: Path::of(Identity(7)), name: "user.a".into() };
     assert_eq!(model.accept(&xattr, &no(Errno::NoXattr)), Ok(()));
     let link = Op::Link { from: Path::of(Identity(7)), to: "/x".into() };
     assert!(model.clone().accept(&link, &ok()).is_err());
     assert_eq!(model.accept(&link, &no(Errno::NotFound)), Ok(()));
-    // A link may fail with `Exists` only if the new name is in use. In that case `Stale` is valid too: which
-    // error comes depends on whether a client still has the file open.
+    // A link to the unlinked file may fail with `Exists` only if the new name is in use. In that case `Stale`
+    // is valid too. The error depends on whether a client still has the file open.
     assert!(model.clone().accept(&link, &no(Errno::Exists)).is_err());
     let onto = Op::Link { from: Path::of(Identity(7)), to: "/e".into() };
     assert_eq!(model.accept(&onto, &no(Errno::Exists)), Ok(()));

@@ -1,7 +1,7 @@
 //! Blocks move while the other faults strike: data servers join, are drained and are lost for good, and the
 //! number of replicas changes.
 //!
-//! Holds: at most one data server loses replicas, so two durable replicas of a block are enough. When all
+//! Holds: at most one data server loses replicas, so a block with two durable replicas survives. When all
 //! faults have ended, all moves must end. The removed data servers are then switched off before the judges
 //! check the files.
 
@@ -18,7 +18,8 @@ use super::workload;
 
 /// Mixed into the seed, so that this module has its own stream of random numbers.
 const STREAM: u64 = 0x6d6f_7665_7300_0000;
-/// The moves must end before the judge has read the cluster map this many times, once a second.
+/// While the judge waits for the moves to end, it reads the cluster map once a second. The run fails if the
+/// moves have not ended after this many reads.
 const LOOKS_MAX: usize = 100;
 
 #[derive(Clone, Copy, Debug)]

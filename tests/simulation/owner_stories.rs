@@ -39,7 +39,8 @@ struct Cast {
     plain: Client,
 }
 
-/// The result of a story: `Ok(true)` if it holds, and an error if one of its calls failed.
+/// The result of a story: `Ok(true)` if the story passed, `Ok(false)` if it saw a wrong result, and an error
+/// if one of its calls failed.
 pub type Held = Result<bool, ClientError>;
 
 /// Runs all stories, spread over about `time`. Returns the rules that were broken.
@@ -152,8 +153,8 @@ impl Cast {
         }
     }
 
-    /// The owner removes one of the two hard links of a file on which another client has a lease. That client
-    /// must see the new link count.
+    /// A file has two hard links, and the client `plain` has a lease on the file. When the owner removes one
+    /// link, `plain` must see the new link count.
     async fn lease_through_hard_link(&self, dir: InodeId) -> Held {
         let Self { owner, plain, .. } = self;
         let below = mkdir(plain, dir, "below").await?;

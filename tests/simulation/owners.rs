@@ -115,7 +115,8 @@ impl Owners {
                         drop(workload::report_read(&client, made.dir, &name_of(made.name)).await);
                     }
                 }
-                // Try to create the name that another client has just made, or the one that it makes next.
+                // Compete for a name: pick a random client, and try to create its latest file or its next
+                // file.
                 5 => {
                     let (dir, next) = *places.values().nth(dice.random_range(0..places.len())).unwrap();
                     unsynced

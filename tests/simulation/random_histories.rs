@@ -245,7 +245,7 @@ fn correct_histories_are_accepted() {
 }
 
 #[test]
-fn small_histories_are_judged_as_by_trying_all_orders() {
+fn the_judge_agrees_with_a_full_search_on_small_histories() {
     let seed = number("SEED", 1);
     let mut verdicts = [0, 0];
     for round in 0..number("ROUNDS", 2000) {

@@ -1,5 +1,5 @@
-//! The programs that run only in a cluster with keys: one replaces the signing key of tokens, and in the
-//! other a confined client reads what an owner has just written.
+//! Two programs that run only in a cluster with keys. The first replaces the key that signs tokens. In the
+//! second, a confined client reads what an owner has just written.
 //!
 //! Holds: whatever faults strike, the confined client is never denied access inside its directory, and never
 //! gets access outside it.

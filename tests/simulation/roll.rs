@@ -135,7 +135,7 @@ struct Book {
 }
 
 impl Roll {
-    /// The roll of a cluster with these founders.
+    /// Starts the list of servers with the founders of the cluster, all as voters.
     pub fn new(founders: impl Iterator<Item = (NodeId, HostId)>) -> Self {
         let server = |host| Server { host, standing: Standing::Voter, loss: None };
         let servers: BTreeMap<_, _> = founders.map(|(node, host)| (node, server(host))).collect();
@@ -298,8 +298,8 @@ impl Roll {
         is_over
     }
 
-    /// Updates the roll from the status of the servers. A lost disk no longer counts once its server has
-    /// caught up or was removed.
+    /// Updates the list of servers from the status that they report. A disk stops counting as lost once its
+    /// server has caught up or was removed.
     pub fn look(&self, looks: &[Look]) {
         let mut book = self.0.lock();
         book.is_founded |= looks.iter().any(|look| look.meta.raft_state == "leader");
@@ -335,7 +335,8 @@ impl Roll {
     }
 }
 
-/// True if the server remembers everything it has promised, or has promised nothing.
+/// True if the server has forgotten none of its raft promises (votes and acknowledged entries). This includes
+/// a server that has not promised anything yet.
 fn remembers(look: &Look) -> bool {
     matches!(look.meta.raft_state.as_str(), "leader" | "follower" | "candidate" | "learner" | "stranger")
 }
@@ -411,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_disks_are_lost_than_raft_can_do_without() {
+    fn fewer_than_half_of_the_voters_lose_their_disks() {
         let roll = roll();
         assert_eq!(roll.lose(2, NodeId(4)), Some(NodeId(3)));
         assert_eq!(roll.lose(0, NodeId(5)), None, "two of three");
@@ -430,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn three_voters_and_one_known_address_always_remain() {
+    fn three_voters_and_one_founder_always_remain() {
         let roll = roll();
         assert_eq!(roll.superfluous(0), None);
         let number = roll.order(Order::Add { node: NodeId(4), promote: true });

@@ -50,7 +50,8 @@ fn has_owners(seed: u64) -> bool {
     seed >= FULL_FROM && seed % 6 == 5
 }
 
-/// True for the runs whose clients report some reads, as mounts do for access times.
+/// True for the runs whose clients report some of their reads to the metadata servers, as mounts do to update
+/// access times.
 fn has_access_times(seed: u64) -> bool {
     seed >= FULL_FROM && seed % 5 < 2
 }
@@ -98,8 +99,8 @@ impl Plan {
             disturbances.extend((!moves.is_empty()).then_some(moves));
         }
         disturbances.extend(has_owners(seed).then(|| owners::stop_one(seed, FAULTS_FROM, FAULTS_UNTIL)));
-        // Seeds with this remainder have no keys, moves, rewrites or owners. Those features need a format
-        // level that the older server does not know.
+        // A run with an older server must have no keys, moves, rewrites or owners: these features need a
+        // format level that the older server does not know. Seeds with `seed % 12 == 8` have none of them.
         let has_older_server = seed >= FULL_FROM && seed % 12 == 8 && !has_newcomers;
         Self { seed, clients, calls, disturbances, has_newcomers, has_older_server }
     }
@@ -244,8 +245,8 @@ struct Running {
 }
 
 impl Running {
-    /// Runs the cluster until `is_done`, at most for `limit`, and checks the status of the servers meanwhile.
-    /// Returns the last result of `is_done`.
+    /// Runs the cluster until `is_done` returns true or the time `limit` has passed. Checks the status of the
+    /// servers meanwhile. Returns the last result of `is_done`.
     fn go_on(&mut self, limit: Duration, is_done: impl Fn() -> bool) -> bool {
         let until = self.cluster.at + limit;
         while self.cluster.at < until && !is_done() {
@@ -272,7 +273,8 @@ impl Running {
         }
     }
 
-    /// Runs `program` on a host of its own, and adds the broken rules that it returns to the verdict.
+    /// Runs `program` on a host of its own. The program returns a list of broken rules, which is added to the
+    /// verdict.
     fn ask<P>(&mut self, name: &str, program: impl Fn() -> P + 'static)
     where
         P: Future<Output = Vec<String>> + Send + 'static,
@@ -301,7 +303,8 @@ impl Running {
         found
     }
 
-    /// Waits for the end of a program, and adds the broken rules that it returns to the verdict.
+    /// Waits for the end of a program. The program returns a list of broken rules, which is added to the
+    /// verdict.
     fn collect(&mut self, name: &str, found: &Found) {
         if !self.go_on(QUIET_WITHIN, || found.lock().is_some()) {
             self.verdict.broken.push(format!("the servers do not answer the {name}"));
@@ -309,9 +312,13 @@ impl Running {
         self.verdict.broken.extend(found.lock().take().unwrap_or_default());
     }
 
-    /// Starts the programs of `rights` in a run with keys. The confined client makes changes that the history
-    /// does not record. So it takes part only in runs with owners, where the usual workload is off. In those
-    /// runs the signing key is replaced only once, so that the confined client's tokens stay valid.
+    /// If the run has keys, starts the programs of the module `rights`: an operator who replaces the signing
+    /// key, and a confined client.
+    ///
+    /// The confined client makes changes that the history does not record, so the judges could not explain
+    /// the results of the usual workload. Therefore this client takes part only in runs with owners, where
+    /// that workload is off. In those runs the signing key is replaced only once, so that the client's tokens
+    /// stay valid.
     fn start_rights(&mut self, seed: u64) -> Option<Found> {
         if !has_keys(seed) {
             return None;
@@ -322,8 +329,9 @@ impl Running {
         has_owners(seed).then(|| self.begin("confined client", || rights::use_bounds(FAULTS_UNTIL)))
     }
 
-    /// Starts the programs of `lease_stories`. Most stories create names that the history does not record. So
-    /// they take part only in runs with owners, where the usual workload is off.
+    /// Starts the programs of the module `lease_stories`. Most stories create names that the history does not
+    /// record, so the judges could not explain the results of the usual workload. Therefore these stories are
+    /// played only in runs with owners, where that workload is off.
     fn start_lease_stories(&mut self, plan: &Plan) -> Option<Found> {
         if plan.has_older_server {
             return Some(self.begin("stories", lease_stories::beside_older_server));

@@ -1,4 +1,5 @@
-//! Derives the operating system's random numbers from the seed, because hash maps and tokio use them.
+//! Replaces the operating system's random numbers by numbers derived from the seed. Hash maps and tokio use
+//! these numbers, so a run could not be repeated otherwise.
 //!
 //! Holds: in a thread that called [`hold`], `getrandom` returns bytes derived from the seed. In all other
 //! threads, it returns the kernel's random bytes.

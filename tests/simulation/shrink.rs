@@ -14,8 +14,8 @@ pub struct Shrunk<T> {
     pub list: Vec<T>,
     /// Number of test runs.
     pub runs: usize,
-    /// True if every item is needed: the test passes if any one is left out. False if `runs_max` was reached
-    /// first.
+    /// True if every item is needed to make the test fail. False if the search reached `runs_max` before it
+    /// could show that.
     pub minimal: bool,
 }
 
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn the_budget_is_kept_and_the_result_fails() {
+    fn the_number_of_runs_is_limited_and_the_returned_list_still_fails() {
         let list: Vec<u32> = (0..1000).collect();
         let fails = |list: &[u32]| list.iter().filter(|n| *n % 100 == 0).count() == 10;
         let mut asked = 0;

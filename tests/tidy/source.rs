@@ -8,8 +8,8 @@ pub struct Source {
     /// Path from the root of the package, with `/`.
     pub path: String,
     pub text: String,
-    /// The text without comments, strings and test modules, with the same line numbers. Test modules stay in
-    /// files that are tests.
+    /// The text without comments, strings and test modules; the line numbers stay the same. If the whole file
+    /// is test code, its test modules are kept.
     pub code: String,
     /// True if the file is compiled for tests only.
     pub test: bool,
@@ -32,7 +32,8 @@ impl Source {
     }
 }
 
-/// Files and folders that belong to a file's test modules, such as `#[cfg(test)] mod fake;`.
+/// Finds the test modules that a file declares, such as `#[cfg(test)] mod fake;`. Returns the paths that
+/// their code may have: here `fake.rs` and `fake/`.
 fn test_modules(path: &str, text: &str) -> Vec<String> {
     let folder = match path.rsplit_once('/') {
         Some((folder, "mod.rs" | "lib.rs" | "main.rs")) => folder.to_owned(),
@@ -109,7 +110,8 @@ fn string_len(rest: &[u8]) -> usize {
     rest.len()
 }
 
-/// Length of the raw string at the start of `rest`; 0 if there is none (but a raw identifier, for instance).
+/// Length of the raw string at the start of `rest`. Returns 0 if `rest` starts with something else, such as
+/// the raw identifier `r#type`.
 fn raw_len(rest: &[u8]) -> usize {
     let hashes = rest[1..].iter().take_while(|&&b| b == b'#').count();
     if rest.get(1 + hashes) != Some(&b'"') {
@@ -142,7 +144,8 @@ pub fn lines_with<'a>(code: &'a str, word: &'a str) -> impl Iterator<Item = usiz
     code.lines().enumerate().filter_map(move |(number, line)| {
         let found = line.match_indices(word).any(|(at, _)| {
             let (before, after) = (&line[..at], &line[at + word.len()..]);
-            // In `x.rand`, `self::sled` and `crate::x::rand`, the word is a name of this project.
+            // In `x.rand`, `self::sled` and `crate::x::rand`, the word names one of our own items, not the
+            // external crate. Such a match does not count.
             let after_a_path = before.ends_with("::") || before.ends_with('.');
             let own = after_a_path && !word.contains("::") && !is_type(word);
             let longer = before.ends_with(part) || after.starts_with(part);
@@ -152,12 +155,14 @@ pub fn lines_with<'a>(code: &'a str, word: &'a str) -> impl Iterator<Item = usiz
     })
 }
 
-/// A word such as `Mutex` counts whatever path precedes it.
+/// True for type names such as `Mutex`, and for `await`. `lines_with` reports these words even if they follow
+/// `::` or `.`.
 fn is_type(word: &str) -> bool {
     word.starts_with(char::is_uppercase) || word == "await"
 }
 
-/// Folders named after `crate::`, also within braces, each with its line.
+/// Returns the folders that `code` refers to, each with its line number. Finds both `crate::a` and
+/// `crate::{a, b}`.
 pub fn folders_used(code: &str) -> Vec<(usize, String)> {
     let mut used = Vec::new();
     for (at, _) in code.match_indices("crate::") {
@@ -188,8 +193,8 @@ pub fn folders_used(code: &str) -> Vec<(usize, String)> {
     used
 }
 
-/// All functions with a body: the line that names each (from 0), its name, and its lines of code between the
-/// braces.
+/// Finds all functions that have a body. For each, returns the number of its `fn` line (from 0), its name,
+/// and how many lines of code its body has.
 pub fn functions(code: &str) -> Vec<(usize, String, usize)> {
     let mut found = Vec::new();
     for (at, _) in code.match_indices("fn ") {
@@ -219,7 +224,7 @@ pub fn functions(code: &str) -> Vec<(usize, String, usize)> {
     found
 }
 
-/// The paths that `use` statements name, with their braces resolved.
+/// The paths in all `use` statements. Braces are expanded: `a::{b, c}` gives `a::b` and `a::c`.
 pub fn paths_used(code: &str) -> Vec<Vec<String>> {
     fn expand(before: &[String], text: &str, paths: &mut Vec<Vec<String>>) {
         let (path, list) = text.split_once('{').map_or((text, None), |(path, list)| (path, Some(list)));
@@ -285,7 +290,7 @@ pub fn sources() -> Vec<Source> {
 }
 
 #[test]
-fn modules_for_tests_are_known() {
+fn files_of_test_modules_are_recognized() {
     let text =
         "#[cfg(test)]\nmod fake;\n#[cfg(test)]\npub(crate) mod x;\nmod real;\n#[cfg(test)]\nuse a::b;\n";
     let known = test_modules("src/client/mod.rs", text);

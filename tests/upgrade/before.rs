@@ -1,15 +1,15 @@
-//! A cluster that was made by a real older program is upgraded server by server, and can go back until the
-//! format level is raised.
+//! A cluster that was made by a real older program is upgraded server by server. Until the format level is
+//! raised, a server can go back to the older program.
 //!
-//! Not among the usual tests, because it needs the older program (decision 0018). Set `POHMELFS_BEFORE` to
-//! its path and pass `--ignored`, as `scripts/before-release` does.
+//! This test does not run by default, because it needs the older program (decision 0018). Set
+//! `POHMELFS_BEFORE` to the path of that program and pass `--ignored`, as `scripts/before-release` does.
 
 use std::path::{Path, PathBuf};
 
 use crate::common::{Cluster, Load, Shape, until};
 use crate::{is_led_by, label, upgrade};
 
-/// Stops a server in order, and starts it with another program (none: the one under test).
+/// Stops a server cleanly, and starts it again with the binary `program`. `None` means the binary under test.
 async fn restart_with(cluster: &mut Cluster, index: usize, program: Option<&Path>) {
     cluster.nodes[index].terminate();
     let node = &mut cluster.nodes[index];
@@ -44,7 +44,8 @@ async fn older_clients_see_what_an_owner_has_not_sent(cluster: &Cluster, before:
 #[ignore = "needs an older program: POHMELFS_BEFORE=PATH"]
 async fn servers_of_an_earlier_release_are_upgraded_one_by_one() {
     let before = PathBuf::from(std::env::var_os("POHMELFS_BEFORE").expect("POHMELFS_BEFORE=PATH"));
-    // Small, so that each program installs snapshots of the other one.
+    // Snapshots are frequent, so that the old and the new program each install snapshots that the other has
+    // made.
     let mut cluster = Cluster::prepare(Shape::default().with_snapshots(200, 50)).await;
     for node in &mut cluster.nodes {
         node.program = Some(before.clone());
@@ -58,7 +59,8 @@ async fn servers_of_an_earlier_release_are_upgraded_one_by_one() {
     for index in cluster.meta_indexes() {
         restart_with(&mut cluster, index, None).await;
         load.progress(20).await;
-        // The leader is first a new program, then an older one, as long as there is one.
+        // First the server that was just upgraded leads. Then server 2 leads, which runs the older program
+        // until the last round of this loop.
         for leader in [index, 2] {
             is_led_by(&cluster, leader).await;
             load.progress(20).await;

@@ -85,7 +85,8 @@ async fn a_program_of_the_first_release_works() {
     program(cluster.addresses()).await.unwrap();
 }
 
-/// The first release answers a raw query with `Answered` alone, so its programs know no reply about claims.
+/// A query sent with `Client::request` gets the reply `Answered`, even if another client has a claim on the
+/// file. Programs written for the first release expect this: that release had no reply about claims.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_raw_query_about_a_claimed_file_is_answered() {
     use pohmelfs::types::{Epoch, Query};

@@ -1,9 +1,10 @@
-//! Metadata servers with different programs work in one cluster of real processes. The cluster uses what all
-//! programs know; an operator raises the format level once the last server is new; from then on, a program
-//! that is too old says so and does no harm.
+//! Metadata servers that run different versions of the program work together in one cluster of real
+//! processes. The cluster uses only what all these versions know. Once the last server is upgraded, an
+//! operator raises the format level. From then on, a program that is too old says so and does no harm.
 //!
 //! A server can pretend to be another program (`POHMELFS_PRETEND`, only in builds for tests): it states the
-//! other program's versions, and behaves as always. `before` uses a real older program.
+//! other program's versions, but still runs the current code. The module `before` uses a real older program
+//! instead.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
 #[path = "../common/mod.rs"]
@@ -19,7 +20,7 @@ use serde_json::Value;
 
 /// An older program, with the first format level and the first version of the protocol.
 const OLDER: &str = "0.0.9,1-1,1-1";
-/// A program of the future.
+/// An imaginary future program, which knows format levels 1 to 4 and protocol versions 1 to 3.
 const NEWER: &str = "9.9.9,1-4,1-3";
 
 /// Runs `pohmelfs cluster upgrade`; returns the outcome ("done" or "already so"), or the complaint.
@@ -57,7 +58,8 @@ async fn cluster_of(shape: Shape, program: &str) -> Cluster {
     cluster
 }
 
-/// Stops a server in order, and starts it as another program (none: the one under test).
+/// Stops a server cleanly, and starts it again so that it pretends to be `program`. With `None`, the server
+/// does not pretend.
 async fn restart_as(cluster: &mut Cluster, index: usize, program: Option<&str>) {
     cluster.nodes[index].terminate();
     let node = &mut cluster.nodes[index];

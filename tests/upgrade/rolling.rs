@@ -20,7 +20,8 @@ async fn servers_are_upgraded_one_by_one_and_the_level_follows_the_last() {
             &upgrade(&cluster).unwrap_err(),
             &["stays at format level 1", left, "0.0.9", "install a newer program"],
         );
-        // The leader is first a new program, then an old one; either serves all clients and servers.
+        // First a server with the new program leads, then a server with the old program. Each of these
+        // leaders must serve all clients and servers.
         for leader in [0, 2] {
             is_led_by(&cluster, leader).await;
             load.progress(10).await;
@@ -72,10 +73,11 @@ async fn servers_are_upgraded_one_by_one_and_the_level_follows_the_last() {
     let told = fails_as(&mut cluster, late, Some(OLDER)).await;
     says(&told, &["format level 3", "knows level 1", "start the program that ran here before"]);
     load.progress(10).await;
-    // With an empty disk, it learns the level from the other servers.
+    // If that server comes back with an empty disk, it learns the format level from the other servers.
     let kept = cluster.nodes[late].dir.with_extension("kept");
     std::fs::rename(&cluster.nodes[late].dir, &kept).unwrap();
-    // If the others are too busy to answer, the server waits, and learns the level later.
+    // If the other servers are too busy to answer, the restarted server waits, and learns the format level
+    // later.
     let told = fails_as(&mut cluster, late, Some(OLDER)).await;
     says(&told, &["format level 3", "knows level 1"]);
     if cluster.nodes[late].dir.exists() {

@@ -5,7 +5,7 @@ use crate::common::{Cluster, Load, Shape, until};
 use crate::{NEWER, OLDER, cluster_of, fails_as, says, upgrade};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_older_program_neither_starts_nor_joins_after_a_newer_one() {
+async fn an_older_program_can_neither_start_in_nor_join_a_newer_cluster() {
     let mut cluster = cluster_of(Shape::default().meta_only(), NEWER).await;
     // A new cluster begins at the newest level that all its founders know.
     cluster.at_level(4).await;
@@ -33,14 +33,15 @@ async fn an_older_program_neither_starts_nor_joins_after_a_newer_one() {
     cluster.same_state().await;
 }
 
-/// An older program is not added to a newer cluster: a server states its program when the cluster is asked to
-/// add it.
+/// A cluster refuses to add a server whose program is too old. The cluster learns the version from the server
+/// itself, when an operator asks to add that server.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_older_program_is_not_added_to_a_newer_cluster() {
     let mut cluster = Cluster::of(Shape::default().meta_only()).await;
     cluster.at_level(3).await;
     let fourth = cluster.prepare_stranger(4);
-    // This server knows no other server that could tell it that its program is too old.
+    // Give the new server only a peer that does not exist. Otherwise its peers would tell it that its program
+    // is too old.
     let config = &cluster.nodes[fourth].config;
     let text = std::fs::read_to_string(config).unwrap();
     let alone = text.split("\n[[peers]]").next().unwrap();
@@ -67,11 +68,11 @@ async fn an_older_program_is_not_added_to_a_newer_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_that_speaks_another_protocol_is_left_out_and_told() {
+async fn a_server_with_another_protocol_is_left_out_and_logs_the_reason() {
     let mut cluster = Cluster::of(Shape::default().meta_only()).await;
     let load = Load::creators(&cluster, "/load", 2).await;
     load.progress(10).await;
-    // Not the first server, which the test asks for the status.
+    // Pick a follower, but not server 0, because the test asks server 0 for the status.
     let odd = if cluster.leader().await == 2 { 1 } else { 2 };
     cluster.nodes[odd].kill();
     cluster.nodes[odd].pretend = Some("9.9.9,1-3,7-9".into());
@@ -98,8 +99,8 @@ async fn a_server_that_speaks_another_protocol_is_left_out_and_told() {
     cluster.same_state().await;
 }
 
-/// Any leader of an unused cluster raises it to the newest level. The first leader may have died before it
-/// could do so.
+/// An unused cluster is raised to the newest format level by whichever server leads it. This cannot be left
+/// to the first leader, which may die too early.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unused_cluster_gets_the_newest_level_from_any_leader() {
     let mut cluster = cluster_of(Shape::default().meta_only(), OLDER).await;
@@ -112,8 +113,12 @@ async fn an_unused_cluster_gets_the_newest_level_from_any_leader() {
     cluster.at_level(3).await;
 }
 
-/// A founder that fails during the founding keeps the cluster at the first level, which repairs no block. A
-/// test cannot hit that moment, so here the third founder first poses as a program that knows no other level.
+/// A new cluster gets the newest format level when its last founder is back, even if the cluster is already
+/// in use.
+///
+/// If a founder fails while the cluster forms, the cluster stays at level 1, where no block is repaired. A
+/// test cannot time a failure so exactly. Instead, the third founder at first pretends to be a program that
+/// knows only level 1.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_cluster_in_use_gets_the_newest_level_when_its_last_founder_is_back() {
     let mut cluster = Cluster::prepare(Shape::default().meta_only()).await;
