@@ -4,9 +4,9 @@
 //! acknowledged can be read at the end, byte for byte. The test has its own project name and ports, and
 //! removes everything afterwards, volumes included.
 //!
-//! `POHMELFS_TEST_IMAGE` may name an image (`scripts/before-release` tests that of a release). Otherwise
-//! `scripts/image` makes one for this run, from the program that all other tests use and the libraries that
-//! it is linked with: a static program would need a second build of everything.
+//! `POHMELFS_TEST_IMAGE` may name the image to test; `scripts/before-release` passes the image of a release.
+//! Otherwise `scripts/image` makes an image for this run. That image holds the program that all other tests
+//! use, with its shared libraries. A static program would need a second build of everything.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -48,7 +48,8 @@ fn bounded(command: &mut Command, input: &[u8]) -> Output {
     let until = Instant::now() + 2 * PATIENCE;
     std::thread::scope(|scope| {
         scope.spawn(move || {
-            // A command that failed has closed its input; its exit code is enough.
+            // The write fails if the command has failed and closed its input. The exit code reports that
+            // failure.
             let _ = stdin.write_all(input);
         });
         let stdout = scope.spawn(move || read_all(stdout));
@@ -123,7 +124,7 @@ struct Project {
     name: String,
     image: String,
     own_image: bool,
-    /// Published ports: of HTTP, and for clients.
+    /// The ports that each container publishes on the host: `ports` for HTTP, `client_ports` for clients.
     ports: BTreeMap<&'static str, u16>,
     client_ports: BTreeMap<&'static str, u16>,
 }
@@ -254,7 +255,7 @@ impl Drop for Project {
     }
 }
 
-/// Contents of file `index`. The sizes need inline bytes, one block, or several blocks.
+/// Contents of file `index`. The sizes vary, so that a file is stored inline, in one block, or in several.
 fn contents(index: u64) -> Vec<u8> {
     const SIZES: [u64; 5] = [1, 4096, 70_000, 1 << 20, (4 << 20) + 1];
     let size = SIZES[usize::try_from(index % 5).unwrap()];
@@ -288,8 +289,8 @@ fn compose_cluster_survives_kill_pause_and_disconnect_under_load() {
     let project = Project::up(compose);
     project.await_all_well();
     for node in NODES {
-        // The cluster counts a data server as soon as it has registered, but the server is ready only after
-        // it has written that down.
+        // A data server appears in the cluster status as soon as it has registered. But it is ready only
+        // after it has recorded the registration on its own disk.
         let until = Instant::now() + PATIENCE;
         while project.http(node, "/readyz").is_none_or(|answer| answer.0 != 200) {
             assert!(Instant::now() < until, "{node} is not ready");
@@ -385,7 +386,7 @@ fn use_from_the_host(project: &Project) {
     assert!(in_container("/copy") == contents(4));
 }
 
-/// One fault after the other under load; each is healed before the next.
+/// Causes one fault after the other while the load runs. Each fault is healed before the next begins.
 fn faults(project: &Project, progress: &(Mutex<Progress>, Condvar)) {
     let go_on = |what: &str| {
         tell(what);

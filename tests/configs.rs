@@ -102,7 +102,7 @@ fn a_value_of_the_wrong_type_is_refused_with_an_example() {
     assert!(told("heartbeat_ms = 300", "heartbeat_ms = \"soon\"").contains("timers.heartbeat_ms = soon"));
     let file = written(text.replace("\"spread\"", "\"SPREAD\"").as_bytes());
     load_data(&source(file.path().into())).unwrap();
-    // A configuration for the other kind of server is recognized before any of its keys is.
+    // If the file is meant for the other kind of server, the error says so instead of naming a single key.
     let told = load_meta(&source(files("local", "data").remove(0))).unwrap_err().to_string();
     assert!(told.contains("is the configuration of a data server"), "{told}");
 }
@@ -124,8 +124,8 @@ fn local_servers_do_not_get_in_each_others_way() {
     assert_eq!(taken.len(), count);
 }
 
-/// Dotted paths of keys, each with the value that the page shows as its example, in TOML. Keys that are not
-/// listed show `Key::example`, which often is the default.
+/// The examples that `docs/configuration.md` shows: pairs of a key's dotted path and a value in TOML. For a
+/// key that is not listed, the page shows `Key::example`, which often is the default.
 type Examples = [(&'static str, &'static str)];
 
 const META_EXAMPLES: &Examples = &[
@@ -186,9 +186,9 @@ const SIZES: &[(u64, &str)] = &[(1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "K
 const TIMES: &[(u64, &str)] =
     &[(86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1_000, "s"), (1, "ms")];
 
-/// A server accepts all examples of the page at once.
+/// A server accepts a configuration that uses all examples of `docs/configuration.md` together.
 #[test]
-fn the_examples_of_the_page_are_valid() {
+fn the_examples_on_the_configuration_page_are_valid() {
     let with = |role: &str, examples: &Examples| {
         let mut source = source(files("local", role).remove(0));
         for (path, value) in examples {
@@ -201,9 +201,9 @@ fn the_examples_of_the_page_are_valid() {
     load_data(&with("data", DATA_EXAMPLES)).unwrap();
 }
 
-/// `POHMELFS_DOCS=write` updates the page.
+/// `docs/configuration.md` lists every key. Run this test with `POHMELFS_DOCS=write` to update the page.
 #[test]
-fn the_page_of_the_configuration_lists_every_key() {
+fn the_configuration_page_lists_every_key() {
     const MARK: &str = "<!-- keys: written by tests/configs.rs -->\n";
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/configuration.md");
     let text = std::fs::read_to_string(&page).unwrap();
@@ -248,7 +248,7 @@ fn rows(table: &str, keys: &[Key], examples: &Examples, out: &mut String) {
     }
 }
 
-/// The value in TOML. A size or a time has the largest unit that divides it.
+/// Formats the value as TOML. A size or a time is written in the largest unit that gives a whole number.
 fn in_toml(kind: &Kind, value: &Value) -> String {
     let units = match kind {
         Kind::Bytes => SIZES,

@@ -1,7 +1,8 @@
 //! The dependencies that cargo resolves follow the rules of `deny.toml` for licenses, bans and sources.
 //!
-//! cargo-deny reads the same file, and also checks the list of security advisories: `scripts/before-release`
-//! runs it. It is not used here because it takes longer to build than this program's dependencies.
+//! cargo-deny reads the same file, and also checks the list of security advisories; `scripts/before-release`
+//! runs it. This test does not use cargo-deny, because that tool takes longer to build than all dependencies
+//! of this program.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::iter::Peekable;
@@ -128,7 +129,8 @@ fn all_dependencies_are_allowed() {
     assert!(found.is_empty(), "\n{}\n", found.join("\n"));
 }
 
-/// Every program that uses the library builds these. Anything else belongs into the feature `server`.
+/// The client needs only the dependencies listed here, and every program that uses the library must build
+/// them. Any other dependency belongs in the feature `server`.
 #[test]
 fn the_client_alone_has_few_dependencies() {
     let manifest: toml::Table = include_str!("../Cargo.toml").parse().unwrap();

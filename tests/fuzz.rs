@@ -18,7 +18,7 @@ fn number(variable: &str) -> Option<u64> {
     env::var(variable).ok().map(|text| text.parse().unwrap())
 }
 
-/// Numbers at which arithmetic may overflow, in the encodings of the codec and of fixed fields.
+/// Numbers at which arithmetic may overflow, encoded as the codec writes them or as fields of fixed width.
 const EDGES: &[&[u8]] = &[
     &[0],
     &[0xff],
@@ -58,8 +58,8 @@ fn mutated(seeds: &[Vec<u8>], rng: &mut StdRng) -> Vec<u8> {
     input
 }
 
-/// Rounds for a target. The slowest ones copy and check a whole namespace, or compute signatures: 600 rounds
-/// take a second or two without optimisation.
+/// The number of rounds for a target. The slowest targets get fewer, because they copy and check a whole
+/// namespace, or compute signatures. Their 600 rounds take a second or two without optimisation.
 fn rounds(target: &Target) -> u64 {
     let usual = if matches!(target.name, "updates" | "namespace_records" | "meta_request" | "handshake") {
         600
@@ -112,7 +112,7 @@ decoders! {
 }
 
 #[test]
-fn every_decoder_is_here_and_has_a_target_under_libfuzzer() {
+fn every_decoder_has_a_test_in_this_file_and_a_libfuzzer_target() {
     let all: Vec<&str> = TARGETS.iter().map(|t| t.name).collect();
     assert_eq!(all, NAMES);
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz");

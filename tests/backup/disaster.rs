@@ -21,7 +21,8 @@ fn is_wrong_cluster(error: &ClientError) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_metadata_servers_take_over_the_data_servers_with_all_their_blocks() {
-    // Without the grace period that `grace.rs` tests: blocks that the dump does not know are deleted at once.
+    // This cluster has no grace period (`grace.rs` tests that). So blocks that the dump does not refer to are
+    // deleted at once.
     let meta_timers = "reclaim_grace_ms = 0\n".into();
     let mut cluster = Cluster::of(Shape { meta_timers, ..Shape::default() }).await;
     let names = Load::creators(&cluster, "/names", 2).await;
@@ -33,8 +34,8 @@ async fn new_metadata_servers_take_over_the_data_servers_with_all_their_blocks()
     let value = dump(&cluster, &file);
     assert!(value["blocks"].as_u64().unwrap() > 0 && value["data_servers"].as_array().unwrap().len() == 3);
 
-    // Written after the dump, so lost with the metadata. The ids of this inode and its blocks must not be
-    // given out again.
+    // This file is written after the dump, so it will be lost with the metadata. The ids of its inode and its
+    // blocks must not be given out again.
     let survivor = cluster.client().await;
     load::write_file(&survivor, "/late", content_of("late", 500_000).into()).await.unwrap();
     let late = survivor.stat("/late").await.unwrap().inode;
@@ -62,8 +63,8 @@ async fn new_metadata_servers_take_over_the_data_servers_with_all_their_blocks()
         (Some(0), &value["blocks"]),
         "{checked}"
     );
-    // Nothing refers to blocks that were written after the dump: a data server deletes them when it starts,
-    // or within ten minutes.
+    // Blocks that were written after the dump now belong to no file. A data server deletes them when it
+    // starts, or within ten minutes.
     until("the blocks written after the dump to be reclaimed", async || {
         for node in &cluster.data()[1..] {
             let count = node.status().await?.data.unwrap().block_count;
@@ -87,8 +88,8 @@ async fn new_metadata_servers_take_over_the_data_servers_with_all_their_blocks()
     assert!(client.stat("/late").await.is_err());
     client.close().await;
 
-    // A metadata server of the lost cluster comes back in place of a new one: it is refused, and does not
-    // disturb the others.
+    // A metadata server of the lost cluster comes back, in place of one of the new servers. The old server is
+    // refused, and does not disturb the others.
     let mine = cluster.root().join("new-meta-3");
     cluster.nodes[2].kill();
     std::fs::rename(&third, &mine).unwrap();
@@ -107,13 +108,13 @@ async fn new_metadata_servers_take_over_the_data_servers_with_all_their_blocks()
     cluster.ready().await;
     cluster.same_state().await;
 
-    // All servers are killed once more: the restored state is as durable as a written one.
+    // All servers are killed once more: restored metadata must be as durable as metadata that clients wrote.
     cluster.kill_all();
     cluster.start_all();
     cluster.ready().await;
     files.compare(&cluster).await.assert_clean("files after the restore and a power cut");
 
-    // The second disaster, with a dump of the restored cluster.
+    // All metadata is lost a second time. This time the dump comes from the restored cluster.
     let value = dump(&cluster, &file);
     lose_all_metadata(&mut cluster).await;
     assert_eq!(restore(&cluster, &file)["state_hash"], value["state_hash"]);
@@ -146,11 +147,11 @@ async fn the_state_of_the_last_metadata_server_can_be_saved() {
     names.compare(&cluster).await.assert_clean("names of the last server");
 }
 
-/// A connection that was made before the servers founded their new cluster gets no answers about that
-/// cluster. A data server of a lost cluster could otherwise ask what becomes of its blocks, hear that nothing
-/// refers to them, and delete them all.
+/// A caller from a lost cluster may connect before the servers have founded their new cluster. It must get no
+/// answers about the new cluster on that connection. Otherwise an old data server could ask about its blocks,
+/// hear that nothing refers to them, and delete them all.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_connection_older_than_the_founding_gets_no_answer_of_the_new_cluster() {
+async fn a_caller_from_a_lost_cluster_gets_no_answers_even_if_it_connects_early() {
     let mut cluster = Cluster::prepare(Shape::default().meta_only()).await;
     cluster.nodes[0].start();
     let (lost, address) = (ClusterId(0xdead), cluster.nodes[0].address.clone());

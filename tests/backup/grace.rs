@@ -1,5 +1,5 @@
-//! After a dump that was too old was restored, a newer dump can still be restored during the grace period: no
-//! block that it needs is deleted.
+//! If an operator restores an old dump by mistake, a newer dump can still be restored during the grace
+//! period. Until that period ends, no block that the newer dump needs is deleted.
 
 use pohmelfs::client::{Client, OpenOptions};
 use pohmelfs::types::{Name, ROOT_INODE};
@@ -36,8 +36,8 @@ async fn replicas_are(cluster: &Cluster, what: &str, wanted: u64) {
     .await;
 }
 
-/// Waits until every data server has counted the replicas that it keeps for the grace period, and until there
-/// are `replicas` of them in total.
+/// Waits until all data servers have counted the replicas that they keep for the grace period, and the sum is
+/// `replicas`.
 async fn kept(cluster: &Cluster, replicas: u64) -> GraceStatus {
     let what = format!("{replicas} replicas to be kept");
     until(&what, async || match cluster.cluster_status().await?.grace {
@@ -54,7 +54,8 @@ async fn after_the_restore_of_an_old_dump_a_newer_dump_can_be_restored() {
     let client = cluster.client().await;
     write(&client, "kept").await;
     write(&client, "removed").await;
-    // A file without a name is an orphan in the older dump: after the restore, no session can hold it.
+    // This file gets its name only between the two dumps, so it is an orphan in the older one. After that
+    // dump is restored, no session has the file open, but the newer dump still needs its block.
     let unnamed = client.tmpfile_open_at(ROOT_INODE, OpenOptions::writing()).await.unwrap().file;
     unnamed.write_at(0, content_of("named", LEN).into()).await.unwrap();
     unnamed.sync().await.unwrap();
@@ -80,8 +81,8 @@ async fn after_the_restore_of_an_old_dump_a_newer_dump_can_be_restored() {
     assert_eq!((grace.kept.bytes, grace.until - grace.restored), (6 * LEN as u64, 24 * 3600), "{grace:?}");
     let told = run(&cluster, &["status"]).unwrap();
     assert!(told.contains("6 replicas") && told.contains("restore a newer one"), "{told}");
-    // Files written and removed after the restore are reclaimed as always. When the blocks of such a file are
-    // gone, reclaim has run, so the kept blocks would be gone too if the grace did not protect them.
+    // The grace period does not protect a file that is written and removed after the restore. Once the blocks
+    // of such a file are gone, we know that reclaim has run. The older blocks must have survived it.
     let client = cluster.client().await;
     write(&client, "fresh").await;
     replicas_are(&cluster, "the new file's blocks", 18).await;
@@ -110,7 +111,7 @@ async fn after_the_restore_of_an_old_dump_a_newer_dump_can_be_restored() {
         serde_json::from_str(&run(&cluster, &["check", "--deep", "--json"]).unwrap()).unwrap();
     assert_eq!((checked["problem_count"].as_u64(), checked["blocks"].as_u64()), (Some(0), Some(4)));
     kept(&cluster, 3).await;
-    // A file of the dump that is removed now is deleted at once.
+    // If a client now removes a restored file, the blocks of that file are deleted at once.
     let client = cluster.client().await;
     client.unlink("/removed").await.unwrap();
     replicas_are(&cluster, "the removed file's blocks to be gone", 12).await;

@@ -1,5 +1,5 @@
-//! An interrupted restore goes on when its steps are sent again: after the leader died, and after all servers
-//! died. Until it ends, the cluster answers nothing else.
+//! An interrupted restore continues when its steps are sent again, whether the leader died or all servers
+//! did. Until the restore ends, the cluster refuses other requests.
 
 use futures::StreamExt;
 use pohmelfs::types::{BlockId, DumpStamp, RestoreStep, SessionId};
@@ -10,7 +10,8 @@ use crate::common::raw::Raw;
 use crate::common::{Cluster, Shape, content_of, load, until};
 use crate::{dump, lose_all_metadata, restore, run};
 
-/// Takes a dump of the first metadata server without the client: its stamp and its blocks.
+/// Fetches a dump from the first metadata server over a raw connection. Returns the stamp and the blocks of
+/// the dump.
 async fn blocks(cluster: &Cluster) -> (DumpStamp, Vec<bytes::Bytes>) {
     let mut raw = Raw::connect(&cluster.nodes[0].address).await.unwrap();
     let mut ask = async |request| match raw.ask(&MetaRequest::Dump(request)).await.unwrap() {
@@ -136,7 +137,7 @@ async fn a_restore_goes_on_after_any_server_dies() {
     compare(&cluster).await;
     assert_eq!(cluster.check().await, Vec::<String>::new());
 
-    // Once more in one go, from the file.
+    // Another restore, this time from the dump file and without interruption.
     lose_all_metadata(&mut cluster).await;
     restore(&cluster, &file);
     compare(&cluster).await;

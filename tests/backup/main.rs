@@ -34,7 +34,7 @@ fn restore(cluster: &Cluster, file: &Path) -> Value {
     let told = run(cluster, &["restore", "--json", file.to_str().unwrap()]).unwrap();
     let value: Value = serde_json::from_str(&told).unwrap();
     assert_eq!((value["outcome"].as_str(), &value["violations"]), (Some("restored"), &Value::Array(vec![])));
-    // An operator who has not seen the restore end may run it again.
+    // An operator who missed the end of a restore may safely run the command again.
     let again = run(cluster, &["restore", "--json", file.to_str().unwrap()]).unwrap();
     assert!(again.contains("already restored"), "{again}");
     value

@@ -19,8 +19,8 @@ fn refused(cluster: &Cluster, arguments: &[&str], words: &[&str]) {
     }
 }
 
-/// The first block of a dump from a cluster of this format level; the record is that of
-/// `namespace/level_record.rs`.
+/// Builds the first block of a dump, as a cluster at this format level would write it. The block holds one
+/// record, the level; `namespace/level_record.rs` describes its layout.
 fn block_of_level(level: u16) -> Vec<u8> {
     let mut packed = BytesMut::new();
     pack_record(&mut packed, &[0x12], &[&[1][..], &level.to_le_bytes(), &[0; 8]].concat());
@@ -54,7 +54,7 @@ async fn a_cluster_that_is_not_empty_stays_as_it_is() {
     let words = ["not empty", "files and directories", "3 data servers", "nothing was changed", "empty ones"];
     refused(&cluster, &["restore", &file(&good)], &words);
 
-    // A file that is cut, changed, or something else.
+    // A file is refused if it is truncated, has a flipped bit, or is no dump at all.
     let bytes = std::fs::read(&good).unwrap();
     let bad = cluster.root().join("bad.dump");
     for (what, changed) in [
@@ -81,13 +81,13 @@ async fn a_cluster_that_is_not_empty_stays_as_it_is() {
     later[header..header + 4].copy_from_slice(&crc.to_le_bytes());
     std::fs::write(&bad, later).unwrap();
     refused(&cluster, &["restore", &file(&bad)], &["bad.dump", "version 2", "a later one"]);
-    // The version of the file is known, but its contents come from a later program.
+    // This dump has a file version that the program knows, but a format level that is too new for it.
     std::fs::write(&bad, [&bytes[..header + 4], &block_of_level(9)].concat()).unwrap();
     refused(&cluster, &["restore", &file(&bad)], &["bad.dump", "has format level 9", "use a later version"]);
     refused(&cluster, &["restore", "/nowhere/at.all"], &["/nowhere/at.all", "No such file"]);
 
-    // A data server of an unrelated cluster (not one whose dump was restored here) is refused, even if its
-    // hello names no cluster.
+    // A data server of an unrelated cluster cannot register, even if its hello names no cluster. "Unrelated"
+    // means that no dump of that cluster was restored here.
     let spec = NodeSpec {
         node: NodeId(109),
         name: "data-9".into(),
@@ -101,7 +101,7 @@ async fn a_cluster_that_is_not_empty_stays_as_it_is() {
     let told = raw.ask(&register).await.unwrap_err();
     assert!(told.contains(&ClusterId(0xbad).to_string()) && told.contains("check the addresses"), "{told}");
 
-    // A file that cannot be written, and a server that does not answer.
+    // A dump fails if its file cannot be written, or if the server does not answer.
     refused(&cluster, &["dump", cluster.root().to_str().unwrap()], &["is not a file name"]);
     refused(&cluster, &["dump", "/nowhere/at.all"], &["/nowhere/at.all"]);
     refused(
@@ -124,12 +124,13 @@ async fn a_cluster_that_is_not_empty_stays_as_it_is() {
     cluster.same_state().await;
     assert_eq!(cluster.check().await, Vec::<String>::new());
 
-    // A dump to standard output is the same.
+    // A dump to standard output is as valid as a dump to a file.
     let output = cluster.command(&["dump", "-"]);
     assert!(output.status.success());
     std::fs::write(&bad, &output.stdout).unwrap();
     assert!(run(&cluster, &["dump", "--verify", &file(&bad)]).is_ok());
-    // If its reader has gone, the command fails: half a dump is useless. (Other commands end quietly then.)
+    // If the reader of the pipe has gone, `dump` fails, because half a dump is useless. (Other commands end
+    // quietly on a broken pipe.)
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
     let address = &cluster.nodes[0].address;
@@ -142,9 +143,9 @@ async fn a_cluster_that_is_not_empty_stays_as_it_is() {
     );
 }
 
-/// The new metadata servers must not have an id or a name of a data server in the dump.
+/// A restore is refused if a new metadata server has the same id or name as a data server in the dump.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_metadata_server_has_no_id_or_name_of_a_data_server_of_the_dump() {
+async fn a_restore_is_refused_if_a_metadata_server_has_the_id_or_name_of_a_data_server() {
     let mut cluster = Cluster::start(1, 1).await;
     let file = cluster.root().join("metadata.dump");
     dump(&cluster, &file);

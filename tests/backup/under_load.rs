@@ -1,5 +1,5 @@
-//! A dump that is taken while clients create, rename and remove files is the exact state at its log index,
-//! and contains all that was acknowledged before it began.
+//! A dump holds the exact state at its log index, even if clients create, rename and remove files meanwhile.
+//! It contains every change that was acknowledged before the dump began.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use pohmelfs::wire::status::ServerStatus;
 use crate::common::{Cluster, Load, Shape, http, until};
 use crate::{dump, lose_all_metadata, restore};
 
-/// Asks a server for its state hash until `stop`, and notes each hash with its log index.
+/// Keeps asking a server for its state hash until `stop` is set. Notes each hash with its log index.
 async fn watch(http: String, seen: Arc<Mutex<BTreeMap<u64, String>>>, stop: Arc<AtomicBool>) {
     while !stop.load(Ordering::Relaxed) {
         if let Ok(status) = http::get_json::<ServerStatus>(&http, "/status").await
@@ -39,7 +39,8 @@ async fn a_dump_under_load_equals_the_state_at_its_index() {
         .map(|node| tokio::spawn(watch(node.http.clone(), Arc::clone(&seen), stop.clone())))
         .collect();
     let file = cluster.root().join("metadata.dump");
-    // Servers report their hash only at some indexes: dumps are taken until one is from such an index.
+    // The watchers see the state hash only at some log indexes. So repeat the dump until it is taken at one
+    // of those indexes.
     let value = until("a dump of an index whose hash a server told", async || {
         let value = tokio::task::block_in_place(|| dump(&cluster, &file));
         let index = value["index"].as_u64().unwrap();

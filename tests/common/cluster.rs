@@ -33,9 +33,9 @@ pub struct Shape {
     pub data: usize,
     /// Lines of TOML at the top of each metadata server's configuration.
     pub meta_keys: String,
-    /// Lines of its `[limits]`.
+    /// Lines of TOML in the `[limits]` section of each metadata server.
     pub meta_limits: String,
-    /// Lines of its `[timers]`.
+    /// Lines of TOML in the `[timers]` section of each metadata server.
     pub meta_timers: String,
     /// Lines of TOML at the top of each data server's configuration.
     pub data_keys: String,
@@ -62,15 +62,15 @@ impl Shape {
         self
     }
 
-    /// Sessions end five seconds after their last keep-alive: for tests that wait for that. A machine that
-    /// stalls for a moment does not end any.
+    /// Makes sessions end five seconds after their last keep-alive, for tests that wait for a session to end.
+    /// Five seconds are still long enough for a session to survive a brief stall of the machine.
     pub fn with_short_sessions(mut self) -> Self {
         self.meta_timers += "session_ttl_ms = 5000\n";
         self
     }
 
-    /// Takes a snapshot every `every` log entries and keeps `keep` entries before it, so that a server that
-    /// was away needs a snapshot.
+    /// Makes the servers take a snapshot after each `every` log entries, and keep only `keep` entries from
+    /// before the snapshot. So a server that was away needs a snapshot to catch up.
     pub fn with_snapshots(mut self, every: u64, keep: u64) -> Self {
         self.meta_limits += &format!("snapshot_entries = {every}\nkeep_entries = {keep}\n");
         self
@@ -80,7 +80,7 @@ impl Shape {
 /// A running cluster. When it is dropped, its processes are killed and its directory is removed (or kept,
 /// with `POHMELFS_KEEP`).
 pub struct Cluster {
-    /// Metadata servers first.
+    /// All servers: first the metadata servers, then the data servers.
     pub nodes: Vec<Node>,
     /// The key that new clients show.
     pub key: Option<pohmelfs::Key>,
@@ -92,11 +92,11 @@ pub struct Cluster {
     _turn: Turn,
 }
 
-/// Maximum number of clusters, of different test processes, that run at the same time. Each leaves more than
-/// half of two processors unused.
+/// Maximum number of clusters that run on this machine at the same time, over all test processes. Two
+/// clusters fit on two processors, because a cluster under test uses less than half of that capacity.
 const TURNS: u16 = 2;
-/// The turn that this process has, or had last. Each turn has its own ports, so that no other cluster takes
-/// the ports of a killed server.
+/// The number of the [`Turn`] that this process holds, or held last. Each turn has its own range of ports, so
+/// that no other cluster takes the ports of a killed server.
 static TURN: AtomicU16 = AtomicU16::new(0);
 
 /// The right to run a cluster on this machine: one at a time in each process, and at most [`TURNS`] on the
@@ -126,7 +126,7 @@ impl Turn {
                     Err(TryLockError::Error(e)) => panic!("the lock of turn {turn}: {e}"),
                 }
             }
-            // Without a deadline, because the tests that run now have deadlines themselves.
+            // This wait needs no deadline: the tests that hold the turns have deadlines of their own.
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
@@ -174,7 +174,8 @@ impl Cluster {
         Self::prepare_at(shape, root, turn, &places)
     }
 
-    /// As [`Cluster::prepare`], with a place for each server; those of metadata servers come first.
+    /// As [`Cluster::prepare`], with a [`Place`] for each server. In `places`, the metadata servers come
+    /// first.
     pub fn prepare_at(shape: Shape, root: TempDir, turn: Turn, places: &[Place]) -> Self {
         super::stall::watch();
         let count = shape.meta + shape.data;
@@ -219,13 +220,14 @@ impl Cluster {
         }
     }
 
-    /// Starts a metadata server that waits to be added; its configuration names the current ones. Returns its
-    /// index; the indexes of data servers grow by one.
+    /// Starts a new metadata server that waits to be added to the cluster. Its configuration lists the
+    /// current metadata servers. Returns its index in `nodes`. It is inserted before the data servers, so
+    /// their indexes grow by one.
     pub fn start_stranger(&mut self, id: u64) -> usize {
         self.start_stranger_at(id, Place::default())
     }
 
-    /// As [`Cluster::start_stranger`], at a place.
+    /// As [`Cluster::start_stranger`], but `place` says where and how the server runs.
     pub fn start_stranger_at(&mut self, id: u64, place: Place) -> usize {
         let index = self.prepare_stranger_at(id, place);
         self.nodes[index].start();
@@ -265,7 +267,8 @@ impl Cluster {
         self.nodes.len() - 1
     }
 
-    /// Takes a metadata server that is no longer a member out of the cluster's nodes.
+    /// Removes a metadata server from `nodes` and returns it. Call this once the server is no longer a
+    /// member.
     pub fn dismiss(&mut self, index: usize) -> Node {
         assert!(index < self.meta_count, "a metadata server");
         self.meta_count -= 1;
@@ -457,7 +460,7 @@ impl Cluster {
         .await;
     }
 
-    /// Waits until one data server is up in the cluster map, whatever the state of the others.
+    /// Waits until the data server at `index` is up in the cluster map, whatever the state of the others.
     pub async fn ready_data(&self, index: usize) {
         let node = &self.nodes[index];
         until(&format!("{} to be up", node.name), async || {
@@ -468,8 +471,8 @@ impl Cluster {
         .await;
     }
 
-    /// Waits until every metadata server works at format level `level`. A new cluster is raised to it a
-    /// moment after its founding.
+    /// Waits until every metadata server works at format level `level`. A new cluster reaches its level only
+    /// a moment after it is founded.
     pub async fn at_level(&self, level: u16) {
         until(&format!("all at level {level}"), async || {
             for index in self.meta_indexes() {
@@ -487,7 +490,7 @@ impl Cluster {
     /// write meanwhile.
     ///
     /// # Panics
-    /// The states of two servers differ at the same index, which is wrong even for a moment.
+    /// If two servers have different states at the same index. That must never happen, not even for a moment.
     pub async fn same_state(&self) {
         let all = until("the same state everywhere", async || {
             let mut all = Vec::new();
@@ -506,7 +509,7 @@ impl Cluster {
         );
     }
 
-    /// Replicas of blocks on all data servers, as each reports them. All data servers must be running.
+    /// The total number of replicas that the data servers report. All data servers must be running.
     pub async fn block_count(&self) -> Result<u64, String> {
         let mut count = 0;
         for node in self.data() {
@@ -517,8 +520,9 @@ impl Cluster {
         Ok(count)
     }
 
-    /// Waits until the data servers hold `count` replicas in all. A write does not wait for the last replica;
-    /// each check makes the servers fetch missing ones.
+    /// Waits until the data servers hold `count` replicas in all. A replica may be missing, because a write
+    /// does not wait for the last one. So each attempt runs `pohmelfs check`, which makes the servers fetch
+    /// missing replicas.
     pub async fn has_blocks(&self, count: u64) {
         until(&format!("{count} blocks"), async || {
             self.command(&["check"]);

@@ -1,5 +1,5 @@
-//! The part of gRPC over HTTP/2 that a load for etcd needs. The messages are a few bytes each, and are made
-//! by hand.
+//! Just enough of gRPC over HTTP/2 to put load on etcd. The messages are a few bytes each, and are encoded by
+//! hand.
 //!
 //! Used by `benches/etcd.rs` and `tests/pauses`. Not here: what is measured.
 #![allow(dead_code, reason = "each user takes its part")]
@@ -18,7 +18,7 @@ pub async fn connect(address: &str) -> Result<SendRequest<Bytes>, String> {
     let socket = TcpStream::connect(address).await.map_err(|e| format!("{address}: {e}"))?;
     socket.set_nodelay(true).map_err(|e| format!("{address}: {e}"))?;
     let (send, connection) = h2::client::handshake(socket).await.map_err(|e| format!("{address}: {e}"))?;
-    // Calls on this connection report its end.
+    // The result can be dropped: if the connection ends, the calls on it return errors.
     tokio::spawn(async move { drop(connection.await) });
     Ok(send)
 }
@@ -62,7 +62,7 @@ pub async fn call(send: &SendRequest<Bytes>, path: &str, message: &[u8]) -> Resu
     let trailers = response.body_mut().trailers().await.map_err(|e| e.to_string())?;
     let trailers = trailers.unwrap_or_else(|| response.headers().clone());
     match trailers.get("grpc-status").map(|status| status.as_bytes()) {
-        // The message follows 5 bytes: a flag and its length.
+        // Skip the 5 bytes before the message: a flag, and the length of the message.
         Some(b"0") if answer.len() >= 5 => Ok(answer.freeze().split_off(5)),
         _ => Err(format!("{path}: {trailers:?}")),
     }

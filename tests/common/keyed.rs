@@ -1,4 +1,4 @@
-//! A cluster that demands keys, and keys of any kind for it.
+//! A cluster that demands keys, and functions that make any kind of key for it.
 
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
@@ -17,13 +17,13 @@ pub struct Keyed {
     authority: Authority,
 }
 
-/// A new key that is bound to nothing.
+/// Describes a new key that is limited only by its role.
 pub fn key(role: KeyRole) -> KeyInfo {
     let serial = KeySerial(rand::random());
     KeyInfo::new(serial, format!("{role}-{serial}"), role)
 }
 
-/// A new key of a client that is bound to `path`.
+/// Describes a new client key that is bound to the directory `path`.
 pub fn key_for(path: &str) -> KeyInfo {
     KeyInfo { path: Some(path.into()), ..key(KeyRole::Client) }
 }
@@ -61,7 +61,7 @@ impl Keyed {
         path
     }
 
-    /// Programs that start there use this cluster with this key.
+    /// A [`Place`] whose environment variables make a program use this cluster and this key.
     pub fn place(&self, info: &KeyInfo) -> Place {
         let servers: Vec<&str> = self.cluster.meta().iter().map(|m| m.address.as_str()).collect();
         let variables = vec![

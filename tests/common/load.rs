@@ -1,9 +1,10 @@
-//! A load that remembers: writers note which calls were acknowledged, and the result is compared with what is
-//! there.
+//! A load whose result can be checked: its clients note which calls were acknowledged. Afterwards, the files
+//! in the cluster are compared with these notes.
 //!
-//! Creators change names (create exclusively, rename without replacing, unlink); writers write files of real
-//! blocks. A call that is applied twice is noticed: the second create fails with EEXIST, the second rename or
-//! unlink with ENOENT.
+//! There are two kinds of load. In [`Load::creators`], clients change names: they create exclusively, rename
+//! without replacing, and unlink. In [`Load::writers`], clients write files that are large enough to need
+//! blocks. Elsewhere in this file, a "writer" is a client of either kind. A call that is applied twice is
+//! noticed: the second create fails with EEXIST, the second rename or unlink with ENOENT.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,12 +24,12 @@ use super::wait::until;
 /// Longest content of the creators' files, in bytes: short enough to be kept inline with the metadata.
 const SMALL_LEN_MAX: usize = 600;
 
-/// Files that are compared at the same time.
+/// Number of files that are read and compared at the same time.
 const READERS: usize = 16;
-/// Length of one write of a writer, in bytes: its ends are not at the ends of sectors or blocks.
+/// Length of one write, in bytes. The odd number keeps writes from being aligned with sectors or blocks.
 const WRITE_LEN: usize = 100_003;
 
-/// The content of a file with this name: any reader can tell whether the bytes are right.
+/// The content for a file with this name. It is computed from the name, so any reader can check the bytes.
 pub fn content_of(name: &str, len: usize) -> Vec<u8> {
     let mut state = xxhash_rust::xxh3::xxh3_64(name.as_bytes()) | 1;
     let mut out = Vec::with_capacity(len + 8);
@@ -54,7 +55,7 @@ struct Memory {
     unknown: BTreeSet<String>,
     /// Calls that failed, and why.
     failed: Vec<String>,
-    /// Calls whose error says that they had taken effect before.
+    /// Calls that were applied twice, as their errors show: for example, EEXIST for a create of a new name.
     doubled: Vec<String>,
 }
 
@@ -93,9 +94,9 @@ pub struct Verdict {
     pub file_count: usize,
     /// Calls that failed.
     pub failed: Vec<String>,
-    /// Acknowledged, but missing or changed.
+    /// Changes that were acknowledged, but are now missing or wrong.
     pub lost: Vec<String>,
-    /// Applied twice, or there although no writer created it.
+    /// Calls that were applied twice, and files that exist although no writer created them.
     pub doubled: Vec<String>,
 }
 
@@ -155,13 +156,14 @@ impl Load {
         }
     }
 
-    /// Waits until each writer has `more` acknowledged calls that began after this call.
+    /// Waits until each writer has completed `more` further calls. Only acknowledged calls that begin from
+    /// now on count.
     pub async fn progress(&self, more: u64) {
         let now: Vec<u64> = self.shared.acked.iter().map(|a| a.load(Ordering::Relaxed)).collect();
         until("progress of every writer", async || {
             let done =
                 self.shared.acked.iter().zip(&now).map(|(a, before)| a.load(Ordering::Relaxed) - before);
-            // The first call that ends may have begun earlier.
+            // Wait for one extra call, because the first call to end may have begun before this wait.
             let slowest = done.min().unwrap_or(0);
             if slowest > more { Ok(()) } else { Err(format!("the slowest has {slowest} of {more}")) }
         })
@@ -189,7 +191,7 @@ impl Load {
         *self.shared.longest.lock()
     }
 
-    /// Ends the load, and compares what is there with the acknowledged calls.
+    /// Ends the load, and compares the files in the cluster with the acknowledged calls.
     pub async fn finish(self, cluster: &Cluster) -> Verdict {
         let stopped = self.stop().await;
         stopped.compare(cluster).await
@@ -207,7 +209,7 @@ impl Load {
     }
 }
 
-/// A load that has ended, to be compared now or after more has happened to the cluster.
+/// A load that has ended. A test can compare its files at once, or disturb the cluster first.
 pub struct Stopped {
     dir: String,
     acked: u64,
@@ -226,7 +228,7 @@ impl Stopped {
         (self, failed.len())
     }
 
-    /// Compares what is there with the acknowledged calls.
+    /// Compares the files in the cluster with the acknowledged calls.
     pub async fn compare(&self, cluster: &Cluster) -> Verdict {
         let client = cluster.client().await;
         let mut verdict = Verdict { acked: self.acked, ..Verdict::default() };
@@ -276,7 +278,7 @@ impl Stopped {
                 _ => read_all(client_ref, &path).await,
             };
             match read {
-                // A renamed file keeps the content of its first name.
+                // The content of a renamed file was computed from its original name.
                 Ok(bytes) if bytes == content_of(original(name), len) => Ok(()),
                 Ok(bytes) => Err(format!("{name} has other bytes ({} of {len})", bytes.len())),
                 Err(e) => Err(format!("{name} cannot be read: {e}")),
@@ -310,7 +312,7 @@ async fn read_inline(client: &Client, inode: InodeId) -> Result<Vec<u8>, ClientE
     Ok(page.extents.iter().flat_map(inline).collect())
 }
 
-/// The first name of a file, which is the beginning of its new name.
+/// The name under which a file was created. A rename only appends `.renamed`.
 fn original(name: &str) -> &str {
     name.strip_suffix(".renamed").unwrap_or(name)
 }
@@ -320,8 +322,8 @@ async fn creator_client(cluster: &Cluster) -> Client {
     cluster.client_with(ClientOptions { label, memory_max: 16 << 20, ..ClientOptions::default() }).await
 }
 
-/// Notes the outcome of a call; true if it was acknowledged. `twice` is the error that means it was applied
-/// before.
+/// Notes the outcome of a call, and returns true if the call was acknowledged. `twice` is the error that the
+/// call gets if it is applied twice.
 fn note(
     shared: &Shared,
     memory: &mut Memory,

@@ -23,15 +23,15 @@ pub use cluster::{Cluster, Shape};
 pub use load::{Load, content_of};
 pub use wait::{LONG, until};
 
-/// Rounds of a test that repeats an event: `POHMELFS_ROUNDS` if it is set, otherwise `short`, so that a
+/// How many rounds a test should run: `POHMELFS_ROUNDS` if it is set. The default is `short`, so that a
 /// normal run is brief.
 pub fn rounds(short: usize) -> usize {
     std::env::var("POHMELFS_ROUNDS").ok().and_then(|r| r.parse().ok()).unwrap_or(short)
 }
 
-/// A seed for random choices. It is printed, so that a failure can be repeated with `POHMELFS_SEED`. If
-/// nextest repeats a failed test, the seed is the same again: a broken promise must not pass as the fault of
-/// a slow machine.
+/// A seed for random choices. It is printed, so that a failure can be repeated with `POHMELFS_SEED`. When
+/// nextest retries a failed test, the retry gets the same seed. With another seed it might pass, and a real
+/// bug would be blamed on a slow machine.
 pub fn seed() -> u64 {
     let given = std::env::var("POHMELFS_SEED").ok().and_then(|s| s.parse().ok());
     let of_run = std::env::var("NEXTEST_RUN_ID").ok().map(|id| xxhash_rust::xxh3::xxh3_64(id.as_bytes()));

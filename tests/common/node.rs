@@ -22,12 +22,13 @@ pub fn program() -> Command {
     program_at(&Place::default())
 }
 
-/// The program under test, to be started at a place.
+/// A command that runs the program under test with the launcher and the variables of `place`.
 pub fn program_at(place: &Place) -> Command {
     run_at(place, &program_path())
 }
 
-/// `POHMELFS_BIN` names another build of the program, such as an optimised one for measuring.
+/// The path of the program under test. `POHMELFS_BIN` can name another build, such as an optimised one for
+/// measuring.
 fn program_path() -> PathBuf {
     std::env::var_os("POHMELFS_BIN").map_or_else(|| env!("CARGO_BIN_EXE_pohmelfs").into(), PathBuf::from)
 }
@@ -39,8 +40,8 @@ pub struct Place {
     pub ip: String,
     /// The directory that contains the server's own directory. None: the directory of the cluster.
     pub parent: Option<PathBuf>,
-    /// A program and its arguments that start the server: the command line of the server follows them, and
-    /// the program ends by executing it. Empty: the server is started directly.
+    /// A wrapper program that starts the server, with the wrapper's arguments. The command line of the server
+    /// is appended to them, and the wrapper must `exec` it. If empty, the server is started directly.
     pub launcher: Vec<OsString>,
     /// Environment variables for the server.
     pub variables: Vec<(OsString, OsString)>,
@@ -52,7 +53,7 @@ impl Default for Place {
     }
 }
 
-/// A program, to be started at a place.
+/// A command that runs `program` with the launcher and the variables of `place`.
 fn run_at(place: &Place, program: &Path) -> Command {
     let words: Vec<OsString> = place.launcher.iter().cloned().chain([program.into()]).collect();
     let mut command = Command::new(&words[0]);
@@ -141,7 +142,7 @@ impl Node {
             .arg(self.role.to_string())
             .arg("--config")
             .arg(&self.config)
-            // Servers on one machine can use TCP or Unix sockets: every cluster has both.
+            // Servers with odd ids use only TCP, so that a cluster tests both TCP and Unix sockets.
             .args(tcp_alone.then_some("--set=unix_socket=false"))
             .stdout(log.try_clone().unwrap())
             .stderr(log)
@@ -236,7 +237,7 @@ impl Node {
         String::from_utf8_lossy(&text).into_owned()
     }
 
-    /// The end of its log, after the panics further up: for the report of a failure.
+    /// An excerpt of its log, for the report of a failure: up to three earlier panics, then the last lines.
     pub fn tail(&self) -> String {
         let text = self.log_text();
         let lines: Vec<&str> = text.lines().collect();

@@ -1,5 +1,5 @@
-//! The protocol without the client: a test makes its own frames, so that it can send broken ones, cut the
-//! connection, or ask one certain server.
+//! Speaks the protocol without the client library. A test makes its own frames, so that it can send broken
+//! ones, cut the connection, or choose which server to ask.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ use pohmelfs::wire::{Class, Greeting, Hello, PROTOCOL_VERSION, Role, RpcError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// Deadline of a request, in milliseconds: in the frame, and for the reader.
+/// Time limit of a request, in milliseconds. It is sent in the frame, and also limits the wait for an answer.
 const DEADLINE_MS: u32 = 20_000;
 
 /// Sends a request to one server after the other, always with the same bytes, until one answers.
@@ -25,7 +25,7 @@ pub struct Stubborn {
 }
 
 impl Stubborn {
-    /// Begins after the server with index `first` in `addresses`.
+    /// The first request will go to the server that follows index `first` in `addresses`.
     pub fn new(addresses: Vec<String>, first: usize) -> Self {
         Self { addresses, turn: first, link: None }
     }
@@ -112,7 +112,7 @@ impl Raw {
         Self::connect_from(None, address).await
     }
 
-    /// As [`Raw::connect`], as a caller that belongs to a cluster.
+    /// As [`Raw::connect`], but the hello says that the caller belongs to `cluster`.
     pub async fn connect_from(cluster: Option<ClusterId>, address: &str) -> Result<Self, String> {
         let mut raw = Self::mute(address).await?;
         raw.send(&hello(cluster, Class::Metadata)).await?;

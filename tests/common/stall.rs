@@ -10,13 +10,14 @@ use std::time::{Duration, Instant};
 
 /// Time between two looks at the clock.
 const TICK: Duration = Duration::from_millis(100);
-/// A stall of this length, half the life of a session, may end sessions and miss deadlines.
+/// A stall of this length excuses failed calls: sessions may end and deadlines may pass during it. It is
+/// about half the ttl of a session.
 const EXCUSE: Duration = Duration::from_secs(7);
 
 static LONGEST_MS: AtomicU64 = AtomicU64::new(0);
 static WATCH: Once = Once::new();
 
-/// Starts the watch, once in a process.
+/// Starts the thread that measures stalls. Only the first call in a process has an effect.
 pub fn watch() {
     WATCH.call_once(|| {
         std::thread::spawn(|| {

@@ -2,13 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-/// Longer than any step takes, even on a slow and busy machine, unless something is broken.
+/// The default limit for a wait. Even on a slow and busy machine, a step takes this long only if something is
+/// broken.
 pub const LONG: Duration = Duration::from_secs(90);
 
 /// Repeats `probe` until it returns `Ok`.
 ///
 /// # Panics
-/// It does not do so within [`LONG`]; the message names `what` and the last error.
+/// If `probe` has not succeeded within [`LONG`]. The message names `what` and the last error.
 pub async fn until<T>(what: &str, probe: impl AsyncFnMut() -> Result<T, String>) -> T {
     until_within(LONG, what, probe).await
 }

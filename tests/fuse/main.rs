@@ -94,7 +94,8 @@ fn plain(_: &Notifier) -> Memory {
     Memory::default()
 }
 
-/// Makes file system calls in a child process: this test program again, which runs [`child`].
+/// Makes file system calls in a child process. The child is another copy of this test program, and runs only
+/// [`child`].
 fn start_child(what: &str, path: &Path) -> Child {
     Command::new(std::env::current_exe().unwrap())
         .args(["--exact", "child", "--nocapture"])
@@ -201,7 +202,7 @@ fn large_reads_and_writes_arrive_whole() {
 }
 
 #[test]
-fn directories_of_many_pages_are_listed_whole_while_many_write_them() {
+fn a_large_directory_is_listed_completely_after_several_threads_filled_it() {
     on_each(plain, |fixture| {
         let fixture = &*fixture;
         std::thread::scope(|scope| {
@@ -255,7 +256,8 @@ fn acls_pass_through_the_kernel_as_they_are() {
     on_each(plain, |fixture| {
         let path = fixture.path("file");
         fs::write(&path, "").unwrap();
-        // Version 2; user::rw-, user:1:rw-, group::r--, mask::rw-, other::---: each a tag, rights and id.
+        // The ACL `user::rw-, user:1:rw-, group::r--, mask::rw-, other::---` in the kernel's encoding: the
+        // version number 2, then a tag, the rights and an id for each entry.
         let entries: [(u16, u16, u32); 5] =
             [(1, 6, u32::MAX), (2, 6, 1), (4, 4, u32::MAX), (16, 6, u32::MAX), (32, 0, u32::MAX)];
         let mut acl = 2u32.to_le_bytes().to_vec();
@@ -273,7 +275,7 @@ fn acls_pass_through_the_kernel_as_they_are() {
 }
 
 #[test]
-fn files_without_names_are_made() {
+fn o_tmpfile_creates_a_file_without_a_name() {
     on_each(plain, |fixture| {
         let file = File::options()
             .read(true)
@@ -298,14 +300,15 @@ fn flock_and_fcntl_locks_do_not_see_each_other() {
         // A flock through another open file conflicts with this flock; an fcntl lock does not.
         assert_eq!(flock(&two, FlockOperation::NonBlockingLockExclusive), Err(rustix::io::Errno::AGAIN));
         fcntl_lock(&two, FlockOperation::NonBlockingLockExclusive).unwrap();
-        // Closing an open file gives its flock back.
+        // Closing a file releases its flock.
         drop(one);
         let three = open();
         until(|| flock(&three, FlockOperation::NonBlockingLockExclusive).is_ok());
     });
 }
 
-/// Repeats `done` until it is true: the kernel reports a close only after the call has returned.
+/// Calls `done` until it returns true. Tests need this because, for example, the kernel tells the filesystem
+/// of a close only after `close` has returned.
 fn until(mut done: impl FnMut() -> bool) {
     for _ in 0..600 {
         if done() {
@@ -317,7 +320,7 @@ fn until(mut done: impl FnMut() -> bool) {
 }
 
 #[test]
-fn a_process_that_waits_dies_at_once_and_leaves_no_request_behind() {
+fn a_waiting_process_can_be_killed_at_once_and_leaves_no_request_behind() {
     on_each(plain, |fixture| {
         let path = fixture.path("file");
         fs::write(&path, "").unwrap();
@@ -363,11 +366,11 @@ fn many_waiters_do_not_delay_other_requests() {
 }
 
 #[test]
-fn more_lock_waits_than_a_ring_holds_are_refused_and_the_unlock_comes_through() {
+fn a_ring_refuses_excess_lock_waiters_so_that_an_unlock_gets_through() {
     if !can_mount() {
         return;
     }
-    // The smallest ring; waiting calls may take half of it.
+    // A small ring: calls that wait for locks may take only 32 of its entries.
     let depth = Options::RING_RESERVE + 32;
     let options = Options { transport: Transport::Uring, ring_depth: depth, ..Options::default() };
     let fixture = match mounted_with(options, plain) {
@@ -500,7 +503,7 @@ fn a_lazy_unmount_by_another_program_is_completed() {
 }
 
 #[test]
-fn a_directory_is_mounted_once() {
+fn a_second_mount_on_the_same_directory_is_refused() {
     on_each(plain, |fixture| {
         let options = Options::default();
         let second =

@@ -26,7 +26,8 @@ pub struct Memory {
     pub state: Mutex<State>,
     /// Notified when a lock is released.
     pub locks_changed: Notify,
-    /// Number of requests that wait for a lock, or in a read of a `wait` file.
+    /// Number of waiting requests: those that wait for a lock, and reads of files whose names begin with
+    /// `wait`.
     pub waiting: watch::Sender<usize>,
     /// Number of references that the kernel has released.
     pub forgotten: AtomicU64,
@@ -34,7 +35,7 @@ pub struct Memory {
     pub direct_io: bool,
     /// How long the kernel may rely on names and attributes.
     pub ttl: Duration,
-    /// If set, tells the kernel of every change of a name.
+    /// If set, the filesystem notifies the kernel whenever a name changes.
     pub notifier: Option<Notifier>,
 }
 
@@ -56,7 +57,7 @@ struct Inode {
     waits: bool,
 }
 
-/// Counts a waiting request until it is dropped.
+/// A guard that counts one request as waiting, until the guard is dropped.
 struct Waiting<'a>(&'a watch::Sender<usize>);
 
 impl<'a> Waiting<'a> {

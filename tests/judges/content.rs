@@ -19,7 +19,7 @@ const BASE: u64 = 0x0b5e_ed1e_55c0_ffee;
 /// Maximum number of bytes to print; the printed hash stands for the rest.
 const SHOWN_LEN_MAX: usize = 24;
 
-/// Bytes in pieces that are shared with other contents.
+/// The bytes of a file, kept as a list of pieces. Several `Content` values can share a piece.
 #[derive(Clone, Default)]
 pub struct Content {
     pieces: Vec<Piece>,
@@ -53,7 +53,7 @@ impl Content {
         self.len
     }
 
-    /// A hash of the bytes, which does not depend on the pieces.
+    /// A hash of the bytes. It does not depend on how they are divided into pieces.
     pub fn hash(&self) -> u64 {
         self.hash
     }

@@ -1,5 +1,5 @@
-//! Whether reads of a file show what its writers wrote, for files that are only appended to: each byte is
-//! written once.
+//! Checks that the reads of a file show what its writers wrote. The check is for files that are only appended
+//! to, so each byte is written once.
 //!
 //! Clients note in a `FileLog` the records (`records`) that they write to a file, and the bytes that they
 //! read from it. `check_appends` judges files that are only appended to; `overwrites` judges writes at
@@ -22,14 +22,15 @@ use super::records::{RecordId, next_magic, recognise};
 pub struct Put {
     pub id: RecordId,
     pub len: usize,
-    /// None: appended.
+    /// Where the record was written. None if it was appended.
     pub offset: Option<u64>,
     pub invoked: Moment,
-    /// None: the outcome is unknown.
+    /// When the write was acknowledged. None if its outcome is unknown.
     pub returned: Option<Moment>,
 }
 
-/// Bytes that were read from the file, all as of the same moment: with one request for extents, not several.
+/// The result of one read. All its bytes must show the file at the same moment, so the read must have fetched
+/// its extents with a single request.
 #[derive(Clone, Debug)]
 pub struct Got {
     pub reader: u32,
@@ -52,13 +53,14 @@ impl Got {
         self.bytes.len() < self.asked
     }
 
-    /// The file was at most this long.
+    /// The largest size that the file can have had, judging by this read. `u64::MAX` if the read did not
+    /// reach the end.
     pub fn size_max(&self) -> u64 {
         if self.saw_end() { self.offset + self.bytes.len() as u64 } else { u64::MAX }
     }
 }
 
-/// A write in a log.
+/// Identifies a write in a [`FileLog`].
 #[derive(Clone, Copy, Debug)]
 pub struct PutId(usize);
 
@@ -126,13 +128,14 @@ impl FileLog {
         &self.gots
     }
 
-    /// A moment that comes after all that the log has noted so far.
+    /// Returns a new moment, later than every moment that the log has noted so far.
     pub fn moment(&mut self, ns: u64) -> Moment {
         self.order += 1;
         Moment { ns, order: self.order }
     }
 
-    /// Reads that show a shorter file than an earlier read did, or return more bytes than were asked for.
+    /// Returns a line for each read with an impossible size: the read shows a shorter file than an earlier
+    /// read did, or it returns more bytes than were asked for.
     pub fn check_sizes(&self) -> Vec<String> {
         let mut lines = Vec::new();
         for (at, got) in self.gots.iter().enumerate() {
@@ -180,7 +183,7 @@ struct Place<'a> {
     end: u64,
 }
 
-/// Returns a line for each finding in the reads that no order of the appends explains.
+/// Checks that some order of the appends explains the reads. Returns a line for each violation.
 pub fn check_appends(log: &FileLog) -> Vec<String> {
     let mut lines = log.check_sizes();
     let content = match joined(&log.gots) {
@@ -225,8 +228,8 @@ pub fn check_appends(log: &FileLog) -> Vec<String> {
     lines
 }
 
-/// All bytes that were ever read. An error if two reads differ, because the bytes of such a file never
-/// change.
+/// Joins the bytes of all reads into one content. Fails if two reads disagree on a byte, because appended
+/// bytes never change.
 fn joined(gots: &[Got]) -> Result<Vec<u8>, String> {
     let mut content: Vec<u8> = Vec::new();
     let mut sorted: Vec<&Got> = gots.iter().filter(|got| !got.bytes.is_empty()).collect();
@@ -280,8 +283,8 @@ fn places<'a>(log: &'a FileLog, content: &[u8], lines: &mut Vec<String>) -> Vec<
     places
 }
 
-/// A record that was acknowledged before another one was begun must be in front of it, whether the writers
-/// are the same or not.
+/// If record A was acknowledged before the write of record B began, A must come before B in the file. This
+/// holds for records of different writers too.
 fn check_order(places: &[Place<'_>], lines: &mut Vec<String>) {
     let mut latest: Option<&Put> = None;
     for Place { put, .. } in places {
@@ -343,7 +346,7 @@ mod tests {
     fn correct_reads_are_accepted() {
         assert_eq!(verdict(bytes(&[(1, 1), (1, 2), (2, 1)])), Vec::<String>::new());
         assert_eq!(verdict(bytes(&[(1, 1), (1, 2), (2, 1), (2, 2)])), Vec::<String>::new());
-        // A write without an answer may have been applied before others.
+        // A write without an answer may have taken effect before or after a later write.
         let mut log = FileLog::new();
         log.put(id(1, 1), LEN, None, 0);
         let put = log.put(id(2, 1), LEN, None, 1);
@@ -375,13 +378,13 @@ mod tests {
         let mut damaged = whole.clone();
         damaged[130] ^= 1;
         says(&verdict(damaged), "bytes 100..200 are not a complete record: record 1:2 of 100 bytes differs");
-        // A part is overwritten by another append at the same offset.
+        // The second half of a record is overwritten by the next record.
         let torn = [&whole[..150], &whole[200..]].concat();
         says(&verdict(torn), "not a complete record");
     }
 
     #[test]
-    fn a_read_that_misses_acknowledged_bytes_or_goes_back_is_found() {
+    fn a_read_is_reported_if_it_misses_acknowledged_bytes_or_shows_the_file_shrinking() {
         let mut log = written();
         read(&mut log, bytes(&[(1, 1), (1, 2), (2, 1)]));
         read(&mut log, bytes(&[(1, 1), (1, 2)]));
@@ -396,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_of_parts_count_too() {
+    fn partial_reads_are_checked_too() {
         let whole = bytes(&[(1, 1), (1, 2), (2, 1)]);
         let mut log = written();
         for (offset, asked) in [(0, 150), (120, 100), (200, 1000), (500, 10)] {

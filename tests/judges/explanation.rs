@@ -1,8 +1,9 @@
 //! Says why a history cannot be explained, so that a reader understands it within a minute.
 //!
-//! `linearizability` makes an explanation from the longest valid partial order that it found: the call that
-//! cannot be next, the other calls under way, and the state at that point. Holds: the explanation does not
-//! refer to the search, so it can be kept and printed later.
+//! `linearizability` tries to place the calls, one by one, in a valid order. If that fails, it makes an
+//! explanation from the attempt that got furthest. The explanation shows the call that cannot be next, the
+//! other calls under way, and the state at that point. Holds: the explanation does not refer to the search,
+//! so it can be kept and printed later.
 //! Not here: a proof that no other order gets further. The search found that out by trying the orders.
 
 use std::fmt;
@@ -10,24 +11,24 @@ use std::fmt;
 use super::history::{Call, Op, Path, Shown};
 use super::model::Model;
 
-/// Maximum number of placed calls to print, from the last one back.
+/// Maximum number of placed calls to print. Those that were placed last are printed.
 const PLACED_SHOWN_MAX: usize = 12;
-/// Maximum number of names of the state to print.
+/// Maximum number of names to print when the state of the model is shown.
 const NAMES_SHOWN_MAX: usize = 40;
 
-/// The end of the longest order.
+/// The point where the search got stuck, in the attempt that got furthest.
 #[derive(Debug)]
 pub struct Explanation {
-    /// Index of the first call that is not placed, among the calls that returned, in the order of their
-    /// returns.
+    /// How far the search got. It sorts the answered calls by the moment of their return; this is the index
+    /// of the first unplaced call in that list.
     pub position: usize,
     /// Number of placed calls, and of all calls.
     pub placed: usize,
     pub calls: usize,
     /// How often the model was asked.
     pub work: u64,
-    /// The call that cannot be placed before its return (its number in the history), and what the model
-    /// answers at this point.
+    /// `next` is the call at which the search got stuck, by its number in the history. `says` is the answer
+    /// that the model would give to that call at this point.
     pub next: usize,
     pub says: String,
     next_text: String,
@@ -75,8 +76,8 @@ impl Explanation {
     }
 }
 
-/// True if the calls may be related: a path of one is a prefix of a path of the other, or the two paths start
-/// at different nodes.
+/// True if the calls may concern the same names. They may if a path of one call is a prefix of a path of the
+/// other. They also may if the paths start at different nodes, because such paths cannot be compared.
 fn meet(a: &Op, b: &Op) -> bool {
     let begins = |a: &Path, b: &Path| {
         a.start != b.start || a.names.starts_with(&b.names) || b.names.starts_with(&a.names)

@@ -1,5 +1,5 @@
-//! The files that clients write to, either only by appending or at offsets of their choice, and a log of all
-//! writes and reads.
+//! The files that clients write to, each with a log of all its writes and reads. Some files are only appended
+//! to; in others, clients write at offsets of their choice.
 //!
 //! `workload` writes and reads them; at the end, each file is read once more through every metadata server.
 //! Holds: a read needs a single request for extents, because a file has few records.
@@ -23,10 +23,12 @@ use super::records::{RecordId, record};
 
 /// Length of a read: more than any file has.
 const READ_LEN: usize = 64 << 20;
-/// Places for records in a file that is written at offsets.
+/// A file that is written at offsets has this many ranges of `PLACE_LEN` bytes. Each record starts in one of
+/// them.
 const PLACES: u64 = 6;
 const PLACE_LEN: u64 = 8_000;
-/// How long a record under a claim stays unpublished, unless another client needs it.
+/// How long a writer that holds a claim leaves its record unpublished, unless another client needs the
+/// record.
 const UNPUBLISHED: Duration = Duration::from_millis(400);
 /// Lengths of records: inline, one sector, several sectors.
 const LENS: [usize; 4] = [40, 3_000, 9_000, 150_000];
@@ -64,7 +66,7 @@ impl Files {
         lines.collect()
     }
 
-    /// Number of records written, and of reads.
+    /// Returns the number of writes and the number of reads, over all files.
     pub fn counts(&self) -> (usize, usize) {
         self.0.iter().fold((0, 0), |(puts, gots), file| {
             let log = file.log.lock();
@@ -74,13 +76,13 @@ impl Files {
 }
 
 impl Written {
-    /// Sets the inode of the file, once it was created.
+    /// Sets the inode of the file. Call this after the file has been created.
     pub fn is(&self, inode: InodeId) {
         *self.inode.lock() = Some(inode);
     }
 
-    /// A client writes record `id`. If that fails, the record may be there or not. `may_claim`: some
-    /// records are written as a mount writes them.
+    /// Writes record `id` through `client`. If that fails, the record may be there or not. If `may_claim` is
+    /// true, some records are written as a mount writes them: under a claim, and published later.
     pub async fn write(
         &self,
         client: &Client,
@@ -123,7 +125,8 @@ impl Written {
     }
 }
 
-/// Writes a record, and publishes it only after a pause. Returns the moment from which others had to see it.
+/// Writes a record under a claim, and publishes it only after a pause. Returns the moment from which every
+/// read by another client must show the record.
 async fn put_claimed(
     client: &Client,
     now: impl Fn() -> Moment,

@@ -1,9 +1,9 @@
 //! What a call touches: if two calls touch nothing in common, a search need not try both orders of them.
 //!
-//! `model` computes the footprint of a call: the keys that it touches in a state. `linearizability` asks
-//! which footprints meet, that is, conflict on a key. Holds: two calls whose footprints in a state do not
-//! meet give the same answers and the same state in either order. A footprint that is too large costs time;
-//! one that is too small would reject good histories.
+//! `model` computes the footprint of a call: the keys that the call touches in a given state. Two footprints
+//! *meet* if they conflict on a key; `linearizability` asks which ones do. Holds: if the footprints of two
+//! calls do not meet, both orders of the calls give the same answers and the same state. A footprint that is
+//! too large costs time; one that is too small would reject good histories.
 
 /// How a call touches a key. Calls that add to the same key do not affect each other; a call that reads
 /// the key is affected by adds and by writes.
@@ -51,11 +51,11 @@ impl Footprint {
     }
 }
 
-/// The keys that a failure depended on: the union of many footprints, as a Bloom filter. It may wrongly
-/// report a key as present, but never misses one.
+/// The keys that a failed branch of the search depended on: the union of many footprints, as a Bloom filter.
+/// The filter may wrongly report a key as present, but never misses one.
 #[derive(Clone, Debug, Default)]
 pub struct Reason {
-    /// One bit for each key, by its hash: for keys that were read, added to and written.
+    /// Three sets of bits: for keys that were read, added to, and written. The hash of a key selects its bit.
     bits: [[u64; WORDS]; 3],
     everything: bool,
 }
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_meet_unless_both_only_read_or_only_add() {
+    fn calls_on_the_same_key_conflict_except_for_two_reads_or_two_adds() {
         let (read, add, write) = (of(&[(1, Touch::Read)]), of(&[(1, Touch::Add)]), of(&[(1, Touch::Write)]));
         let mut everything = Footprint::default();
         everything.add_everything();

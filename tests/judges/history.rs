@@ -6,10 +6,11 @@
 //! never.
 //! Not here: what the answers should have been.
 //!
-//! Each recorded call must be atomic in the system under test. A call on a path of several names is not: the
-//! client first walks the path and then acts on it. If a directory is renamed in between, no order of calls
-//! explains the result. So where directories move, or files are written by name, record the single steps: a
-//! `Lookup` that returns an identity, then a call on a path that starts at this identity (`Path::within`).
+//! Each recorded call must be atomic in the system under test. A call on a path of several names is not
+//! atomic: the client first walks the path and then acts on it. If a directory is renamed in between, no
+//! order of calls explains the result. So a test that moves directories, or writes files by name, must record
+//! each step as a call of its own. It records a `Lookup` that returns an identity, and then a call on a path
+//! that starts at this identity (`Path::within`).
 
 use std::fmt;
 use std::sync::Arc;
@@ -22,7 +23,7 @@ pub type Name = Arc<str>;
 /// The answer to a call: a value or an error.
 pub type Outcome = Result<Value, Errno>;
 
-/// The inode number that the cluster gave a node.
+/// The inode number that the cluster gave a node. Here, a node is a file, a directory or a symlink.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Identity(pub u64);
 
@@ -60,7 +61,7 @@ pub enum RenameFlag {
     Exchange,
 }
 
-/// One call on the filesystem, by root.
+/// One call on the filesystem, made as the user root.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Op {
     Mkdir {
@@ -104,17 +105,17 @@ pub enum Op {
         path: Path,
         size: u64,
     },
-    /// Appends all bytes in one moment.
+    /// Appends all bytes atomically.
     Append {
         path: Path,
         bytes: Content,
     },
-    /// Replaces the whole content in one moment. The file must exist.
+    /// Replaces the whole content atomically. The file must exist.
     WriteAll {
         path: Path,
         bytes: Content,
     },
-    /// Only looks up the inode under the name.
+    /// Finds the node that has this name, and returns only its kind and identity.
     Lookup {
         path: Path,
     },
@@ -204,7 +205,7 @@ pub enum Value {
     Found { kind: Kind, identity: Option<Identity> },
     /// Answer to `Stat`.
     Attr(Attr),
-    /// Answer to `Readdir`: sorted.
+    /// Answer to `Readdir`: the names, sorted.
     Names(Vec<Name>),
     /// Answer to `ReadAll` and `GetXattr`.
     Bytes(Content),
@@ -237,12 +238,12 @@ pub enum Errno {
     NoXattr,
     /// The node at the start of a path no longer exists.
     Stale,
-    /// Any other error, by its number. The model never answers it.
+    /// Any other error, by its number. The model never returns such an error.
     Other(i32),
 }
 
-/// A moment. Its number among all recorded moments decides what came first; the virtual time is only for
-/// people who read a history.
+/// A point in time. `order` numbers all recorded moments, and decides which came first. `ns` is the virtual
+/// time; it is only for people who read a history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Moment {
     pub order: u64,
@@ -287,7 +288,7 @@ impl Call {
     }
 }
 
-/// A call in a history.
+/// Identifies a call in a [`History`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct CallId(usize);
 
@@ -330,7 +331,7 @@ impl History {
     }
 }
 
-/// Makes a history from calls of another one, some of them changed or left out.
+/// Collects calls into a history. This allows copying a history with some calls changed or left out.
 impl FromIterator<Call> for History {
     fn from_iter<T: IntoIterator<Item = Call>>(calls: T) -> Self {
         let calls: Vec<Call> = calls.into_iter().collect();
