@@ -184,7 +184,8 @@ impl Model {
     }
 }
 
-/// Makes one random step on both, and returns both answers.
+/// Makes the same random change in the namespace and in the model. Returns a description of the change, and
+/// both answers.
 fn step(
     world: &mut World,
     model: &mut Model,
@@ -522,8 +523,8 @@ fn random_commands_agree_with_a_simple_tree_when_all_names_collide() {
     run(seed() ^ 0xabcdef, steps(1500), 2);
 }
 
-/// Two voters that apply the same log in batches of different sizes have the same records, and have made the
-/// same changes in all.
+/// Two voters that apply the same log in batches of different sizes end with the same records. Their change
+/// sets also add up to the same total change.
 #[test]
 fn the_size_of_batches_does_not_change_the_records() {
     let one = run(seed() ^ 0x77, 600, 63);
@@ -622,8 +623,8 @@ mod random_bytes {
             use_all(&world);
         }
 
-        /// If a number in a record is set to its highest value, it causes an error or does no harm, but never
-        /// a panic: sums must not overflow.
+        /// A huge number in a record never causes a panic, such as an overflow in a sum. The number either
+        /// causes an error or does no harm.
         #[test]
         fn huge_numbers_in_records_never_panic(at in any::<prop::sample::Index>(), places in prop::collection::vec((any::<prop::sample::Index>(), 0..4usize), 1..3)) {
             let mut world = WORLD.with(|w| MemoryView { records: w.records.clone() });

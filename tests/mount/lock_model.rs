@@ -1,8 +1,8 @@
 //! A model of the locks that two mounts take on their files, and the open files through which they lock.
 //!
-//! Used by `two_mounts`. The rules are those of one Linux machine on which each mount is a process: the locks
-//! of a process on a file end when the process closes this file for the first time; `flock` and record locks
-//! do not see each other.
+//! Used by `two_mounts`. The model follows the rules of one Linux machine, and counts each mount as one
+//! process. When a process closes any descriptor of a file, it loses its record locks on that file. `flock`
+//! locks and record locks never conflict with each other.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions, TryLockError};
@@ -16,7 +16,7 @@ use rand::rngs::StdRng;
 use crate::common::LONG;
 use crate::record_lock::{Family, Want, is_free, set};
 
-/// Bytes of a file on which locks are taken: few, so that the locks meet.
+/// Locks are taken on this many bytes of a file. The number is small, so that locks often overlap.
 const BYTES: usize = 10;
 /// Maximum number of files open at the same time.
 const OPEN_MAX: usize = 8;
@@ -30,7 +30,7 @@ enum Who {
     Open(u64),
 }
 
-/// Owners of locks on the same thing; true if the lock is exclusive.
+/// The owners of the locks on one byte or on one whole file, each with `true` if its lock is exclusive.
 type Holders = BTreeMap<Who, bool>;
 
 fn conflicts(holders: &Holders, who: Who, write: bool) -> bool {
@@ -69,7 +69,7 @@ pub struct Locks {
     open: Vec<Open>,
     inodes: BTreeMap<u64, OfInode>,
     next: u64,
-    /// Number of locks that were taken, and that were refused.
+    /// Two counts: locks taken, and locks refused.
     pub counts: (u64, u64),
 }
 
@@ -133,7 +133,8 @@ impl Locks {
     }
 }
 
-/// Repeats the attempt while the answer is wrong, but a lock of a closed file may still be in the way.
+/// Returns the answer of `attempt`. If `closing` is set, a lock of a closed file may still be in the way:
+/// then the attempt is repeated until it gives `wanted`, or until the time is up.
 fn once_closed<T: PartialEq>(closing: &mut bool, wanted: &T, mut attempt: impl FnMut() -> T) -> T {
     let began = Instant::now();
     loop {
@@ -142,7 +143,8 @@ fn once_closed<T: PartialEq>(closing: &mut bool, wanted: &T, mut attempt: impl F
             return got;
         }
         if began.elapsed() > LONG {
-            // The lock did not go away: the caller reports the wrong answer.
+            // The lock did not go away in time. Return the next answer even if it is wrong, so that the
+            // caller reports it.
             *closing = false;
         }
         std::thread::sleep(Duration::from_millis(2));

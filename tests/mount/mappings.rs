@@ -65,7 +65,7 @@ impl Drop for Mapping {
     }
 }
 
-/// A call after which a mapping is up to date.
+/// One way to bring a mapping up to date: a call on its file.
 type Way = Box<dyn Fn(&File)>;
 
 fn open(path: &Path) -> File {
@@ -77,10 +77,11 @@ fn publish(file: &File, value: u64) {
     file.sync_data().unwrap();
 }
 
-/// After a lock, an fsync or an open, a mapping is as new as a read. A database on one mount relies on this
-/// when it locks its file and reads, through a mapping, the last commit of another mount.
+/// After a lock, an fsync or an open, a mapping shows the same bytes that a read would return. A database
+/// relies on this: it locks its file, and then expects its mapping to show the last commit made on another
+/// mount.
 #[tokio::test(flavor = "multi_thread")]
-async fn after_a_lock_an_fsync_or_an_open_a_mapping_is_as_new_as_a_read() {
+async fn a_mapping_is_up_to_date_after_lock_fsync_or_open() {
     if !possible() {
         return;
     }
@@ -103,7 +104,8 @@ async fn after_a_lock_an_fsync_or_an_open_a_mapping_is_as_new_as_a_read() {
         ];
         for (value, (name, way)) in (1..).zip(ways) {
             assert_eq!(mapping.get(0), value - 1, "before {name}");
-            // A write that only the kernel has. Dropping the cached pages must not lose it.
+            // This write stays in the kernel's page cache for now. It must not be lost when `way` makes the
+            // kernel drop the cached pages.
             mapping.set(PAGE, value);
             publish(&writer, value);
             way(&reader);
@@ -202,7 +204,8 @@ async fn bytes_being_written_are_not_a_hole() {
         }
         assert_eq!(seek(&mapped, SeekFrom::Data(0)), Ok(5 * PAGE as u64));
         assert_eq!(seek(&written, SeekFrom::Hole(0)), Ok(100_000), "the end of the file");
-        // Holes start and end at whole blocks; otherwise GNU tar and bsdtar damage each other's archives.
+        // Holes start and end at multiples of 4 KiB. Otherwise GNU tar and bsdtar would misread each other's
+        // archives.
         written.write_all_at(&[8], 1 << 20).unwrap();
         assert_eq!(seek(&written, SeekFrom::Hole(0)), Ok(100_000_u64.next_multiple_of(4096)));
         written.set_len(100_000).unwrap();
@@ -221,10 +224,11 @@ async fn bytes_being_written_are_not_a_hole() {
     .await;
 }
 
-/// Threads of one machine change the same pages at the same time, each its own word: half of them through a
-/// mapping, the others with write(2). All words stay, in the mapping and in the file.
+/// No change is lost when threads of one machine change the same page at the same time. Each thread writes
+/// its own word: half of the threads through a mapping, the others with write(2). Afterwards the mapping and
+/// the file must contain all words.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_mapping_and_writes_change_one_page_at_the_same_time() {
+async fn nothing_is_lost_when_a_mapping_and_write_calls_change_a_page_at_the_same_time() {
     const THREADS: usize = 4;
     if !possible() {
         return;

@@ -34,7 +34,7 @@ impl Mount {
         Self::start_at(&Place::default(), cluster, name, flags).await
     }
 
-    /// As [`Mount::start`], but the program is started at the given place.
+    /// As [`Mount::start`], but `place` says where and how the program runs.
     pub async fn start_at(place: &Place, cluster: &Cluster, name: &str, flags: &[&str]) -> Self {
         let dir = cluster.root().join(name);
         std::fs::create_dir_all(&dir).unwrap();

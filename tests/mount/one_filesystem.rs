@@ -47,7 +47,7 @@ fn command(cluster: &Cluster, place: &Place, options: &str) -> Command {
     let mut command = program();
     command.env("POHMELFS_CLUSTER", servers.join(",")).arg("mount");
     command.arg("--log-file").arg(place.0.with_extension("log"));
-    // `rw` changes nothing, but the command always has an option this way.
+    // `rw` changes nothing. It only gives `-o` a value when `options` is empty.
     command.arg("-o").arg(format!("rw,{options}")).arg(&place.0);
     command
 }
@@ -112,8 +112,8 @@ async fn a_file_survives_being_copied_and_moved_onto_itself() {
         assert_eq!(fs::read_to_string(&here).unwrap(), "precious", "{command}");
     }
 
-    // Options that the kernel implements belong to each mount. A directory of the cluster is the same
-    // directory in each mount.
+    // Each mount has its own values of the options that the kernel implements, such as `ro`. A file has the
+    // same identity through a mount of a subdirectory as through a mount of the root.
     fs::create_dir_all(a.0.join("x/y")).unwrap();
     fs::write(a.0.join("x/y/file"), "deep").unwrap();
     std::os::unix::fs::symlink("/x/y", a.0.join("link")).unwrap();
@@ -134,7 +134,7 @@ async fn a_file_survives_being_copied_and_moved_onto_itself() {
     drop(open);
     assert_eq!(fs::read_to_string(c.0.join("file")).unwrap(), "deeper");
 
-    // The program goes on, and ends with its last mount.
+    // One program serves all these mounts. It keeps running until the last of them is unmounted.
     mount(&cluster, &d, "").await;
     assert_eq!(fs::read_to_string(d.0.join("open")).unwrap(), "goes on");
     let told = status_of(&d).await;
@@ -188,10 +188,10 @@ async fn callers_have_the_same_rights_through_each_mount() {
     }
 }
 
-/// `/photos` and `/music` have no files in common, but both are part of `/`: all three mounts are one
-/// filesystem.
+/// Mounts of `/photos`, `/music` and `/` are one filesystem. The first two have no files in common, but both
+/// are part of the third.
 #[tokio::test(flavor = "multi_thread")]
-async fn directories_beside_each_other_are_one_filesystem_too() {
+async fn mounts_of_sibling_directories_are_one_filesystem() {
     if !possible() {
         return;
     }
@@ -224,7 +224,7 @@ async fn the_order_of_mounts_does_not_matter() {
     let [photos, all, hidden] = ["photos", "all", "hidden"].map(|name| Place::new(&cluster, name));
     mount(&cluster, &photos, "ro,subdir=photos").await;
     let first = photos.id_of("file");
-    // A mount that is hidden under another mount still counts.
+    // A new mount joins the filesystem of an earlier mount, even if that mount is hidden under a tmpfs.
     assert!(run("mount", &[Path::new("-ttmpfs"), Path::new("none"), &photos.0]).await.status.success());
     assert_eq!(mount(&cluster, &all, "").await, "");
     assert_eq!(all.id_of("photos/file"), first);
@@ -240,15 +240,16 @@ async fn the_order_of_mounts_does_not_matter() {
     let ids: Vec<_> = ids.collect();
     assert!(ids.iter().all(|id| *id == ids[0]), "{ids:?}");
 
-    // The next mount does not join a program that was killed.
+    // If the program that serves the mounts was killed, the next mount must not try to join it.
     let pid = status_of(&places[0]).await["pid"].as_i64().unwrap();
     kill_process(Pid::from_raw(pid.try_into().unwrap()).unwrap(), Signal::KILL).unwrap();
     assert_eq!(mount(&cluster, &hidden, "").await, "");
     assert!(hidden.0.join("photos/file").exists());
 }
 
-/// The helper succeeds if the directory already has this mount. `mount -a` calls it again for a subdirectory
-/// of a cluster, because it recognizes only mounts of a whole filesystem.
+/// The helper `mount.pohmelfs` succeeds if the directory already has this mount. This is needed for a line of
+/// fstab that names a subdirectory of a cluster: `mount -a` does not recognize such a line as mounted, and
+/// calls the helper again.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_line_of_fstab_can_be_mounted_twice() {
     if !possible() {
@@ -294,8 +295,8 @@ async fn a_separate_filesystem_comes_with_a_warning() {
     }
 }
 
-/// `mount --foreground`, as a service manager runs it, lasts as long as its directory is mounted, whichever
-/// program serves it.
+/// `mount --foreground` runs for as long as its directory is mounted, even if another process serves the
+/// directory. Service managers start a mount in this way.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_mount_in_the_foreground_lasts_as_long_as_its_directory() {
     if !possible() {
@@ -316,7 +317,7 @@ async fn a_mount_in_the_foreground_lasts_as_long_as_its_directory() {
         assert!(is_mounted(&other.0));
         assert_eq!(other.id_of("file"), first.id_of("file"));
         if by_signal {
-            // The program listens for signals before it mounts.
+            // The signal cannot come too early: the program listens for signals before it mounts.
             kill_process(Pid::from_child(&child), Signal::TERM).unwrap();
         } else {
             pohmelfs(&["umount"], &other).await;

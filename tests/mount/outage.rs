@@ -11,7 +11,7 @@ const EIO: i32 = 5;
 const ETIMEDOUT: i32 = 110;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn calls_fail_by_their_deadline_and_then_go_on() {
+async fn calls_fail_by_their_deadline_in_an_outage_and_work_again_after_it() {
     if !possible() {
         return;
     }
@@ -28,7 +28,7 @@ async fn calls_fail_by_their_deadline_and_then_go_on() {
         let dir = other.dir.clone();
         move || fs::create_dir(dir.join("late"))
     });
-    // A reader that is killed while it waits, long before its call would end by itself.
+    // A reader can be killed while it waits, long before its call would time out.
     let mut reader = Command::new("cat").arg(other.path("f")).stdout(Stdio::null()).spawn().unwrap();
     until("it to wait for the mount", async || {
         let place = fs::read_to_string(format!("/proc/{}/wchan", reader.id())).map_err(|e| e.to_string())?;
@@ -38,7 +38,8 @@ async fn calls_fail_by_their_deadline_and_then_go_on() {
     reader.kill().unwrap();
     blocking(move || reader.wait().unwrap()).await;
     assert!(!patient.is_finished(), "the other call still waits");
-    // The change comes first: until its leases end, the mount answers questions by itself.
+    // The write comes first, so that the mount's leases end while the write waits. As long as the mount has
+    // leases, it could answer a listing or a read without any server.
     for call in ["write", "list", "read", "sync"] {
         let dir = mount.dir.clone();
         let written = written.try_clone().unwrap();

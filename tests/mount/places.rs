@@ -73,7 +73,8 @@ async fn positions_and_counts_fit_into_32_bit_programs() {
     let (root, exported) = (mount.dir.clone(), long.path("dir"));
     blocking(move || {
         fill(&root.join("dir"));
-        // `long_cookies` is for file servers, which open the directory again for each page.
+        // With `long_cookies`, a position stays valid when the directory is opened again. File servers need
+        // this, because they open the directory anew for each page of a listing.
         let all = rest(&File::open(&exported).unwrap());
         for (at, (name, place)) in all.iter().enumerate().skip(2).step_by(600) {
             assert!(*place > i32::MAX as u64, "{name} at {place}");

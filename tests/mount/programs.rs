@@ -151,7 +151,7 @@ fn build(dir: &Path, steps: &Steps) {
         fs::write(dir.join(format!("src/m{module}.rs")), text).unwrap();
     }
     fs::write(dir.join("src/lib.rs"), library).unwrap();
-    // The sum of 0..20 times the sum of 0..n.
+    // The program prints (sum of `0..20`) * (sum of `0..n`).
     for (n, wanted) in [(3, "570\n"), (4, "1140\n")] {
         let calls: Vec<String> = (0..20).map(|m| format!("small::m{m}::add({n})")).collect();
         let main = format!("fn main() {{ println!(\"{{}}\", {}); }}\n", calls.join(" + "));
@@ -240,7 +240,7 @@ async fn programs_do_not_notice_that_servers_die() {
     for victim in [leader, data] {
         work_on(&jobs, 6).await;
         cluster.nodes[victim].kill();
-        // While the server is down.
+        // The jobs must make progress while the server is down.
         work_on(&jobs, 6).await;
         cluster.nodes[victim].start();
         cluster.ready().await;

@@ -39,7 +39,8 @@ fn lock_of(want: Want, bytes: &Range<u64>) -> libc::flock {
 
 #[allow(unsafe_code, reason = "no safe call has ranges or open files")]
 fn call(file: &File, command: i32, lock: &mut libc::flock) -> Result<()> {
-    // SAFETY: the descriptor is open, and these commands read and write one `flock`, which lives.
+    // SAFETY: the descriptor is open. These commands read and write only `lock`, which is valid during the
+    // call.
     match unsafe { libc::fcntl(file.as_raw_fd(), command, lock) } {
         0 => Ok(()),
         _ => Err(Error::last_os_error()),
@@ -64,7 +65,7 @@ pub fn set_waiting(file: &File, family: Family, want: Want, bytes: &Range<u64>) 
     call(file, command, &mut lock_of(want, bytes))
 }
 
-/// True if the lock could be taken.
+/// True if no other lock conflicts with the wanted one. Takes no lock.
 pub fn is_free(file: &File, family: Family, want: Want, bytes: &Range<u64>) -> Result<bool> {
     let command = match family {
         Family::Process => libc::F_GETLK,

@@ -12,7 +12,8 @@ use crate::common::Cluster;
 use crate::mounts::{Mount, blocking, possible};
 use crate::write_back::WRITE_BACK;
 
-/// More files than a mount must be asked about before it gives the longest time to live.
+/// A mount lets the kernel cache answers for the longest ttl only after a number of questions. This many
+/// files are enough to get there.
 const FILE_COUNT: usize = 300;
 const NOBODY: u32 = 65_534;
 
@@ -30,7 +31,8 @@ fn read_steadily(dir: &Path) -> u32 {
     mode_of(&dir.join("last"))
 }
 
-/// Asks for the mode alone, as `execve` does: the kernel answers from its cache also after a write.
+/// Asks only for the mode, as `execve` does. The kernel answers such a question from its cache, even after a
+/// write to the file.
 fn mode_of(path: &Path) -> u32 {
     u32::from(statx(CWD, path, AtFlags::empty(), StatxFlags::MODE).unwrap().stx_mode) & 0o7777
 }

@@ -130,7 +130,7 @@ async fn opening_and_closing_commits_nothing() {
         drop(OpenOptions::new().read(true).write(true).open(&path).unwrap());
     }
     let after = cluster.meta_status(leader).await.unwrap().1.applied;
-    // The heartbeats of data servers are committed as well, a few each second.
+    // The count need not be zero: heartbeats of data servers are committed too, a few each second.
     println!("{} entries while a file was opened 200 times", after - before);
     assert!(after - before < 100, "{before:?} {after:?}");
 }

@@ -21,7 +21,7 @@ use crate::common::{Cluster, seed};
 use crate::lock_model::Locks;
 use crate::mounts::{Mount, blocking, possible};
 
-/// Number of names in use: few, so that the calls meet.
+/// Number of names in use. It is small, so that calls often hit the same file.
 const NAMES: u32 = 12;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -164,7 +164,8 @@ impl World {
                         inode.bytes.resize(len, 0);
                         inode.bytes[at..at + bytes.len()].copy_from_slice(&bytes);
                     }
-                    // The other mount first: a close on this mount would publish the write.
+                    // Compare on the other mount first. `compare` opens and closes the file, and a close on
+                    // the writing mount would publish the write.
                     self.compare(1 - side, &name);
                     self.compare(side, &name);
                     drop(file);
@@ -258,8 +259,8 @@ async fn each_mount_sees_what_the_other_has_done() {
     assert_eq!(cluster.check().await, Vec::<String>::new());
 }
 
-/// As above, while the leader of the metadata servers and then a data server are killed and restarted, and
-/// other threads work on both mounts.
+/// Each mount sees what the other has done, even while servers fail. The leader of the metadata servers and
+/// then a data server are killed and restarted. Meanwhile, other threads work on both mounts.
 #[tokio::test(flavor = "multi_thread")]
 async fn mounts_agree_while_servers_die() {
     if !possible() {

@@ -1,4 +1,5 @@
-//! Mounts that write back: a crash leaves a prefix, and a loss is reported.
+//! Mounts in write-back mode. After a crash, the cluster has all changes of the mount up to some point, and
+//! none after it. A mount that has lost changes reports the loss.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -21,7 +22,8 @@ pub fn stats(cluster: &Cluster, mount: &Mount) -> MountStatus {
         .unwrap()
 }
 
-/// The contents of file number `n`: none, inline, or for a block.
+/// The contents of file number `n`. Depending on `n`, they are empty, short enough to be inline, or long
+/// enough to need a block.
 pub fn contents(n: u32) -> Vec<u8> {
     format!("{n:09}\n").repeat([90, 0, 700, 3000][n as usize % 4]).into_bytes()
 }
@@ -39,7 +41,8 @@ fn unpack(root: &Path, n: u32) -> io::Result<File> {
     file.set_permissions(fs::Permissions::from_mode(0o600)).map(|()| file)
 }
 
-/// Checks that the files below `root` are a prefix of the first `made`. Returns how many are whole.
+/// Checks that the `made` files below `root` have no gap: whole files come first, then at most one partly
+/// written file, and all later files are missing. Returns the number of whole files.
 fn whole_prefix(root: &Path, made: u32) -> u32 {
     let is_whole = |n| fs::read(numbered(root, n)).is_ok_and(|bytes| bytes == contents(n));
     let whole = (0..made).find(|n| !is_whole(*n)).unwrap_or(made);
@@ -49,9 +52,10 @@ fn whole_prefix(root: &Path, made: u32) -> u32 {
     whole
 }
 
-/// The mode comes from the cluster here, and one mount overrides it.
+/// A killed owner loses only its last changes, and nothing that it has synced. In this test, write-back is
+/// set in the configuration of the cluster, and mount `b` turns it off for itself.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_killed_owner_leaves_a_prefix_with_all_that_was_synced() {
+async fn a_killed_owner_loses_only_its_last_changes_and_nothing_synced() {
     if !possible() {
         return;
     }
@@ -83,7 +87,8 @@ async fn a_killed_owner_leaves_a_prefix_with_all_that_was_synced() {
     assert!(synced >= 200 && whole >= synced);
     assert!(before.logged_changes > before.batches, "{before:?}");
 
-    // A mount takes over what another one made, and writes everything back when it ends.
+    // A new mount becomes the owner of the files that the killed mount made. When the new mount ends
+    // normally, it writes back all its changes.
     let mut c = Mount::start(&cluster, "c", &[]).await;
     fs::remove_dir_all(c.path("tree")).unwrap();
     assert!(stats(&cluster, &c).logged_changes > 0);
@@ -108,7 +113,7 @@ async fn owned_dir(cluster: &Cluster, mount: &Mount, name: &str) -> PathBuf {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stopped_owner_serves_nothing_old_and_reports_its_loss() {
+async fn a_stopped_owner_returns_no_stale_data_and_reports_its_lost_changes() {
     if !possible() {
         return;
     }
@@ -117,7 +122,8 @@ async fn a_stopped_owner_serves_nothing_old_and_reports_its_loss() {
     let (a, b) = (Mount::start(&cluster, "a", WRITE_BACK).await, Mount::start(&cluster, "b", &[]).await);
     let dir = owned_dir(&cluster, &a, "stopped").await.join("0");
     let open = File::open(a.path(&dir)).unwrap();
-    // The close does not wait for data servers, but its batch does.
+    // The close returns without the data servers. But the batch that publishes the write must wait for them,
+    // so the write is still unpublished when the owner is stopped.
     cluster.data_indexes().for_each(|index| cluster.nodes[index].pause());
     fs::write(a.path(dir.join("lost")), contents(3)).unwrap();
     a.pause();
@@ -132,7 +138,7 @@ async fn a_stopped_owner_serves_nothing_old_and_reports_its_loss() {
     open.sync_all().unwrap();
     assert!(stats(&cluster, &a).lost_changes > 0);
 
-    // Without data servers, an owner that lives loses nothing.
+    // An owner that keeps running loses nothing, even while no data server answers.
     cluster.ready().await;
     let file = owned_dir(&cluster, &a, "alive").await.join("0/kept");
     cluster.data_indexes().for_each(|index| cluster.nodes[index].pause());

@@ -12,7 +12,8 @@ use super::{Script, Told};
 
 /// The first field of the extended attribute.
 const VERSION: u32 = 2;
-/// Letter of an entry, whether it has an id, and its tag.
+/// For each kind of entry: its letter in a script, whether it has an id, and its tag in the extended
+/// attribute.
 const TAGS: [(char, bool, u16); 6] = [
     ('u', false, 0x01),
     ('u', true, 0x02),

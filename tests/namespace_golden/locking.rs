@@ -96,8 +96,8 @@ impl Script {
         })
     }
 
-    /// For each byte, the lock that conflicts with a new owner: `a` for session 1, `b` for session 2 and so
-    /// on; a capital letter for a write lock.
+    /// Shows who has locked each of the first 16 bytes: `a` for session 1, `b` for session 2 and so on, or
+    /// `.` for nobody. A capital letter means a write lock.
     fn map_of_locks(&self, path: &str, family: &str) -> Told {
         const BYTES: u64 = 16;
         let (inode, stranger) =

@@ -24,9 +24,9 @@
 //! > orphans  > free  > reclaim  > queue  > sessions  > map  > node ID STATE  > level LEVEL
 //! ```
 //!
-//! A path may begin with `@name`, which stands for an inode, as an open handle would: the one that `> hold
-//! NAME PATH` remembered or `> tmpfile NAME` made. Each command takes one second; times are in seconds since
-//! the founding.
+//! A path may begin with `@name`, which stands for an inode, as an open handle would. The commands
+//! `> hold NAME PATH` and `> tmpfile NAME` define such names. Each command takes one second; times are in
+//! seconds since the founding.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -471,7 +471,7 @@ fn replay(text: &str) -> String {
 #[test]
 fn golden_scripts_answer_as_written() {
     let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
-    // The folder beside the scripts contains the bytes of stored and sent values.
+    // Skip the subdirectory `bytes`: it contains no scripts, but the bytes of stored and sent values.
     let mut paths: Vec<_> = std::fs::read_dir(folder).unwrap().map(|e| e.unwrap().path()).collect();
     paths.retain(|path| path.is_file());
     paths.sort();

@@ -175,7 +175,8 @@ fn an_incomplete_dump_cannot_be_restored() {
     for records in [whole.slice(1..), [&whole[..], &whole[..]].concat().into(), no_table] {
         refused(&mut view, &RestoreStep::Part { dump, number, records }, FsError::Invalid);
     }
-    // The cluster of the dump has used ids above this floor: they would be given out twice.
+    // A floor that is too low is refused. The dumped cluster has used ids above this floor, and the new
+    // cluster would give them out again.
     let mut low = empty_cluster();
     steps[0] = RestoreStep::Begin { dump: stamp_of(&world.view), floor: 1 };
     apply_to(&mut low, T0 + 3, Op::Restore(steps[0].clone())).unwrap();
@@ -201,7 +202,7 @@ fn only_an_empty_cluster_is_restored() {
 
 /// A restore is refused while a metadata server of the new cluster has the id of a data server in the dump.
 #[test]
-fn a_restore_refuses_servers_with_the_same_id() {
+fn a_restore_is_refused_if_a_metadata_server_has_the_id_of_a_dumped_data_server() {
     let world = run(seed() ^ 0xd55d, 30, 63);
     let mut view = empty_cluster();
     let address = NodeAddress("m11:1".into());
@@ -221,7 +222,7 @@ fn a_restore_refuses_servers_with_the_same_id() {
 /// A dump cannot be restored into a cluster of a lower format level: its metadata servers may run an older
 /// program.
 #[test]
-fn a_dump_goes_into_no_cluster_of_a_lower_format_level() {
+fn a_cluster_refuses_a_dump_of_a_higher_format_level() {
     let mut world = run(seed() ^ 0xd66d, 30, 63);
     world.command(Op::RaiseLevel(Level(2))).unwrap();
     let steps = steps_of(&world.view, world.view.records.len(), FLOOR);

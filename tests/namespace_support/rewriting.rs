@@ -1,5 +1,5 @@
-//! Rewrites change neither contents nor attributes, whatever happens between plan and swap; they come to an
-//! end; and they are the ones in the golden table.
+//! Rewrites change neither the contents nor the attributes of a file, whatever happens between plan and swap.
+//! Rewriting always comes to an end. The table in `golden_rewrites` lists which rewrites are expected.
 
 use pohmelfs::namespace::rewrite::{self, FileScan, Looked, Rewrite, SharedBlocks};
 use pohmelfs::namespace::{self, Op};
@@ -70,7 +70,8 @@ impl World {
         }
     }
 
-    /// Writes `count` times `len` bytes, `stride` apart, each with a publish of its own.
+    /// Makes `count` writes of `len` bytes, at offsets that are `stride` apart. Each write is published by
+    /// itself.
     fn fill(&mut self, inode: InodeId, count: u64, len: u64, stride: u64) -> &mut Self {
         for offset in (0..count).map(|number| number * stride) {
             let pattern: Vec<u8> = (0..251).map(|at| (at * 7 + self.request).to_le_bytes()[0]).collect();
@@ -113,7 +114,7 @@ impl World {
         self
     }
 
-    /// Notes a dump, and returns the blocks that it refers to.
+    /// Tells the namespace that a dump is being made. Returns the blocks that this dump refers to.
     fn dump(&mut self) -> Vec<BlockId> {
         self.command(Op::Rewrite(RewriteStep::Order(FilesOrder::Dumping))).unwrap();
         self.block_ids()
@@ -141,7 +142,8 @@ impl World {
         all
     }
 
-    /// What crawls find that have room for `room` references to shared blocks.
+    /// Crawls over all files, and returns the rewrites that are due. One crawl remembers at most `room`
+    /// references to shared blocks; further crawls handle the rest.
     fn plans(&mut self, room: usize) -> Vec<Rewrite> {
         let mut next = Some((InodeId(0), Cookie(0)));
         while let Some(after) = next {
@@ -198,7 +200,9 @@ impl World {
         assert_eq!(check(&self.view), Vec::<String>::new());
     }
 
-    /// Rewrites until nothing is left, and tells what was done and stored.
+    /// Rewrites until nothing is left to do. Returns a text such as `Fragments 1800K default; => 1 in 1800K`:
+    /// reason, length and class of each new block, then the number of extents and the total length of all
+    /// blocks.
     fn rewrite_all(&mut self) -> String {
         let mut told = Vec::new();
         for _ in 0..5 {
@@ -218,8 +222,8 @@ impl World {
     }
 }
 
-/// Each story gets a directory and a file in it. Its result: the new blocks, then the number of extents and
-/// the length of all blocks.
+/// Each sequence of changes (a `Story`) leads to the rewrites that the table lists for it. A story starts
+/// with a directory that contains one empty file. `rewrite_all` explains the format of the expected text.
 #[test]
 #[rustfmt::skip]
 fn golden_rewrites() {
@@ -270,7 +274,7 @@ fn a_clone_between_plan_and_swap_takes_no_space() {
 }
 
 #[test]
-fn a_write_between_plan_and_swap_stays_and_the_rest_is_folded() {
+fn a_swap_keeps_a_write_made_after_the_plan_and_folds_the_rest() {
     for (len, result) in [(3 * K, "=> 2 in 60K"), (8 * K, "=> 2 in 168K")] {
         let (mut world, _, file) = World::with_file();
         let plans = world.fill(file, 20, len, len).plans(9);
@@ -289,7 +293,7 @@ fn a_file_that_a_mount_owns_is_not_swapped() {
 }
 
 #[test]
-fn an_old_file_follows_the_safest_of_its_names() {
+fn a_hard_linked_file_from_before_the_upgrade_gets_the_safest_policy_of_its_directories() {
     let mut world = World::new(63);
     let [one, two] = ["one", "two"].map(|text| world.add(ROOT_INODE, text, FileKind::Dir));
     let inode = world.add(one, "f", FileKind::File);
@@ -308,7 +312,7 @@ fn an_old_file_follows_the_safest_of_its_names() {
 }
 
 #[test]
-fn a_move_out_of_a_directory_that_is_gone_may_have_changed_the_policy() {
+fn a_freed_directory_is_not_assumed_to_have_the_same_policy_as_another() {
     let (mut world, dir, _) = World::with_file();
     let below = world.set(dir, replicas(1)).add(dir, "below", FileKind::Dir);
     assert!(rewrite::have_same_policy(&world.view, below, dir).unwrap());
@@ -338,9 +342,11 @@ fn replaced_blocks_stay_for_the_last_two_dumps_but_not_for_ever() {
     assert_eq!(world.rewrite_all(), "=> 1 in 8K");
 }
 
-/// An append overwrites nothing, so a restore must bring back the log as it was. Later blocks are freed.
+/// A file that only grows keeps the blocks that it had at a dump, or at the upgrade of the format level.
+/// Appends overwrite nothing, so a restore must bring back the file as it was. Blocks that were appended
+/// later are freed once they are rewritten.
 #[test]
-fn a_log_that_grows_after_a_dump_or_after_the_upgrade_keeps_its_earlier_blocks() {
+fn a_growing_file_keeps_its_blocks_from_before_a_dump_or_the_upgrade() {
     for is_upgrade in [false, true] {
         let mut world = World::new(63);
         let log = world.add(ROOT_INODE, "log", FileKind::File);
@@ -353,7 +359,7 @@ fn a_log_that_grows_after_a_dump_or_after_the_upgrade_keeps_its_earlier_blocks()
 }
 
 #[test]
-fn a_block_that_was_replaced_in_part_outlasts_its_other_files() {
+fn a_partly_replaced_block_is_retained_for_a_dump_after_no_file_uses_it() {
     let (mut world, dir, file) = World::with_file();
     let other = world.add(ROOT_INODE, "other", FileKind::Dir);
     let dumped = world.fill(file, 1, M, 0).copy(file, M / 2, 0, other).punch(file, M / 2, M).dump();

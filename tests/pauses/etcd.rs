@@ -117,7 +117,7 @@ impl Etcd {
             let answer = grpc::call(&send, STATUS, &[]).await?;
             let header = grpc::inner(&answer, 1).ok_or("no header")?;
             let id = grpc::number(header, 2).ok_or("no id")?;
-            // A field with the value 0 is not sent: then there is no leader.
+            // Protobuf omits a field whose value is 0. A leader id of 0 means that there is no leader.
             Ok((grpc::number(&answer, 4).unwrap_or(0), id))
         };
         tokio::time::timeout(TRY, ask).await.map_err(|_| "no answer".to_owned())?
@@ -185,14 +185,14 @@ impl Writers {
         Self { shared, tasks }
     }
 
-    /// Waits until each client has `more` acknowledged puts that began after this call.
+    /// Waits until each client has begun and completed `more` new puts.
     pub async fn progress(&self, more: u64) {
         let now: Vec<u64> = self.shared.acked.iter().map(|a| a.load(Ordering::Relaxed)).collect();
         until("progress of every client", async || {
             let done =
                 self.shared.acked.iter().zip(&now).map(|(a, before)| a.load(Ordering::Relaxed) - before);
             let slowest = done.min().unwrap_or(0);
-            // The first put that ends may have begun earlier.
+            // `>` instead of `>=`: the first put that ends may have begun before this call.
             if slowest > more { Ok(()) } else { Err(format!("the slowest has {slowest} of {more}")) }
         })
         .await;

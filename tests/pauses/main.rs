@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use common::{Cluster, Load, Shape, rounds, until};
 
-/// Number of clients, each with one call after the other.
+/// Number of clients. Each client makes one call at a time.
 const WRITERS: usize = 4;
 /// Calls of each client between two events.
 const CALLS_BETWEEN: u64 = 20;

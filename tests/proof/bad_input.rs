@@ -69,8 +69,9 @@ fn instead_of_hello(random: &mut StdRng) -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
-/// Frames to send after a good hello; `true` if the server must close the connection. A data server leaves
-/// the checksum of a payload to its store: the store refuses this one block, and the connection stays.
+/// Frames to send after a good hello, each with `true` if the server must close the connection. A data server
+/// keeps the connection after a damaged payload: its store checks the payload's checksum, and refuses only
+/// that block.
 fn behind_a_hello(random: &mut StdRng, data: bool) -> Vec<(&'static str, bool, Vec<u8>)> {
     let mut noise = vec![0; random.random_range(HEADER_LEN..8_192)];
     random.fill_bytes(&mut noise);
@@ -147,7 +148,7 @@ async fn noise_on_every_port_does_no_harm() {
 async fn a_stranger_is_told_which_cluster_it_called() {
     let cluster = Cluster::start(1, 0).await;
     let address = &cluster.nodes[0].address;
-    // It takes a moment until the listener of a new cluster knows its id.
+    // In a new cluster, the listener learns the id of the cluster only after a moment.
     let error: RpcError = until("an error", async || {
         let mut raw = Raw::mute(address).await?;
         raw.send(&hello(Some(ClusterId(0xbad)), Class::Metadata)).await?;
@@ -186,7 +187,8 @@ async fn noise_on_the_http_ports_does_no_harm() {
             let _ = socket.write_all(&saying).await;
             let _ = socket.shutdown().await;
             let mut answer = Vec::new();
-            // Whatever the server answers, it must close the connection after the client has.
+            // The client has closed its side of the connection. The server must close its side too, whatever
+            // it answers.
             let read = tokio::time::timeout(crate::common::LONG, socket.read_to_end(&mut answer)).await;
             assert!(read.is_ok(), "{address} leaves a connection open after {} bytes", saying.len());
             let text = String::from_utf8_lossy(&answer);
@@ -252,7 +254,7 @@ async fn names_of(client: &Client, dir: &str) -> Vec<Vec<u8>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_takes_every_name_that_posix_has_and_no_other() {
+async fn a_client_accepts_exactly_the_names_that_posix_allows() {
     let cluster = Cluster::start(3, 0).await;
     let client = cluster.client().await;
     let path = |name: &[u8]| Path::new("/").join(std::ffi::OsStr::from_bytes(name));
@@ -293,7 +295,7 @@ async fn refusal(mut node: Node) -> String {
     text
 }
 
-/// A server like that of `index`, with a configuration changed by `change`.
+/// A server with the configuration of server `index`, edited by `change`.
 fn variant(cluster: &Cluster, index: usize, change: impl FnOnce(String) -> String) -> Node {
     let like = &cluster.nodes[index];
     let text = change(std::fs::read_to_string(&like.config).unwrap());
@@ -330,17 +332,17 @@ async fn an_invalid_configuration_is_refused() {
 async fn a_directory_that_cannot_be_used_is_refused() {
     let mut cluster = Cluster::start(1, 1).await;
     let elsewhere = |c: String, key: &str| {
-        // With addresses of its own, so that the directory is the only reason to fail.
+        // The new server gets addresses of its own, so that the directory is its only reason to fail.
         let c = c.replacen("listen = ", "listen = \"127.0.0.1:0\" #", 1);
         let c = c.replacen("http_listen = ", "http_listen = \"\" #", 1);
         if key.is_empty() { c } else { c.replacen("director", &format!("director{key} #"), 1) }
     };
     for index in [0, 1] {
-        // Used by the running server.
+        // The running server already uses the directory.
         let text = refusal(variant(&cluster, index, |c| elsewhere(c, ""))).await;
         contains_all(&text, &["another process", cluster.nodes[index].dir.to_str().unwrap()]);
-        // A file instead of a directory, and a place where nothing can be created (root may write anywhere
-        // else).
+        // The configured path is a file, or cannot be created. The second path is in `/proc`, because root
+        // may write anywhere else.
         let file = cluster.root().join("a-file");
         std::fs::write(&file, "not a directory").unwrap();
         for place in [file.to_str().unwrap(), "/proc/pohmelfs"] {
@@ -348,7 +350,8 @@ async fn a_directory_that_cannot_be_used_is_refused() {
             let text = refusal(variant(&cluster, index, |c| elsewhere(c, &key))).await;
             contains_all(&text, &[place]);
         }
-        // A directory with other files: the message names one, and they stay as they are.
+        // The directory contains unrelated files. The server names one of them in its message, and leaves
+        // them alone.
         let letters = cluster.root().join("letters");
         std::fs::create_dir_all(&letters).unwrap();
         std::fs::write(letters.join("letter.txt"), "dear").unwrap();
@@ -374,8 +377,8 @@ async fn a_directory_that_cannot_be_used_is_refused() {
     unharmed(&mut cluster).await;
 }
 
-/// All metadata is lost, and a new cluster is founded: the data servers still hold blocks of the old one, and
-/// must not join.
+/// A data server that holds blocks of another cluster must not join. Here all metadata is lost and a new
+/// cluster is founded, while the data server still belongs to the old cluster.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_data_server_of_another_cluster_is_refused_and_keeps_its_blocks() {
     let mut cluster = Cluster::start(1, 1).await;
@@ -421,7 +424,8 @@ async fn a_metadata_server_of_another_cluster_is_kept_out() {
     assert_ne!(old, new);
     let load = Load::creators(&cluster, "/load", 4).await;
     load.progress(10).await;
-    // The victim is the leader: for a moment, the others still pass calls on to the server at its address.
+    // The leader gets the other cluster's disk. For a moment, the followers still forward calls to the
+    // leader's address, and so reach the stranger.
     let leader = cluster.leader().await;
     let stranger = &mut cluster.nodes[leader];
     stranger.kill();
@@ -465,7 +469,7 @@ fn files_below(dir: &Path) -> Vec<String> {
 
 /// Requests of an unknown session, and of a caller with too many groups, are refused.
 #[tokio::test(flavor = "multi_thread")]
-async fn requests_that_make_no_sense_are_answered() {
+async fn requests_that_make_no_sense_are_refused() {
     let mut cluster = Cluster::start(3, 0).await;
     let mut raw = Raw::connect(&cluster.nodes[2].address).await.unwrap();
     let make = |name: &str| {

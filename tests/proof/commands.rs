@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 
 use crate::common::Cluster;
 
-/// Runs a line of the shell, in which `fs` is `pohmelfs fs`, nine hours east of Greenwich.
+/// A command that runs `line` in a shell. In that shell, `fs` stands for `pohmelfs fs`, and the time zone is
+/// UTC+9.
 fn shell(cluster: &Cluster, on_terminal: bool, line: &str) -> Command {
     let line = format!("fs() {{ \"$PROGRAM\" fs \"$@\"; }}; {line}");
     let mut command = Command::new(if on_terminal { "script" } else { "sh" });

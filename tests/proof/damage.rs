@@ -20,7 +20,8 @@ fn flip(path: &Path, random: &mut StdRng) {
     println!("flipped byte {at} of {}", path.display());
 }
 
-/// Flips a bit near the end of a file, where an incomplete record would be normal.
+/// Flips a bit near the end of a file. There, a server could mistake the damage for a record that a crash
+/// left incomplete.
 fn flip_end(path: &Path, random: &mut StdRng) {
     let mut bytes = std::fs::read(path).unwrap();
     let from_end = random.random_range(1..bytes.len().min(120));
@@ -106,7 +107,7 @@ async fn a_damaged_block_is_never_returned() {
     let named = ids.iter().any(|id| text.contains(&id.to_string()));
     assert!(named, "the log of {} names none of {ids:?}", cluster.nodes[damaged[0]].name);
 
-    // The way out is an empty directory: the server fetches its blocks again.
+    // The remedy is to wipe the server's directory: the server then fetches its blocks again.
     cluster.nodes[damaged[0]].kill();
     cluster.nodes[damaged[0]].wipe();
     cluster.nodes[damaged[0]].start();
@@ -118,7 +119,7 @@ async fn a_damaged_block_is_never_returned() {
 /// A block whose replicas are all damaged can still be read if each of its sectors is good in some replica;
 /// it is then stored again.
 #[tokio::test(flavor = "multi_thread")]
-async fn replicas_damaged_in_different_places_make_a_good_one() {
+async fn a_block_is_rebuilt_from_replicas_that_are_damaged_in_different_places() {
     let mut cluster = Cluster::start(3, 2).await;
     let client = cluster.client().await;
     let bytes = content_of("victim", 700_000);
@@ -144,10 +145,11 @@ async fn replicas_damaged_in_different_places_make_a_good_one() {
     .await;
 }
 
-/// For each file of a metadata server: a byte is flipped and the server started. Either its state is the same
-/// as that of the others, or it ends and names the damaged file, and has the same state after it was wiped.
+/// A metadata server with a damaged file never runs with a wrong state. For each of its files, the test flips
+/// bits of one byte and starts the server. The server must either reach the same state as the others, or exit
+/// and name the damaged file. After an exit, it is wiped and must then reach that state.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_metadata_server_is_right_or_says_so() {
+async fn a_damaged_metadata_server_has_the_right_state_or_exits_and_names_the_damage() {
     let mut random = StdRng::seed_from_u64(seed());
     let mut cluster = Cluster::of(Shape::default().meta_only().with_snapshots(200, 100)).await;
     let load = Load::creators(&cluster, "/load", 4).await;
@@ -162,7 +164,8 @@ async fn a_damaged_metadata_server_is_right_or_says_so() {
     for kind in &kinds {
         let victim = cluster.follower().await;
         let path = cluster.nodes[victim].dir.join(kind);
-        // Some files have a log index in their names: another server has a different file of the same kind.
+        // Some file names contain a log index, and so differ between servers. If the victim lacks this name,
+        // take its file with the same directory and extension.
         let path = if path.exists() {
             path
         } else {
@@ -196,7 +199,8 @@ async fn a_damaged_metadata_server_is_right_or_says_so() {
             cluster.ready().await;
         }
         cluster.same_state().await;
-        // The hash is stored beside the records, so the records themselves are read here.
+        // `same_state` compares state hashes. A stored hash can be right although a record is damaged, so
+        // compare the records too.
         let (theirs, others) =
             (listing(&cluster, victim).await, listing(&cluster, cluster.leader().await).await);
         assert!(theirs == others, "{} lists something else than the leader", cluster.nodes[victim].name);

@@ -23,8 +23,8 @@ fn stubborn(cluster: &Cluster, first: usize) -> Stubborn {
     Stubborn::new(cluster.meta().iter().map(|n| n.address.clone()).collect(), first)
 }
 
-/// The request reaches a server, the connection is cut before the reply, and the same request goes to all
-/// servers, twice.
+/// A request whose reply was lost takes effect once. The request reaches a server, and the connection is cut
+/// before the reply. Then the same request goes to all servers, twice.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_whose_reply_was_lost_takes_effect_once() {
     let cluster = Cluster::start(3, 0).await;
@@ -70,7 +70,7 @@ async fn a_request_whose_reply_was_lost_takes_effect_once() {
     assert_eq!(cluster.check().await, Vec::<String>::new());
 }
 
-/// Many copies of one request are sent to all servers at the same moment: one of them is applied.
+/// If many copies of one request are sent to all servers at the same moment, only one copy is applied.
 #[tokio::test(flavor = "multi_thread")]
 async fn copies_sent_at_the_same_moment_take_effect_once() {
     let cluster = Cluster::start(3, 0).await;
@@ -87,14 +87,15 @@ async fn copies_sent_at_the_same_moment_take_effect_once() {
         }
         let created = |r: &UpdateResult| matches!(r, Ok(UpdateReply::Made { created: true, .. }));
         assert!(replies.iter().all(|r| created(r) && *r == replies[0]), "{replies:?}");
-        // On a slow machine, all rounds take longer than the ttl.
+        // Keep the session alive: on a slow machine, the whole loop takes longer than the session's ttl.
         let alive = MetaRequest::KeepAlive(KeepAlive { session, handles: Vec::new() });
         Raw::connect(&cluster.nodes[0].address).await.unwrap().ask(&alive).await.unwrap();
     }
 }
 
-/// Many clients append to one file while leaders are killed, and a fifth of the requests is sent twice. The
-/// final length is exactly the sum of the appends, and each record is there once.
+/// Every append takes effect exactly once. Many clients append to one file while leaders are killed, and a
+/// fifth of the requests is sent twice. The final length must be the sum of the appends, and each record must
+/// be there once.
 #[tokio::test(flavor = "multi_thread")]
 async fn appends_under_leader_kills_add_up_exactly() {
     const WRITERS: u64 = 8;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::common::{Cluster, Load, rounds};
 
-/// Calls of every writer between two events, so that each event meets a busy cluster.
+/// Number of calls that each writer makes between two events, so that each event hits a busy cluster.
 const CALLS_BETWEEN: u64 = 20;
 
 #[derive(Clone, Copy)]
@@ -63,7 +63,8 @@ async fn fault_rounds(what: &str, victim: Victim, event: Event) {
             Event::Bounce => {}
             Event::Pause => cluster.nodes[hit].resume(),
         }
-        // The next event must find a whole cluster, because only one failure at a time is survived.
+        // All servers must be back before the next event, because the cluster survives only one failure at a
+        // time.
         cluster.ready().await;
         load.progress(between).await;
     }
@@ -81,7 +82,7 @@ async fn a_killed_leader_is_not_noticed_by_applications() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_killed_and_back_at_once_is_not_noticed_by_applications() {
+async fn a_quick_restart_of_the_leader_is_not_noticed_by_applications() {
     fault_rounds("leader killed and back at once", Victim::Leader, Event::Bounce).await;
 }
 

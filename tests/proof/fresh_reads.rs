@@ -7,7 +7,7 @@ use pohmelfs::types::{FsError, QueryReply, ROOT_INODE, UpdateReply};
 use crate::common::raw::{Raw, make, request};
 use crate::common::{Cluster, Load, rounds, until};
 
-/// Writes per round; each is read at once through the two servers that did not take it.
+/// Number of writes per round. Each write goes through one server, and is read at once through the other two.
 const WRITES: usize = 300;
 
 /// Whether a lookup through `server` finds `name`. If the exchange fails, asks again.
@@ -67,8 +67,10 @@ async fn a_read_through_another_server_never_misses_a_write() {
     load.finish(&cluster).await.assert_clean("load beside the reads");
 }
 
-/// The client accepts a fast answer only as far as the logs of other servers allow. With one writer at a time
-/// it accepts nearly all of them, under load hardly any: both cases are tested.
+/// A read through the client library sees every acknowledged write. The client tries a majority read first,
+/// and accepts the answer only if the answering server has applied all that the witnesses have in their logs.
+/// With a single writer nearly every such answer is accepted, and under load hardly any. Both cases are
+/// tested.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_read_through_the_library_never_misses_a_write() {
     let cluster = Cluster::start(3, 0).await;
@@ -105,7 +107,7 @@ async fn a_read_through_the_library_never_misses_a_write() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_killed_leader_between_write_and_read_hides_nothing() {
+async fn a_read_sees_a_write_although_the_leader_was_killed_in_between() {
     let mut cluster = Cluster::start(3, 0).await;
     let load = Load::creators(&cluster, "/load", 4).await;
     let client = cluster.client().await;

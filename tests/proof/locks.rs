@@ -15,8 +15,8 @@ use crate::common::{Cluster, until};
 
 /// Clients that wait for the same lock.
 const WAITERS: usize = 20;
-/// Other queries on the connection of the waiting clients. Together they are no more than a connection may
-/// have open.
+/// Number of other queries on the connection of the waiting clients. `WAITERS + QUESTIONS` must not exceed
+/// the credits of a connection.
 const QUESTIONS: usize = 30;
 
 fn asked(query: Query) -> MetaRequest {
@@ -50,9 +50,11 @@ impl Session {
     }
 }
 
-/// One round: [`WAITERS`] clients wait for a lock on one connection to the server `through`, others send
-/// queries on the same connection; then the lock is released. `Err` if the server answers before that: the
-/// machine stalled for so long that the server reported the lock as still held, and the round proves nothing.
+/// Runs one round. [`WAITERS`] clients wait for a lock, all on one connection to the server `through`. Other
+/// queries are sent on the same connection, and then the lock is released.
+///
+/// Returns `Err` if the machine stalled for so long that the server stopped waiting, and answered that the
+/// lock is still held. Such a round proves nothing.
 async fn round(cluster: &Cluster, through: usize, name: &str) -> Result<(), String> {
     let mut other = Raw::connect(&cluster.nodes[cluster.leader().await].address).await?;
     let mut holder = Session::open(&mut other).await;
@@ -68,8 +70,8 @@ async fn round(cluster: &Cluster, through: usize, name: &str) -> Result<(), Stri
     let mut waiters = Session::open(&mut other).await;
     let mut queued: Vec<RequestId> = Vec::new();
     for id in 0..WAITERS {
-        // All but the last want to read, and get the lock together. The last wants to write, and waits for
-        // them.
+        // All waiters but the last ask for a read lock, and will get it together. The last asks for a write
+        // lock, and will have to wait for the readers.
         match waiters.update(&mut other, lock(id as u64, id + 1 == WAITERS, true)).await? {
             UpdateReply::LockQueued { request } => queued.push(request),
             reply => panic!("to a lock that is held: {reply:?}"),
@@ -98,7 +100,7 @@ async fn round(cluster: &Cluster, through: usize, name: &str) -> Result<(), Stri
         assert!(matches!(answer(&frame)?, Ok(QueryReply::Found(_))), "{frame:?}");
     }
 
-    // Every query was answered while all clients waited.
+    // All queries were answered while the clients still waited. Now release the lock.
     let unlock = Update::Unlock(Unlock { inode, owner: owner(0), range: LockRange::WHOLE });
     assert_eq!(holder.update(&mut other, unlock).await, Ok(UpdateReply::Done));
     let mut told = BTreeSet::new();
@@ -116,7 +118,8 @@ async fn round(cluster: &Cluster, through: usize, name: &str) -> Result<(), Stri
         told.insert(frame.header.id);
     }
     assert_eq!(waiters.update(&mut other, Update::CloseSession).await, Ok(UpdateReply::Done));
-    // The session has ended, and with it the last client's wait: it is told so as well.
+    // The last client still waited when its session ended. The server must tell it that the session has
+    // expired.
     let frame = link.receive().await?;
     match answer(&frame)? {
         Ok(QueryReply::Waits(true)) => Err("a server was tired of waiting".into()),

@@ -10,7 +10,7 @@ use crate::common::raw::Raw;
 use crate::common::{Cluster, LONG, Load};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn majority_loss_stops_writes_and_heals_by_itself() {
+async fn writes_stop_without_a_majority_and_resume_when_it_is_back() {
     let mut cluster = Cluster::start(3, 0).await;
     let load = Load::creators(&cluster, "/load", 4).await;
     load.progress(20).await;
@@ -49,8 +49,9 @@ async fn majority_loss_stops_writes_and_heals_by_itself() {
     assert_eq!(cluster.check().await, Vec::<String>::new());
 }
 
-/// For a second, a leader without a majority still believes that it leads. Another server may lead by then,
-/// and count the ttl of every session from its own start.
+/// A leader without a majority must not confirm a keep-alive, although it still believes for a second that it
+/// leads. Another server may already be the new leader, and counts the ttl of every session from the moment
+/// when it took over.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_without_a_majority_confirms_no_session() {
     let mut cluster = Cluster::start(3, 0).await;
@@ -59,7 +60,7 @@ async fn a_leader_without_a_majority_confirms_no_session() {
     let session = raw.open_session().await.unwrap();
     let keep_alive = MetaRequest::KeepAlive(KeepAlive { session, handles: Vec::new() });
     cluster.meta_indexes().filter(|&i| i != leader).for_each(|i| cluster.nodes[i].kill());
-    // Longer than followers wait for their leader.
+    // Wait for longer than a follower waits for its leader before it starts an election.
     tokio::time::sleep(Duration::from_millis(450)).await;
     let answer = raw.ask(&keep_alive).await;
     assert!(answer.is_err(), "{answer:?}");

@@ -9,8 +9,8 @@ use crate::common::load::{read_all, write_file};
 use crate::common::node::{Node, Place};
 use crate::common::{Cluster, content_of, http, until};
 
-/// Clients and servers find a data server at its new address. Its machine is lost, and another one takes its
-/// id and name, with an address of its own and empty directories.
+/// Clients and servers find a data server at its new address. Here the server's machine is lost. Its
+/// replacement has the same id and name, but another address and empty directories.
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_and_servers_follow_a_data_server_to_its_new_address() {
     let mut cluster = Cluster::start(3, 2).await;
@@ -44,15 +44,16 @@ async fn clients_and_servers_follow_a_data_server_to_its_new_address() {
         .await;
     }
 
-    // No other server has the bytes now, and the client knew only the old address.
+    // After this kill, only the moved server has the bytes. The client must find it, although the client was
+    // connected when the server had its old address.
     cluster.nodes[other].kill();
     assert!(read_all(&client, "/kept").await.unwrap() == bytes);
     client.close().await;
 }
 
-/// A metadata server that the others call at its old address is not ready, and says why: it gets no log
-/// entries. If it said that it was ready, an operator who restarts servers one by one would stop the next
-/// one, and with it the cluster.
+/// A metadata server is not ready while the others still call it at its old address, because it gets no log
+/// entries. Its status gives this reason. If it claimed to be ready, an operator who restarts the servers one
+/// by one would stop the next server, and the cluster would lose its majority.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_metadata_server_at_an_unknown_address_is_not_ready_and_says_why() {
     let mut cluster = Cluster::start(3, 0).await;
@@ -72,8 +73,8 @@ async fn a_metadata_server_at_an_unknown_address_is_not_ready_and_says_why() {
         if is_told { Ok(()) } else { Err(status.reason) }
     })
     .await;
-    // As its message says, the others have to read the new address from their configuration, one after the
-    // other.
+    // Do what the moved server's message advises: restart the other servers one by one, so that they read the
+    // new address from their configuration.
     for other in cluster.meta_indexes().filter(|other| *other != moved) {
         cluster.nodes[other].kill();
         cluster.nodes[other].start();
@@ -112,8 +113,8 @@ fn copy_of(cluster: &mut Cluster, index: usize) -> Node {
     copy
 }
 
-/// If two servers run with the same id, the status of the cluster names both addresses. Otherwise each would
-/// hide what the other lacks, and the cluster would look healthy.
+/// If two servers run with the same id, the status of the cluster names both addresses. Without this warning
+/// the cluster would look healthy, because each of the two servers would hide what the other lacks.
 #[tokio::test(flavor = "multi_thread")]
 async fn two_servers_with_one_id_are_named_with_both_addresses() {
     let mut cluster = Cluster::start(3, 2).await;

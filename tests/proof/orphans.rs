@@ -10,7 +10,8 @@ use crate::common::{Cluster, until};
 
 const LEN: usize = 300_000;
 
-/// A client with a runtime of its own, so that it can die without another message.
+/// A client with a runtime of its own. Shutting down the runtime kills the client before it can send anything
+/// more.
 struct Mortal {
     runtime: Option<tokio::runtime::Runtime>,
     client: Option<Client>,
@@ -20,7 +21,8 @@ impl Mortal {
     async fn start(cluster: &Cluster) -> Self {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-        // A short session, so that it ends soon; but a machine that stalls for a moment does not end it.
+        // The ttl is short, so that the session ends soon after the client dies. It is still long enough to
+        // outlast a brief stall of the machine.
         let options = ClientOptions {
             session_ttl: Duration::from_secs(5),
             label: "mortal".into(),
@@ -86,8 +88,8 @@ async fn an_orphan_lives_as_long_as_its_holder() {
     let inode = file.inode();
     remover.unlink_at(ROOT_INODE, name.clone()).await.unwrap();
     remover.unlink_at(ROOT_INODE, Name::new("free").unwrap()).await.unwrap();
-    // This file was removed later, and no client holds it. Once its blocks are gone, those of the held file
-    // could have been deleted too.
+    // No client holds `free`, and it was removed after `held`. So once the blocks of `free` are gone, the
+    // cluster has had its chance to delete those of `held` by mistake.
     blocks_are(&cluster, "the other file's blocks to be gone", 3).await;
     let (reading, read) = (file.clone(), vec![4; LEN]);
     let bytes = holder.run(async move { reading.read_at(0, LEN).await.unwrap() }).await;

@@ -8,7 +8,7 @@ use crate::common::keyed::{Keyed, key, key_for};
 use crate::common::raw::{self, Raw};
 use crate::common::{Cluster, until};
 
-/// Too long for the metadata, and short enough to share a block.
+/// Contents that are too long to be inline, but short enough to be packed into a block with other files.
 const SMALL: &[u8] = &[7; 20_000];
 
 async fn write(client: &Client, path: &str, bytes: &'static [u8]) {
@@ -21,8 +21,8 @@ async fn sync(client: &Client) {
     client.sync_changes(ROOT_INODE, &client.sync_mark()).await.unwrap();
 }
 
-/// A bound key may name neither the directories above its own, nor a file without a token. It must still get
-/// past their owner.
+/// A client with a bound key can read a file that another client owns. Two limits of the key must not prevent
+/// the recall: the key may not name the directories above its own, and it may name a file only with a token.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bound_key_reads_what_another_client_owns() {
     let (keyed, _admin) = Keyed::start(1, 1).await;
@@ -36,9 +36,10 @@ async fn a_bound_key_reads_what_another_client_owns() {
     assert!(owner.write_back_use().changes > 0);
 }
 
-/// A synced file has the replicas of its policy, although the cluster did not know the file at its close.
+/// A file that an owner makes gets as many replicas as the policy of its directory asks for. This holds
+/// although the file exists only in the owner's log when it is closed.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_file_in_the_log_follows_the_policy_of_its_directory() {
+async fn a_file_made_in_write_back_mode_follows_the_policy_of_its_directory() {
     let cluster = Cluster::start(1, 3).await;
     cluster.at_level(3).await;
     let owner = cluster.client().await;
@@ -67,10 +68,11 @@ async fn a_file_in_the_log_follows_the_policy_of_its_directory() {
     assert!(owner.write_back_use().changes > 0);
 }
 
-/// A file is written, closed and renamed over a good one, and its bytes are lost with the session in between.
-/// The rename must fail, even if another program has got the first report of the loss.
+/// A file whose bytes were lost must not replace a good file. Here a file is written and flushed, and then
+/// the session ends before the bytes are stored. A rename over the good file must fail, even if another call
+/// has already reported the loss.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_file_that_lost_its_bytes_replaces_no_good_one() {
+async fn a_file_that_lost_its_bytes_cannot_be_renamed_over_a_good_file() {
     let mut cluster = Cluster::start(1, 1).await;
     cluster.at_level(3).await;
     let (owner, other) = (cluster.client().await, cluster.client().await);
@@ -81,7 +83,8 @@ async fn a_file_that_lost_its_bytes_replaces_no_good_one() {
     let durable = file.version().unwrap();
     sync(&owner).await;
 
-    // The flush does not wait for the data server, but its batch does.
+    // The flush returns without the data server. But the batch that publishes the write must wait for the
+    // data server, so the write is still unpublished when the session ends.
     let data = cluster.data_indexes().start;
     cluster.nodes[data].pause();
     file.write_at(0, SMALL.into()).await.unwrap();
@@ -95,15 +98,17 @@ async fn a_file_that_lost_its_bytes_replaces_no_good_one() {
     assert!(owner.rename("/d/next", "/d/good", RenameMode::Replace).await.is_err_and(is_loss));
     assert_eq!(other.read("/d/good").await.unwrap(), b"good"[..]);
 
-    // This write gets the version of the lost one. A mount must still drop the pages that it has of the file.
+    // The cluster never saw the lost write, so it gives the same version number to this write. The owner must
+    // not take that version for its own: a mount would then keep stale pages of the file.
     write(&other, "/d/next", b"theirs").await;
     assert!(!file.has_changed_alone(durable, other.stat("/d/next").await.unwrap().version));
     owner.rename("/d/next", "/d/good", RenameMode::Replace).await.unwrap();
 }
 
-/// One update removes many names. It waits for their owner, and recalls the leases on what they lead to.
+/// The removal of a tree respects owners and leases, although one update removes many names. The update waits
+/// for the owner of the names, and recalls the leases on their inodes.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_tree_is_removed_past_owners_and_leases() {
+async fn removing_a_tree_waits_for_owners_and_recalls_leases() {
     let cluster = Cluster::start(1, 1).await;
     cluster.at_level(3).await;
     let (owner, reader, remover) = (cluster.client().await, cluster.client().await, cluster.client().await);
@@ -134,9 +139,10 @@ async fn a_tree_is_removed_past_owners_and_leases() {
     assert_eq!(cluster.check().await, Vec::<String>::new());
 }
 
-/// `rm *` removes files in the order of their names, not in that of a listing.
+/// An owner takes the files of a directory in bulk, in whatever order it removes them. This matters for
+/// `rm *`, which goes by the order of the names, not by the order of the listing.
 #[tokio::test(flavor = "multi_thread")]
-async fn files_that_are_removed_in_any_order_are_taken_in_bulk() {
+async fn an_owner_needs_few_log_entries_to_remove_files_in_any_order() {
     let cluster = Cluster::start(1, 1).await;
     cluster.at_level(3).await;
     let (maker, remover) = (cluster.client().await, cluster.client().await);

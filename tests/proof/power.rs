@@ -13,12 +13,12 @@ async fn all_six_servers_killed_at_once_lose_nothing() {
         files.progress(3).await;
         let (_, before) = cluster.meta_status(cluster.leader().await).await.unwrap();
         cluster.kill_all();
-        // Calls in flight may fail: without a server, a client can only keep their deadlines.
+        // Calls in flight may fail: while no server runs, a client can only end them at their deadlines.
         cluster.start_all();
         cluster.ready().await;
-        // A new term is needed. In its old term, a leader could give a log index to another command, although
-        // its followers had committed a command there that it had not yet written itself: files would then
-        // have the bytes of others.
+        // The leader must begin a new term. Its followers may have committed a command that the leader had
+        // not written yet when it was killed. In the old term, the leader could give the same log index to
+        // another command. Files would then get the bytes of other files.
         let (_, after) = cluster.meta_status(cluster.leader().await).await.unwrap();
         assert!(after.term > before.term, "term {} went on after all were killed", before.term);
         names.progress(5).await;

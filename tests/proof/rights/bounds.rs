@@ -80,7 +80,7 @@ async fn paths(keyed: &Keyed, admin: &Client, photos: &Client) {
     admin.rename("/home/photos/x", "/home/secret/x", RenameMode::Replace).await.unwrap();
     fails(photos.lookup(dir, &name("b")).await, Errno::ACCESS);
     fails(photos.parent_of(dir).await, Errno::ACCESS);
-    // The path of a key leads through directories only.
+    // A key whose path leads through a file (`/home/secret/a`) gives no access to that file.
     let lost = keyed.client(&key_for("/home/secret/a/b")).await;
     assert!(lost.read("/home/secret/a").await.unwrap_err().to_string().contains("no such directory"));
 }
@@ -203,11 +203,11 @@ async fn users(keyed: &Keyed, admin: &Client) {
         assert_eq!(client.read("/tmp/public").await.unwrap(), CONTENT);
         fails(client.read("/tmp/theirs").await, Errno::ACCESS);
         fails(client.unlink("/tmp/public").await, Errno::PERM);
-        // Calls that assume an earlier open, with its permission check, are refused too.
+        // These calls normally follow an open, which has checked the permissions. They are refused too.
         fails(client.extents_page(inode(&client, "/tmp/roots").await, 0, 9).await, Errno::ACCESS);
         let cut = SetAttr { size: Some(0), ..SetAttr::default() };
         fails(client.setattr_at(inode(&client, "/tmp/public").await, cut, true).await, Errno::ACCESS);
-        // Everybody may read these, but only root can reach them.
+        // The modes of these two inodes let everybody read, but only root may enter their directory.
         for path in ["/home/secret/a", "/home/secret/x"] {
             fails(client.getattr(inode(admin, path).await).await, Errno::ACCESS);
         }
@@ -249,8 +249,8 @@ async fn a_confined_key_sees_the_changes_of_an_owner_at_once() {
     }
     assert_eq!(photos.read("/photos/a").await.unwrap(), CONTENT);
 
-    // A reply that reports the grants of an owner must carry tokens too, because a listing does not recall
-    // the files that it lists.
+    // A listing does not recall the listed files from their owner. So a reply can name an inode that is still
+    // owned, and such a reply must carry tokens too.
     let (caller, dir) =
         (Caller::new(&keyed, 0, &key_for("/photos"), Role::Client), inode(&admin, "/photos").await);
     let (_, tokens) = caller.meta(&query(Query::Lookup { parent: dir, name: name("b") }), &[]).await.unwrap();
