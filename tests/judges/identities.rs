@@ -8,7 +8,7 @@ use std::collections::HashMap;
 
 use super::history::{Call, History, Identity, Kind, Op, Value};
 
-/// All contradictions, one in each line.
+/// Finds calls that contradict each other about an identity. Returns one message for each such pair.
 pub fn contradictions(history: &History) -> Vec<String> {
     let mut lines = Vec::new();
     let mut makers: HashMap<Identity, &Call> = HashMap::new();
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn one_identity_for_each_node_is_right() {
+    fn a_history_with_one_identity_for_each_node_is_accepted() {
         let history = story(vec![
             call(1, 0, 5, create("/a"), made(1)),
             call(2, 1, 4, lookup("/a"), found(Kind::File, 1)),

@@ -2,11 +2,12 @@
 //! between its invocation and its return, and gets the answer of the model.
 //!
 //! This is Wing and Gong's search with Lowe's cache of failures (Lowe, "Testing for linearizability", 2017).
-//! The search places calls, that is, appends them to the order, in the order of their returns. It places a
-//! pending call (under way, or never answered) before the next call only if the two meet, which means that
-//! their footprints conflict (`footprint`). Any valid order can be brought into this form, because calls that
-//! do not meet can be swapped. The search notes the keys that each failure depended on. When it backtracks
-//! over a step that touched none of these keys, it tries no alternatives to that step.
+//! The search places calls, that is, appends them to the order, in the order of their returns. A call is
+//! pending if it is still under way, or is never answered. Two calls meet if they touch the same key of the
+//! state in conflicting ways (`footprint`). The search places a pending call before the next call only if the
+//! two meet. Any valid order can be brought into this form, because calls that do not meet can be swapped.
+//! The search notes the keys that each failure depended on. When it backtracks over a step that touched none
+//! of these keys, it tries no alternatives to that step.
 //!
 //! ```text
 //!  placed ......|  next: the call that returned first     pending: |-- invoked before next returned
@@ -24,9 +25,9 @@ use super::footprint::{Footprint, Reason};
 use super::history::{Call, History};
 use super::model::Model;
 
-/// The default for how often a search asks the model before it gives up. This takes about ten seconds in an
-/// optimised build, a hundred times as long as 2,000 calls of 8 clients need. The remembered failures take
-/// less than half a GB.
+/// By default, a search gives up after it has asked the model this many times. That takes about ten seconds
+/// in an optimised build. A history of 2,000 calls by 8 clients needs a hundredth of that time. At the limit,
+/// the failures that the search remembers take less than half a GB.
 pub const WORK_MAX: u64 = 2_000_000;
 
 /// The result of a search.
@@ -61,9 +62,9 @@ pub fn check_within(history: &History, start: &Model, work_max: u64) -> Verdict 
     Search::new(history.calls()).run(start, work_max)
 }
 
-/// The searches to make, one after the other. Each tuple says how many pending calls may be placed before the
-/// next call, whether the newest of them are tried first, and by what number `work_max` is divided to give
-/// the limit of this search.
+/// The searches to make, one after the other. Each tuple is `(early_max, newest_first, share)`. Up to
+/// `early_max` pending calls may be placed before the next call. If `newest_first` is true, the newest
+/// pending calls are tried first. The work limit of the search is `work_max / share`.
 ///
 /// If many unanswered calls concern the same few names, hundreds of sequences of them could come before each
 /// call. So orders that need only short sequences are tried first. A search that made a bad choice early is
@@ -88,7 +89,7 @@ struct Search<'a> {
     /// For each call in `order`, the calls that may come before it although they return later or never.
     /// Answered calls come first.
     pending: Vec<Vec<usize>>,
-    /// A random number for each call; a set of calls is represented by the sum of its numbers.
+    /// A random number for each call. The sum of these numbers over a set of calls is the hash of that set.
     marks: Vec<u64>,
     placed: Vec<bool>,
     path: Vec<usize>,
@@ -100,7 +101,7 @@ struct Search<'a> {
     /// Maximum number of pending calls that may be placed before the next call in `order`.
     early_max: usize,
     newest_first: bool,
-    /// True if longer sequences were skipped.
+    /// True if the search has skipped a sequence of pending calls because it was longer than `early_max`.
     cut: bool,
     best: Option<Explanation>,
 }
@@ -111,11 +112,12 @@ struct Frame {
     state: Model,
     set: u64,
     reason: Reason,
-    /// What the calls have touched since the previous frame.
+    /// The keys touched by the calls that lead from the previous frame to this one.
     touched: Footprint,
     placed_before: usize,
     options: VecDeque<Step>,
-    /// Sequences of calls that were tried before the next one, all of the same length.
+    /// The sequences of pending calls that the latest `expand` has tried in front of the next call. They all
+    /// have the same length.
     tried: Option<Vec<Step>>,
     seen: HashSet<(u64, u64)>,
 }
@@ -185,7 +187,7 @@ impl<'a> Search<'a> {
         if gave_up { Verdict::GaveUp(Box::new(best)) } else { Verdict::NotLinearizable(Box::new(best)) }
     }
 
-    /// Makes one search. None: the limit on the work was reached.
+    /// Makes one search, and returns whether it found a valid order. Returns `None` at the work limit.
     fn pass(&mut self, start: &Model) -> Option<bool> {
         let mut stack = vec![Frame::new(start.clone(), 0, Footprint::default(), 0)];
         while let Some(frame) = stack.last_mut() {
@@ -226,7 +228,8 @@ impl<'a> Search<'a> {
         Some(false)
     }
 
-    /// Looks for more steps, with sequences that are one call longer than before. False if there are none.
+    /// Looks for more ways to place the next call. Each time, it tries one more pending call in front of the
+    /// next call than the time before. False if there is no such longer sequence.
     fn expand(&mut self, frame: &mut Frame) -> bool {
         let next = self.order[frame.position];
         let Some(tried) = frame.tried.take() else {
@@ -260,7 +263,8 @@ impl<'a> Search<'a> {
         more
     }
 
-    /// The calls under way that meet the next call, directly or through a chain of other calls under way.
+    /// The pending calls that meet (conflict with) the next call, directly or through a chain of other
+    /// pending calls.
     fn relatives(&self, frame: &mut Frame, step: &Step, next: usize) -> Vec<usize> {
         let print = |call: &Call| step.state.footprint(&call.op, call.outcome());
         let mut family = print(&self.calls[next]);
@@ -291,8 +295,8 @@ impl<'a> Search<'a> {
         relatives
     }
 
-    /// Appends the pending `call` to `step`. None if the model refuses its answer there, or if it has no
-    /// answer and changes nothing.
+    /// Appends the pending `call` to `step`. Returns `None` if the call's answer is wrong in the state after
+    /// `step`. Also returns `None` for an unanswered call that would change nothing.
     fn extend(&mut self, step: &Step, call: usize) -> Option<Step> {
         let Call { op, .. } = &self.calls[call];
         let outcome = self.calls[call].outcome();
@@ -304,7 +308,7 @@ impl<'a> Search<'a> {
         match outcome {
             Some(outcome) => longer.state.accept(op, outcome).ok()?,
             None => {
-                // The call may also have failed: then it changed nothing, and need not be placed.
+                // If the model fails this unanswered call, the call changes nothing, and need not be placed.
                 longer.state.apply(op).ok()?;
                 if longer.state.hash() == step.state.hash() {
                     return None;
@@ -369,8 +373,9 @@ impl Frame {
         }
     }
 
-    /// Learns from a step that failed. If the step touched nothing that the failure depended on, no other
-    /// step from here can succeed.
+    /// Records that the search has failed after a step from this frame. If the failure depended on keys that
+    /// the step touched, another step may succeed. Otherwise all other steps would fail too, so they are
+    /// dropped.
     fn learn(&mut self, reason: &Reason, touched: &Footprint) {
         if reason.meets(touched) {
             self.reason.extend(reason);
@@ -480,7 +485,7 @@ mod tests {
             call(2, 3, 4, stat("/a"), no(Errno::NotFound)),
             call(2, 5, 6, stat("/a"), file(0)),
         ]);
-        // The client gets an error because of its own first attempt.
+        // The create is applied twice, and the client gets the answer to the second attempt: `Exists`.
         bad(vec![call(1, 0, 1, create("/a"), no(Errno::Exists)), call(1, 2, 3, stat("/a"), file(0))]);
     }
 
@@ -504,9 +509,9 @@ mod tests {
         good(during(was_there(), was_there()));
         good(during(was_there(), no(Errno::NotFound)));
         good(during(no(Errno::NotFound), was_there()));
-        // Visible under neither name.
+        // The file is visible under neither name.
         bad(during(no(Errno::NotFound), no(Errno::NotFound)));
-        // Visible under both names.
+        // A listing must show exactly one of the two names.
         let listed = |seen: &[&str]| {
             vec![
                 call(1, 0, 1, create("/a"), made()),
@@ -568,7 +573,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_call_may_depend_on_another_lost_call() {
+    fn an_unanswered_call_may_depend_on_another_unanswered_call() {
         let lines = |with_mkdir: bool| {
             let mut lines = vec![lost(2, 1, create("/d/f")), call(3, 5, 6, lookup("/d/f"), was_there())];
             if with_mkdir {
@@ -597,7 +602,7 @@ mod tests {
     }
 
     #[test]
-    fn a_search_gives_up_when_told_so() {
+    fn a_search_gives_up_at_its_work_limit() {
         let lines = vec![call(1, 0, 1, create("/a"), made()), call(1, 2, 3, stat("/a"), no(Errno::NotFound))];
         let history = story(lines);
         let verdict = check_within(&history, &empty_root(&history, 0o755), 1);

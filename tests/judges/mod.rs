@@ -1,10 +1,10 @@
-//! Judges what a cluster has done: histories of calls, a model of the filesystem, linearizability, contents
-//! of files.
+//! Judges what a cluster has done. The judges check that a history of calls is linearizable against a model
+//! of the filesystem, and that files have the right contents.
 //!
 //! Used through `mod judges` by `tests/simulation` and `tests/siege`. Clients (`workload`) call a cluster,
 //! simulated or made of processes, and record what they asked for and what they were told. The judges do not
 //! depend on the kind of cluster.
-//! Holds: a verdict is final, whoever ran the clients. Not here: the faults.
+//! Holds: a verdict is final, whoever ran the clients. Not here: causing faults in the cluster.
 #![allow(dead_code, reason = "each test binary uses its part")]
 
 pub mod content;

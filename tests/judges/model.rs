@@ -1,9 +1,10 @@
 //! The filesystem as it should be: a simple tree that takes one call after the other.
 //!
-//! `linearizability` asks it what a call would have answered in some order. Sizes, link counts and errors are
-//! those of `docs/consistency.md` and `tests/golden`: POSIX for calls by root, with the number of entries as
-//! the size of a directory. Holds: a copy costs one reference count per node; `hash` covers the whole state,
-//! and does not depend on which calls led to it.
+//! `linearizability` tries orders of calls on this model, to learn which answer each call should get. Sizes,
+//! link counts and errors are those of `docs/consistency.md` and `tests/golden`: POSIX for calls by root,
+//! with the number of entries as the size of a directory. Holds: cloning a model copies no node, but only
+//! raises the reference count of each; `hash` covers the whole state, and does not depend on which calls led
+//! to it.
 //! Not here: times, permissions, and symlinks within a path.
 
 use std::fmt;
@@ -13,8 +14,8 @@ use super::content::Content;
 use super::footprint::{Footprint, Touch};
 use super::history::{Attr, Errno, Identity, Kind, Name, Op, Outcome, Path, RenameFlag, Value};
 
-/// Id of a node within the model. It is made from the place where the node was created, so that equal states
-/// have equal ids.
+/// Id of a node within the model. It is computed from the directory and the name under which the node was
+/// created, so that equal states have equal ids.
 type Id = u64;
 
 const ROOT: Id = 1;
@@ -54,7 +55,8 @@ enum Body {
 
 /// The place that a path leads to.
 struct Spot<'a> {
-    /// The directory and the name in it; none if the path has no names.
+    /// The parent directory, and the last name of the path. `None` if the path is just the root or an
+    /// identity.
     entry: Option<(Id, &'a Name)>,
     node: Option<Id>,
 }
@@ -71,7 +73,8 @@ impl Spot<'_> {
 }
 
 impl Model {
-    /// An empty root directory with this mode. `by_identity`: some paths start at an identity.
+    /// A model with an empty root directory of this mode. Pass `by_identity` if some paths will start at a
+    /// node's identity (its inode number) instead of at the root.
     pub fn new(root_mode: u32, by_identity: bool) -> Self {
         let mut model = Self { nodes: Vec::new(), known: Vec::new(), hash: 0, by_identity };
         model.put(ROOT, Node::new(Body::Dir(Vec::new()), root_mode, ROOT));
@@ -167,7 +170,7 @@ impl Model {
         op.is_read() && !agree(op, &self.read(op), told)
     }
 
-    /// What the call touches in this state, if it gets this answer.
+    /// The keys that the call reads or changes in this state, if its answer is `told`.
     pub fn footprint(&self, op: &Op, told: Option<&Outcome>) -> Footprint {
         let mut touched = Footprint::default();
         let (first, second) = op.paths();
@@ -198,10 +201,11 @@ impl Model {
                     self.touch_node(&mut touched, id);
                     if let Body::Dir(entries) = &self.node(id).body {
                         touched.add(key(b'l', id, 0), Touch::Write);
-                        // Moves of directories affect each other, wherever they are: none may end up below
-                        // itself.
+                        // No directory may end up below itself, so any move of a directory can make another
+                        // one fail. Therefore all such moves write this one key.
                         touched.add(key(b't', 0, 0), Touch::Write);
-                        // Calls may reach the nodes below by another path.
+                        // Other calls may reach the nodes below this directory without passing through it: by
+                        // an identity or by a hard link.
                         if !entries.is_empty() && (self.by_identity || self.has_links()) {
                             touched.add_everything();
                         }
@@ -478,7 +482,7 @@ impl Model {
         });
     }
 
-    /// Removes one link of a node, and the node with its last link.
+    /// Removes one link of a node. If that was the last link, removes the node too.
     fn drop_link(&mut self, id: Id) {
         let node = self.node(id);
         let (is_dir, parent) = (node.kind() == Kind::Dir, node.parent);
@@ -553,11 +557,12 @@ impl Node {
 fn agree(op: &Op, says: &Outcome, told: &Outcome) -> bool {
     let same = |a: Option<Identity>, b: Option<Identity>| a.is_none() || b.is_none() || a == b;
     match (says, told) {
-        // For a node that was removed, either error is right: which one it is does not depend on the order of
-        // calls.
+        // For a removed node, both errors count as right: the choice between them says nothing about the
+        // order of calls.
         (Err(Errno::NotFound | Errno::Stale), Err(Errno::NotFound | Errno::Stale)) => true,
-        // The model drops a node with its last name, but a client that holds the file may still use it, and
-        // no other client sees that. Such a use may also end with `NoXattr`.
+        // The model drops a node when its last name is removed, and then answers `Stale`. But a client that
+        // holds the file may still use it, unseen by other clients. Such a call may succeed, or fail with
+        // `NoXattr`.
         (Err(Errno::Stale), Ok(_) | Err(Errno::NoXattr)) => {
             let path = op.paths().0;
             path.names.is_empty() && !matches!(op, Op::Link { .. } | Op::Rename { .. })

@@ -1,11 +1,11 @@
-//! Whether reads of a file show what its writers wrote, for records that were written over each other at
-//! offsets.
+//! Checks that reads of a file show what its writers wrote. Here the writers put records at offsets of their
+//! choice, so the records may overwrite each other.
 //!
 //! Uses the `FileLog` of `contents`. Each read tells something about the order of the writes: if a read shows
 //! write A in a range that write B also covers, and B is known to be applied, then B came before A. If these
 //! constraints form a cycle, no order of the writes explains the reads.
-//! Holds: each line of a verdict is a broken promise, whatever the order of concurrent calls. A write is one
-//! publish: all of it becomes visible at the same moment.
+//! Holds: each line of a verdict reports a real error, which no order of the concurrent calls can excuse. A
+//! write is one publish: all of it becomes visible at the same moment.
 //! Not here: a proof that an order exists if nothing is found. Between reads that overlap each other, some
 //! errors may go unnoticed.
 
@@ -20,12 +20,13 @@ const TELLING_LEN: usize = 8;
 /// Maximum number of lines of a verdict: more would say nothing new.
 const LINES_MAX: usize = 20;
 
-/// Pairs of writes of which the first must come before the second. The value is the read and the range that
-/// show it; none if the first was acknowledged before the second began.
+/// Each key is a pair of writes, of which the first must come before the second. The value is the proof: the
+/// index of a read, and the start and end of a range in it. The value is `None` if the proof is that the
+/// first write was acknowledged before the second began.
 type Befores = BTreeMap<(usize, usize), Option<(usize, u64, u64)>>;
 
-/// Returns a line for each finding in the reads that no order of the writes explains. Zeros are right where
-/// no write was acknowledged yet.
+/// Checks that some order of the writes explains all reads, and returns one line for each error. A read may
+/// show zeros in a range as long as no write to that range is acknowledged.
 pub fn check_overwrites(log: &FileLog) -> Vec<String> {
     let mut lines = log.check_sizes();
     let puts = log.puts();
@@ -98,8 +99,9 @@ fn covers(put: &Put, start: u64, end: u64) -> bool {
     from <= start && end <= to
 }
 
-/// The file must reach the end of every write that is known to be applied (`there`), and must not reach
-/// beyond all writes that began before the read returned.
+/// Checks the length of the file, as the read `got` shows it. The file must be long enough for every write
+/// that is known to be applied (`there`). It must be no longer than the writes can have made it, counting
+/// those that began before the read returned.
 fn check_end(got: &Got, puts: &[Put], there: &BTreeSet<usize>, lines: &mut Vec<String>) {
     if let Some(last) = there.iter().map(|p| &puts[*p]).find(|put| place(put).1 > got.size_max()) {
         lines.push(format!("{got} ends at {}, although {last} was there", got.size_max()));
@@ -111,7 +113,7 @@ fn check_end(got: &Got, puts: &[Put], there: &BTreeSet<usize>, lines: &mut Vec<S
     }
 }
 
-/// Which writes a read shows, split at the borders of all writes.
+/// Splits the bytes of a read wherever a write starts or ends, and finds the write that each part comes from.
 fn seen(got: &Got, puts: &[Put], records: &[Vec<u8>], lines: &mut Vec<String>) -> Vec<Stretch> {
     let (from, to) = (got.offset, got.end());
     let begun: Vec<usize> = (0..puts.len()).filter(|p| puts[*p].invoked < got.returned).collect();
@@ -203,7 +205,8 @@ mod tests {
 
     const LEN: usize = 100;
 
-    /// A write by a writer of its own, at this offset. Call the returned function to acknowledge it.
+    /// Begins the only write of `writer`, at this offset. Call the returned function to acknowledge the
+    /// write.
     fn put(log: &mut FileLog, writer: u32, offset: u64) -> impl FnOnce(&mut FileLog) + use<> {
         let id = log.put(RecordId { writer, sequence: 1 }, LEN, Some(offset), 0);
         move |log| log.put_done(id, 0)
@@ -280,8 +283,9 @@ mod tests {
     }
 
     #[test]
-    fn a_write_seen_in_part_is_found() {
-        // The first half of 2 is visible over 1, but not its second half.
+    fn a_partly_visible_write_is_found() {
+        // Write 2 overlaps writes 1 and 3. A read may show all of write 2 or none of it, but not just its
+        // first half.
         let mut log = FileLog::new();
         put(&mut log, 1, 0)(&mut log);
         put(&mut log, 3, 100)(&mut log);
@@ -318,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_there_before_it_is_written() {
+    fn a_read_of_bytes_that_are_not_written_yet_is_found() {
         let mut log = FileLog::new();
         read(&mut log, of(1));
         put(&mut log, 1, 0)(&mut log);

@@ -1,8 +1,8 @@
 //! Records whose bytes tell who wrote them: clients write them into files.
 //!
-//! Clients write what `record` makes; `contents` and `overwrites` recognise it in what was read. Holds: no
-//! eight bytes of a record (after its header) occur anywhere else, so any piece shows which record it comes
-//! from, and a record that is cut, mixed or moved is not valid.
+//! Clients write what `record` makes; `contents` and `overwrites` recognise it in what was read. Holds: after
+//! the header, every sequence of eight bytes is unique among all records. So any piece of that length shows
+//! which record it comes from, and a record that is cut, mixed or moved is not valid.
 //!
 //! ```text
 //!  magic 8 | writer 4 | sequence 4 | len 4 | seal 4 | random bytes of (writer, sequence) ... up to len
@@ -92,7 +92,7 @@ mod tests {
     const ONE: RecordId = RecordId { writer: 3, sequence: 9 };
 
     #[test]
-    fn a_record_is_recognised_and_nothing_else() {
+    fn only_an_intact_record_is_recognised() {
         let bytes = record(ONE, 100);
         assert_eq!(recognise(&[bytes.clone(), vec![1, 2]].concat()), Ok((ONE, 100)));
         assert_eq!(recognise(&record(ONE, HEADER_LEN)), Ok((ONE, HEADER_LEN)));

@@ -1,7 +1,9 @@
-//! The calls of clients: drawn from the seed, below one directory and on few names, so that they conflict.
+//! Clients that make random calls, drawn from the seed. All calls work below one directory and use only a few
+//! names, so that they conflict.
 //!
 //! Each client has a session of its own; it makes one call after the other, and records each. Every call is a
-//! single request: directories are named by their inode, so nothing can happen between a walk and the call.
+//! single request, because it names its directory by inode. A path would need lookups first, and other
+//! clients could act between those lookups and the call.
 //! Holds: only these clients change anything below that directory, which is the root of the history.
 //! Not here: whether the answers were right (`linearizability`, `contents`).
 
@@ -38,7 +40,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Shared by all clients below one directory.
 #[derive(Clone)]
 pub struct Work {
-    /// The time for the history.
+    /// Gives the times of the calls in the history.
     pub clock: Clock,
     /// Addresses of the metadata servers.
     addresses: Arc<Vec<NodeAddress>>,
@@ -87,13 +89,15 @@ impl Work {
         }
     }
 
-    /// Leaves out the kinds of calls that were added later, so that runs with older seeds stay the same.
+    /// Leaves out the calls that `has_all_calls` enables. The simulation does this for its low seeds, so that
+    /// a seed which once found a bug still produces the same run.
     pub fn with_first_calls(mut self) -> Self {
         self.has_all_calls = false;
         self
     }
 
-    /// Lets clients report reads. The history does not record that, and no judge may see a difference.
+    /// Makes clients report their reads, so that the cluster sets access times. These reports are not
+    /// recorded in the history, and must not change any verdict.
     pub fn with_access_times(mut self) -> Self {
         self.has_access_times = true;
         self
@@ -194,7 +198,7 @@ fn kind(attr: &fs::Attr) -> Kind {
     }
 }
 
-/// Attributes, as for a stat. For the model, a node without a name is gone.
+/// The answer to a stat. A node without a name gives `Stale`, because the model drops such nodes.
 impl Told for fs::Attr {
     fn told(&self) -> Outcome {
         if self.nlink == 0 {
@@ -210,7 +214,7 @@ impl Told for fs::Attr {
     }
 }
 
-/// A node, and whether it was created.
+/// A node, and whether this call has created it.
 struct Made(fs::Attr, bool);
 
 impl Told for Made {
@@ -303,7 +307,7 @@ struct Worker {
     number: u32,
     dice: StdRng,
     work: Work,
-    /// Number of its newest record.
+    /// Sequence number of the newest record that this client has written.
     sequence: u32,
 }
 
@@ -326,7 +330,7 @@ impl Worker {
 
     fn dir(&mut self) -> InodeId {
         let dirs = self.work.dirs.lock();
-        // Mostly the newest directories: the others are gone or full.
+        // Choose the root or one of the four newest directories: older ones tend to be removed or full.
         let from = dirs.len().saturating_sub(4);
         match self.dice.random_range(0..3) {
             0 => dirs[0],
@@ -372,7 +376,7 @@ impl Worker {
             let files = work.files.all();
             let file = &files[self.dice.random_range(0..files.len())];
             if self.dice.random_range(0..3) == 0 {
-                // A failed read shows nothing.
+                // The error is ignored: a read that fails returns no bytes for the judges to check.
                 drop(file.read(client, &work.clock, number).await);
                 if work.has_access_times {
                     drop(report_read(client, work.root, &fs::Name::new(file.name).unwrap()).await);

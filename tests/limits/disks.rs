@@ -48,10 +48,10 @@ async fn fill(client: &Client, round: usize) -> Vec<usize> {
     made.iter().map(|count| count.load(Ordering::Relaxed)).collect()
 }
 
-/// A cluster whose disk is full can still be read and emptied, and then works as before, even if all servers
-/// have their files on that disk.
+/// When the disk is full, files can still be read and removed, and afterwards the cluster works as before.
+/// This holds even if all servers share that disk.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_disk_is_read_emptied_and_filled_again() {
+async fn a_cluster_with_a_full_disk_can_be_read_emptied_and_filled_again() {
     let turn = Turn::take().await;
     let Some(disk) = SmallDisk::mount(DISK_MIB) else { return };
     let place = Place { parent: Some(disk.path()), ..Place::default() };
@@ -67,8 +67,8 @@ async fn a_full_disk_is_read_emptied_and_filled_again() {
         println!("round {round}: {count} files");
         first = first.max(count);
         assert!(count > first / 2 && count > 200, "{count} files in round {round}, {first} before");
-        // The test asks for the status, not for zero free space, because purging the log may free a little
-        // room.
+        // The status must report the full disk. The test cannot expect zero free space, because purging the
+        // raft log may free a little room.
         let reasons = cluster.cluster_status().await.unwrap().reasons;
         assert!(reasons.iter().any(|r| r.what.contains("the disk of metadata server")), "{reasons:?}");
         for (writer, count) in made.iter().enumerate() {

@@ -12,7 +12,7 @@ use crate::common::{Cluster, Shape};
 use crate::{MIB, resident};
 
 const SESSIONS: u64 = 1000;
-/// With their directory, these files take 1,000 leases.
+/// A session that lists these files takes 1,000 leases: one for each file, and one for the directory.
 const FILES: u32 = 999;
 const UPDATES: u64 = 500;
 
@@ -26,7 +26,8 @@ async fn lease(address: &str, client: u64, dir: InodeId) -> (Raw, Holder) {
     let Ok(MetaReply::Records(reply)) = raw.ask(&MetaRequest::Records(request)).await else {
         panic!("client {client} gets no records");
     };
-    // The client that made the files keeps a few leases, so the table may have no room for the last session.
+    // The client that made the files keeps a few leases, so the leader's table of leases may be full before
+    // the last session has all of its own.
     assert!(reply.refused.is_empty() || client == SESSIONS, "client {client} gets no leases");
     assert!(reply.records.single.len() > FILES as usize);
     (raw, Holder { life: reply.terms.life, ..holder })

@@ -31,7 +31,7 @@ async fn resident(cluster: &Cluster, index: usize) -> u64 {
     cluster.nodes[index].status().await.unwrap().resident_bytes
 }
 
-/// A client with a file of its own, which it writes through the log of the leader.
+/// A client that writes to a file of its own. It writes inline extents, so all bytes go into the raft log.
 struct Writer {
     raw: Raw,
     session: SessionId,
@@ -77,7 +77,7 @@ async fn a_stopped_follower_costs_the_leader_no_memory() {
     let leader = cluster.leader().await;
     let silent = cluster.follower().await;
     let mut writer = Writer::begin(&cluster, leader, "a").await;
-    // Caches and the memory of recent entries fill up first.
+    // Before measuring, fill the leader's caches and its buffer of recent log entries.
     for _ in 0..300 {
         writer.write().await;
     }
@@ -194,8 +194,8 @@ async fn a_flood_of_requests_does_not_delay_other_clients() {
     cluster.same_state().await;
 }
 
-/// The numbers of connections and of sessions are limited, and a client beyond them is told which limit it
-/// has met.
+/// The numbers of connections and of sessions are limited, and a client that exceeds a limit is told which
+/// one.
 #[tokio::test(flavor = "multi_thread")]
 async fn floods_of_connections_and_sessions_are_told_to_stop() {
     let mut shape = small();

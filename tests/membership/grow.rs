@@ -1,5 +1,5 @@
-//! A cluster grows from three metadata servers to five and shrinks to three again, until all three are new. A
-//! client that knew only the three old addresses goes on.
+//! A cluster grows from three metadata servers to five and shrinks to three again. In the end, none of the
+//! original servers is left. A client that was given only their addresses keeps working.
 
 use crate::common::{Cluster, Load, Shape, until};
 use crate::{already, cluster_command, done, noticed, stranger, with_role};
@@ -52,7 +52,8 @@ async fn all_three_voters_are_replaced_one_by_one_under_load() {
     let index = cluster.meta().iter().position(|n| n.id == 3).unwrap();
     let mut gone = cluster.dismiss(index);
     noticed(&gone).await;
-    // From now on, no address that the clients and the data servers were given leads to a server.
+    // The clients and the data servers were given only the addresses of the original three servers. This
+    // kills the last of those.
     gone.kill();
     load.progress(15).await;
     blocks.progress(3).await;
@@ -63,8 +64,8 @@ async fn all_three_voters_are_replaced_one_by_one_under_load() {
     cluster.same_state().await;
     assert_eq!(cluster.check().await, Vec::<String>::new());
 
-    // The three new servers need no other: all are killed and come back. The running data servers know their
-    // addresses.
+    // The three new metadata servers can restart without any of the original ones. The data servers keep
+    // running, and have learnt the new addresses.
     for index in cluster.meta_indexes() {
         cluster.nodes[index].kill();
     }

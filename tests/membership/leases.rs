@@ -1,7 +1,8 @@
-//! A leased answer stays true until its lease ends: a conflicting update is acknowledged only afterwards.
+//! An answer that comes with a lease stays true until the lease ends: a conflicting update is acknowledged
+//! only afterwards.
 //!
-//! The test compares moments on one clock, not durations: an update must not return before the end of a lease
-//! on what it changed.
+//! The test compares moments on one clock, not durations: if an update changes something that is leased, it
+//! must return after the lease has ended.
 
 use std::time::Duration;
 
@@ -14,7 +15,8 @@ use crate::done;
 
 const SPAN: Duration = Duration::from_millis(100);
 
-/// Another client makes one change to what `reader` was just told. False if `reader` got no lease.
+/// `reader` lists the root directory with a lease, and then `writer` changes one of the listed entries. The
+/// change must wait for the end of the lease. Returns false if `reader` got no lease.
 async fn round(reader: &Client, writer: &Client, round: usize) -> bool {
     let (kept, spare) = (format!("/kept-{round}"), format!("/spare-{round}"));
     writer.mkdir(&kept, 0o755).await.unwrap();
@@ -51,7 +53,7 @@ async fn round(reader: &Client, writer: &Client, round: usize) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_change_returns_when_no_client_relies_on_the_old_state() {
+async fn a_change_returns_only_after_the_leases_on_the_old_state_have_ended() {
     let cluster = Cluster::start(3, 0).await;
     let (reader, writer) = (cluster.client().await, cluster.client().await);
     let all = |from: usize, count| {
@@ -68,7 +70,7 @@ async fn a_change_returns_when_no_client_relies_on_the_old_state() {
     println!("{leases} leases");
     assert!(leases > 0, "no lease was granted");
 
-    // The same while other clients write, and the leadership moves again and again.
+    // Repeat these rounds while other clients write and the leadership moves again and again.
     let load = Load::creators(&cluster, "/load", 4).await;
     load.progress(10).await;
     let (changes, mut hand_overs) = (all(1000, rounds(60)), 0);
@@ -106,7 +108,8 @@ async fn an_idle_client_sees_what_changed_while_another_server_led() {
     lead("1").await;
     let dir = writer.mkdir("/dir", 0o755).await.unwrap().inode;
     keep_record(dir).await;
-    // The leases must end first. Otherwise the reader would still listen, and hear of the next leader.
+    // Wait until the reader's leases have ended. Until then the reader listens for recalls, and so would
+    // notice the change of leader.
     runtime::sleep(Duration::from_secs(1)).await;
     lead("2").await;
     writer.setattr("/dir", SetAttr { mode: Some(0o700), ..SetAttr::default() }, false).await.unwrap();

@@ -15,7 +15,8 @@ mod transfer;
 use common::{Cluster, until};
 use serde_json::Value;
 
-/// Starts a new server, and waits until it waits to be added. Returns its index and its address.
+/// Starts a new metadata server, and waits until it reports that it is ready for `cluster add`. Returns its
+/// index and its address.
 async fn stranger(cluster: &mut Cluster, id: u64) -> (usize, String) {
     let index = cluster.start_stranger(id);
     until("the new server to wait as a stranger", async || {
@@ -37,9 +38,9 @@ fn cluster_command(cluster: &Cluster, arguments: &[&str]) -> Result<Value, Strin
     if value["outcome"] == "refused" { Err(value["reason"].as_str().unwrap().to_owned()) } else { Ok(value) }
 }
 
-/// As [`cluster_command`], and the change must succeed. If the leader changes meanwhile, the new leader
-/// completes the change, and the command then reports "already so". If a server was too busy to take over or
-/// to answer, the command is sent again, as its message says.
+/// Runs [`cluster_command`], and asserts that the change succeeds. If the leader changes meanwhile, the new
+/// leader completes the change, and the command then reports "already so". If a server was too busy to take
+/// over or to answer, the command is sent again, as the error message advises.
 fn done(cluster: &Cluster, arguments: &[&str]) -> Value {
     let mut told = cluster_command(cluster, arguments);
     for _ in 0..20 {
@@ -56,13 +57,13 @@ fn done(cluster: &Cluster, arguments: &[&str]) -> Value {
     value
 }
 
-/// As [`cluster_command`], and the change must have been made before.
+/// Runs [`cluster_command`], and asserts that it reports "already so": the change was made earlier.
 fn already(cluster: &Cluster, arguments: &[&str]) {
     let value = cluster_command(cluster, arguments).unwrap();
     assert_eq!(value["outcome"], "already so", "{arguments:?}: {value}");
 }
 
-/// Ids of the members with a role.
+/// Ids of the members that have this `role`.
 fn with_role(value: &Value, role: &str) -> Vec<u64> {
     let members = value["members"].as_array().unwrap().iter();
     members.filter(|m| m["role"] == role).map(|m| m["node"].as_u64().unwrap()).collect()

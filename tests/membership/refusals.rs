@@ -86,7 +86,8 @@ async fn each_mistake_is_refused_with_advice() {
         if status.ready { Ok(()) } else { Err(status.reason) }
     })
     .await;
-    // The command must not be sent to the other cluster's server.
+    // Commands go to all metadata servers in `cluster.nodes`. Take the other cluster's server off that list,
+    // so that it does not get the next command.
     let mut other = cluster.dismiss(other);
     refused(&cluster, &["add", "6", &sixth], &["belongs to cluster", "empty directory"]);
     other.kill();
@@ -107,7 +108,7 @@ async fn each_mistake_is_refused_with_advice() {
     let output = cluster.command(&["cluster", "remove", &rest]);
     let told = String::from_utf8_lossy(&output.stderr).into_owned();
     println!("{told}");
-    // The remaining server may be a leader that has not yet noticed that it has no followers.
+    // The message varies, because the remaining server may still believe that it leads a majority.
     let is_clear = told.contains("a majority of metadata servers must run; nothing was changed")
         || told.contains("start the others first")
         || told.contains("the outcome is unknown");
@@ -119,13 +120,14 @@ async fn each_mistake_is_refused_with_advice() {
     assert_eq!(with_role(&members, "voter"), [1, 2, 3], "nothing has changed");
 }
 
-/// While the leader waits for a server that fell silent during a change, a second change is refused, and its
-/// operator is told of the first.
+/// While one change of members is under way, a second change is refused with a message that names the first.
+/// Here the first change takes long, because the leader waits for a silent server.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_second_change_is_refused_and_names_the_first() {
+async fn a_second_change_is_refused_with_a_message_that_names_the_first() {
     let mut cluster = Cluster::of(Shape::default().meta_only()).await;
     let (fourth, address) = stranger(&mut cluster, 4).await;
-    // The leader asks a new server before adding it. This one accepts the connection, but does not answer.
+    // The leader contacts a new server before adding it. A paused server accepts the connection, but does not
+    // answer.
     cluster.nodes[fourth].pause();
     let addresses: Vec<&str> = cluster.meta().iter().take(3).map(|n| n.address.as_str()).collect();
     let add = || {
@@ -140,8 +142,8 @@ async fn a_second_change_is_refused_and_names_the_first() {
             other if first.try_wait().unwrap().is_none() => return Err(format!("{other:?}")),
             _ => {}
         }
-        // Either `add` came while `remove` ran, and was refused, or the leader has given up the silent
-        // server.
+        // `add` has ended, so start it again. Either it was refused because `remove` was running, or the
+        // leader has stopped waiting for the silent server.
         first = add();
         Err("the first change is over".to_owned())
     })

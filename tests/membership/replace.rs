@@ -1,5 +1,5 @@
 //! A machine that is lost for good is replaced by another one. An added server recovers from the loss of its
-//! disk in the same way as a founder.
+//! disk in the same way as one of the cluster's original servers.
 
 use crate::common::{Cluster, Load, Shape};
 use crate::{cluster_command, done, noticed, stranger, with_role};
@@ -32,10 +32,11 @@ async fn a_killed_server_is_replaced_under_load() {
     assert_eq!(cluster.check().await, Vec::<String>::new());
 }
 
-/// Servers learn the members from the log, not from their configurations: the new server's configuration does
-/// not list all members, and the other configurations do not list the new server.
+/// A wiped voter rejoins, because servers learn the members from the log, not from their configurations. Here
+/// the new server's configuration does not list all members, and the other configurations do not list the new
+/// server.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_voter_that_is_wiped_comes_back_and_so_does_an_old_one() {
+async fn added_and_original_voters_both_recover_from_a_wiped_disk() {
     let mut cluster = Cluster::of(Shape::default().meta_only()).await;
     let load = Load::creators(&cluster, "/load", 4).await;
     load.progress(8).await;

@@ -1,5 +1,5 @@
-//! Leadership moves on request, and at a planned stop, with only short pauses of writes. The test prints
-//! these pauses.
+//! Writes pause only briefly when leadership moves, either on request or because the leader is shut down. The
+//! test prints these pauses.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,5 @@
-//! Reads set access times as `relatime` does: at once on their own mount, and soon on all others.
+//! A read sets the access time by the rules of `relatime`. The mount that did the read shows the new time at
+//! once, and all other mounts show it soon.
 
 use std::fs::{self, File, FileTimes, OpenOptions};
 use std::io::Read;
@@ -70,7 +71,7 @@ async fn the_first_read_after_a_change_sets_the_access_time() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn options_turn_access_times_off_and_an_owner_reports_them_too() {
+async fn mount_options_turn_access_times_off_and_a_write_back_mount_sets_access_times_too() {
     if !possible() {
         return;
     }

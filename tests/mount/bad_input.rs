@@ -69,8 +69,8 @@ async fn an_impossible_mount_is_refused_with_advice() {
     assert!(stale.code == Some(1) && stale.text.contains("umount -l"), "{}", stale.text);
     first.kill();
 
-    // In the background, `mount` returns when the directory is mounted, and `umount` when the program has
-    // ended.
+    // Without `--foreground`, `pohmelfs mount` returns once the directory is mounted. `pohmelfs umount`
+    // returns once the mount's background process has ended.
     let outcome = mount(&[here[0], here[1], here[2], here[3], dir_text]).await;
     assert_eq!(outcome.code, Some(0), "{}", outcome.text);
     std::fs::write(dir.join("f"), b"x").unwrap();
@@ -97,7 +97,7 @@ async fn the_error_names_a_missing_majority_and_a_missing_device() {
     let servers = servers.join(",");
     let arguments = ["--cluster", &servers, "--log-file", log.to_str().unwrap(), dir.to_str().unwrap()];
 
-    // The device is hidden in a mount namespace.
+    // Hide `/dev/fuse`: the program runs in a mount namespace in which a tmpfs covers `/dev`.
     let mut command = std::process::Command::new("unshare");
     command.args(["--mount", "sh", "-c", "mount -t tmpfs none /dev && touch /dev/null && exec \"$@\"", "sh"]);
     command.arg(env!("CARGO_BIN_EXE_pohmelfs")).arg("mount").args(arguments);

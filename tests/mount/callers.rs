@@ -1,5 +1,5 @@
-//! What callers may do on a mount: with fewer rights than their user has, with more, and in shared
-//! directories.
+//! Permissions on a mount. The tests cover processes with fewer rights than their user has, processes with
+//! more rights, and directories that users share.
 //!
 //! The rules are those of a local disk (docs/consistency.md, "Permissions").
 
@@ -19,7 +19,7 @@ use crate::common::node::Place;
 use crate::mounts::{Mount, blocking, possible};
 use crate::record_lock::{Family, Want, holder, set};
 
-/// The output of a script that `setpriv` runs with these arguments in a directory.
+/// Runs `script` in `dir` under setpriv(1), with the arguments `setpriv`. Returns the script's output.
 fn says(setpriv: &[&str], dir: &Path, script: &str) -> String {
     let mut command = Command::new("setpriv");
     command.args(setpriv).args(["sh", "-c", script]).current_dir(dir);
@@ -55,7 +55,8 @@ fn root_without_capabilities(root: &Path) {
     assert_eq!(mode & 0o7777, 0o755, "a write without the capability to keep it takes setuid");
 }
 
-/// The users 0 to 65535 of the user namespace below have the ids from this number on outside of it.
+/// `says_in_namespace` makes a user namespace with the users 0 to 65535. Its user `n` is user `FIRST + n`
+/// outside the namespace.
 const FIRST: u32 = 100_000;
 
 #[allow(unsafe_code, reason = "no safe call starts a program in a user namespace with more than one user")]
@@ -96,8 +97,8 @@ fn says_in_namespace(dir: &Path, script: &str) -> String {
     String::from_utf8_lossy(&output.stdout).split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-/// Root of a user namespace may do everything with the files of the users in its range, and nothing with
-/// others. Rootless containers need this to unpack images with files of many users.
+/// Root of a user namespace may do everything with the files of the users in its range, but has no special
+/// rights over other files. Rootless containers need this to unpack images with files of many users.
 fn root_of_a_user_namespace(root: &Path) {
     let place = root.join("namespace");
     dir(&place, 0o755, FIRST);
@@ -117,8 +118,8 @@ fn root_of_a_user_namespace(root: &Path) {
     assert_eq!((of("private/made").0, of("private/dir").0, of("open").0), (0, 34, 33));
 }
 
-/// All groups of a caller count, even if there are more than 256: a mode that denies a group also denies its
-/// members.
+/// All groups of a caller count, even if there are more than 256. A group can also take access away: with
+/// mode 0604, others may read a file, but the members of its group may not.
 fn groups(root: &Path) {
     let place = root.join("groups");
     dir(&place, 0o777, 0);
@@ -283,7 +284,7 @@ fn holder_elsewhere(root: &Path, elsewhere: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn callers_may_do_what_they_may_on_a_local_disk() {
+async fn callers_have_the_same_rights_as_on_a_local_disk() {
     if !possible() {
         return;
     }
@@ -307,9 +308,9 @@ async fn callers_may_do_what_they_may_on_a_local_disk() {
 }
 
 /// The groups of callers are known even if the mount program runs in a container, where `/proc` does not show
-/// the callers. Drivers of container engines do this.
+/// the callers. Drivers of container engines run the mount program in this way.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_mount_program_in_a_container_knows_groups_too() {
+async fn a_mount_program_in_a_container_knows_the_groups_of_its_callers() {
     if !possible() {
         return;
     }

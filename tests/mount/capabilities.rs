@@ -39,8 +39,8 @@ fn writing(path: &Path) -> File {
     OpenOptions::new().read(true).write(true).open(path).unwrap()
 }
 
-/// An operation that removes capabilities, with its name. It returns the open file, which stays open during
-/// the check.
+/// The name and the function of an operation that removes capabilities. If the function opens the file, it
+/// returns the file, so that the file stays open during the check.
 type Taker = (&'static str, fn(&Path) -> Option<File>);
 
 const TAKERS: [Taker; 8] = [

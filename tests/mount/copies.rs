@@ -114,8 +114,8 @@ async fn copies_share_blocks_until_the_last_copy_is_gone() {
 
     for (gone, left) in [("one", ["two", "three"]), ("three", ["two", "two"])] {
         fs::remove_file(b.path(gone)).unwrap();
-        // This file is freed after `gone`, so when its block is gone, everything of `gone` has been freed as
-        // well.
+        // The cluster frees the file "other" after the file that was just removed. So once the block of
+        // "other" is deleted, the earlier removal is complete too.
         fs::remove_file(a.path("other")).unwrap();
         blocks_are(&cluster, "the other file's block to be gone", |count| count <= once).await;
         for name in left {

@@ -18,7 +18,7 @@ async fn what_was_synced_survives_the_mount() {
     let cluster = Cluster::of(Shape::default().with_short_sessions()).await;
     let mut a = Mount::start(&cluster, "a", &[]).await;
     let b = Mount::start(&cluster, "b", &[]).await;
-    // File names with the synced length in bytes.
+    // The name of each file, and how many of its bytes have been synced.
     let synced: Arc<Mutex<Vec<(String, usize)>>> = Arc::default();
     let writers: Vec<_> = (0..4)
         .map(|who: usize| {

@@ -1,5 +1,5 @@
-//! What `write(2)` has returned on one mount, every other mount reads: without fsync or close, and through
-//! descriptors that were open before.
+//! Once `write(2)` has returned on one mount, every other mount reads the written bytes. This needs no fsync
+//! or close, and holds even for descriptors that were opened before the write.
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -16,7 +16,7 @@ use crate::mounts::{Mount, blocking, possible};
 use crate::two_mounts::{past, steps};
 use crate::write_back::stats;
 
-/// Writes begin below this offset, and are shorter than this.
+/// Upper limit for both the offset and the length of a write.
 const SPAN: usize = 20_000;
 
 fn open(path: impl AsRef<Path>) -> File {
@@ -30,7 +30,7 @@ fn contents(file: &File) -> Vec<u8> {
     bytes
 }
 
-/// Makes each call on a local file and on either mount, and compares the results.
+/// Makes random calls, each on a local file and on one of the two mounts, and compares the results.
 fn random_calls(paths: &[PathBuf; 2], done: &AtomicU32) {
     let (local, files) = (tempfile::tempfile().unwrap(), paths.each_ref().map(open));
     let mut rng = StdRng::seed_from_u64(seed());
@@ -82,8 +82,9 @@ async fn open_files_on_two_mounts_equal_a_local_file_while_servers_die() {
     blocking(move || count_at_the_same_time(&files)).await;
 }
 
-/// Each mount counts in its own four bytes of one page, without a pause, and reads the counter of the other.
-/// A read must show at least the count whose write had returned before the read began.
+/// The file holds two counters of four bytes, in the same page. Each mount keeps raising its own counter, and
+/// reads the other mount's counter. Once the write of a count has returned, every read that begins later must
+/// show at least that count.
 fn count_at_the_same_time(files: &[File; 2]) {
     files[0].set_len(8).unwrap();
     let (returned, readers) = ([AtomicU32::new(0), AtomicU32::new(0)], AtomicU32::new(2));
@@ -105,7 +106,8 @@ fn count_at_the_same_time(files: &[File; 2]) {
             let readers = &readers;
             scope.spawn(move || write(side));
             scope.spawn(move || {
-                // At least 20 reads that began after a write; a writer that starves would never let them end.
+                // Collect 20 reads that began after the other mount's first write had returned. If that
+                // writer starves, the test hangs here.
                 let reads =
                     std::iter::repeat_with(|| read_other(side)).filter(|read| !matches!(read, Ok((0, _))));
                 let reads: Result<Vec<_>, _> = reads.take(20).collect();
@@ -119,7 +121,7 @@ fn count_at_the_same_time(files: &[File; 2]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn writers_that_take_turns_at_every_write_do_without_claims() {
+async fn mounts_that_write_in_turns_make_many_writes_without_a_claim() {
     if !possible() {
         return;
     }
@@ -133,7 +135,8 @@ async fn writers_that_take_turns_at_every_write_do_without_claims() {
         expected.push(count);
         assert_eq!(contents(&files[1 - side]), expected);
     }
-    // With a claim for each write, there are 50. Even on a slow machine, every second write has no claim.
+    // If every write took a claim, each mount would count 50 recalls. But even on a slow machine, at least
+    // every second write is published without a claim.
     let recalls = mounts.each_ref().map(|mount| stats(&cluster, mount).claim_recalls);
     assert!(recalls.iter().all(|count| (1..=30).contains(count)), "{recalls:?}");
 }
@@ -146,14 +149,14 @@ async fn a_silent_writer_holds_its_files_only_until_its_session_ends() {
     let cluster = Cluster::of(Shape::default().with_short_sessions()).await;
     let (a, b) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);
     let (theirs, ours) = (open(b.path("f")), open(a.path("f")));
-    // The claim stays after the fsync.
+    // Mount `a` gets a claim with this write, and keeps it after the fsync.
     ours.write_all_at(b"one", 0).unwrap();
     ours.sync_all().unwrap();
     a.pause();
     let written = theirs.write_all_at(b"two", 3);
     a.resume();
     written.unwrap();
-    // The mount does not know yet that it has lost its claim.
+    // Mount `a` does not know yet that it has lost its claim.
     ours.write_all_at(b"three", 6).unwrap();
     assert_eq!(contents(&theirs), b"onetwothree");
     assert_eq!(contents(&ours), b"onetwothree");

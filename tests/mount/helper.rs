@@ -1,4 +1,4 @@
-//! The program as a mount helper, called in the way in which mount(8) calls the program of a filesystem type.
+//! The program works as a mount helper. The tests call it as mount(8) would.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -36,8 +36,9 @@ fn mounted(dir: &Path) -> Option<(String, Vec<String>)> {
     Some((source, options.iter().flat_map(|list| list.split(',')).map(str::to_owned).collect()))
 }
 
-/// `mount -o remount` changes the options of a mount in use. The helper gets the filesystem type from the
-/// table of mounts, which is not the type in fstab.
+/// `mount -o remount` changes the options of a mount in use. The test calls the helper as
+/// `mount.fuse.pohmelfs`, because the kernel's table of mounts shows the type `fuse.pohmelfs`, whereas fstab
+/// says `pohmelfs`.
 #[tokio::test(flavor = "multi_thread")]
 async fn options_of_a_mount_change_while_it_is_used() {
     if !possible() {
@@ -57,7 +58,8 @@ async fn options_of_a_mount_change_while_it_is_used() {
     let open = fs::File::options().append(true).open(mount.path("file")).unwrap();
     assert!(told(remount("remount,ro").await).contains("open for writing"));
     drop(open);
-    // The kernel reports a close a moment after `close(2)` has returned.
+    // The remount may need several tries: the kernel tells the mount of a close a moment after `close(2)` has
+    // returned.
     until("it to be read-only", async || {
         let output = remount("remount,ro").await;
         if output.status.success() { Ok(()) } else { Err(told(output)) }
@@ -103,7 +105,7 @@ async fn users_can_mount_on_their_own_directories() {
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8_lossy(&output.stdout).into_owned()
     };
-    // The root directory of the cluster belongs to root.
+    // The root directory of the cluster belongs to root, so the user needs another directory to write in.
     let client = cluster.client().await;
     client.mkdir("/own", 0o777).await.unwrap();
     client.close().await;
@@ -119,7 +121,8 @@ async fn users_can_mount_on_their_own_directories() {
     assert!(!is_mounted(Path::new(dir)));
 }
 
-/// If a user unmounts one of two directories of a filesystem by force, the program goes on serving the other.
+/// One filesystem is mounted on two directories. If a user unmounts one directory by force, the program goes
+/// on serving the other.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_forced_unmount_by_a_user_leaves_the_other_directory_mounted() {
     if !users_can_mount() {
@@ -189,10 +192,11 @@ async fn the_helper_mounts_what_fstab_says() {
     well(call(&["-f", "-n"]).await);
     assert!(!is_mounted(&dir));
     well(call(&["-n"]).await);
-    // A second `mount -a` recognizes the mount by its source in fstab.
+    // The mount must show the same source as fstab: that is how a second `mount -a` recognizes it.
     let (shown, options) = mounted(&dir).unwrap();
     assert_eq!(shown, source);
-    // fstab does not ask for these options, and mount(8) does not pass `suid` or `dev` explicitly.
+    // `suid` and `dev` are defaults of mount(8). The helper must apply them, although mount(8) does not pass
+    // them on.
     assert!(!options.iter().any(|option| ["nosuid", "nodev"].contains(&option.as_str())), "{options:?}");
     std::fs::write(dir.join("file"), "text").unwrap();
     let mut umount = Command::new("umount");

@@ -1,5 +1,6 @@
-//! Two mounts that write back make random calls, and must equal a local directory after each call. Nothing is
-//! flushed between the calls. Meanwhile servers and mounts are killed and stopped.
+//! The test makes random calls on two mounts in write-back mode, and the same calls on a local directory.
+//! After each call, the mounts must show the same as the local directory. Nothing is flushed between the
+//! calls. Meanwhile servers and mounts are killed and stopped.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -17,7 +18,7 @@ use crate::two_mounts::steps;
 use crate::write_back::{WRITE_BACK, contents, stats};
 
 const CALLS_OF_A_ROUND: u32 = 40;
-/// A long run has a fault after every so many rounds. A short run has one in every round.
+/// Number of rounds from one fault to the next in a long run. A short run has a fault in every round.
 const ROUNDS_OF_A_FAULT: u32 = 25;
 /// A stopped mount continues after this time: its leases are over by then, but its session is not.
 const STOPPED_FOR: Duration = Duration::from_secs(1);
@@ -41,11 +42,13 @@ const FAULTS: [Fault; 6] = [
     Fault::StopDataServer,
 ];
 
-/// Renames, with the remedy of `docs/consistency.md` for a directory that another mount has moved.
+/// Renames `from` to `to`. A rename can fail with ESTALE if another mount has moved the directory. Then this
+/// function calls `lstat` on both paths and tries again, as `docs/consistency.md` advises.
 fn rename(from: &Path, to: &Path) -> io::Result<()> {
     match fs::rename(from, to) {
         Err(error) if error.kind() == io::ErrorKind::StaleNetworkFileHandle => {
-            // Only the lookups matter: a name may be missing.
+            // These calls only make the kernel look the names up again. Errors are ignored, because a name
+            // may be missing.
             drop([from, to].map(fs::symlink_metadata));
             fs::rename(from, to)
         }
@@ -53,7 +56,8 @@ fn rename(from: &Path, to: &Path) -> io::Result<()> {
     }
 }
 
-/// One call below `root`, the same for the same seed. Written files stay open in `open`.
+/// Makes one random call below `root`; the same seed gives the same call. Some writes leave their file open,
+/// and add it to `open`.
 fn call(root: &Path, seed: u64, open: &mut Vec<File>) -> io::Result<()> {
     let mut dice = StdRng::seed_from_u64(seed);
     let [path, other] =
@@ -91,7 +95,8 @@ fn call(root: &Path, seed: u64, open: &mut Vec<File>) -> io::Result<()> {
     }
 }
 
-/// One line for each name below `dir`. `of_cluster`: with what differs on a local disk.
+/// One line for each name below `dir`. If `of_cluster` is true, the lines also have inode numbers, times and
+/// block counts. These are equal on two mounts, but differ on a local disk.
 fn describe(dir: &Path, of_cluster: bool) -> Vec<String> {
     let mut paths: Vec<PathBuf> = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.sort();
@@ -108,13 +113,15 @@ fn describe(dir: &Path, of_cluster: bool) -> Vec<String> {
     paths.iter().map(line).collect()
 }
 
-/// The calls in one directory. Each round has a new one: mounts do not take what they have just shared.
+/// A series of calls in one directory. Each round uses a new directory, because a mount that has just given
+/// up an inode does not become its owner again for a while.
 struct Round {
     /// The directory on each mount, and on the local disk.
     roots: [PathBuf; 3],
     /// The mount that makes the next call.
     side: usize,
-    /// True if the other mount looks after each call, too. Otherwise one mount can keep what it owns.
+    /// If true, the result of each call is read through a random mount. If false, it is read through the
+    /// mount `side`, which can therefore keep the inodes that it owns.
     is_shared: bool,
     open: Vec<File>,
 }
@@ -152,12 +159,12 @@ impl Round {
 struct World {
     cluster: Cluster,
     mounts: [Mount; 2],
-    /// Changes that the mounts have logged, and inodes that were recalled from them.
+    /// Two totals over all mounts: the changes in their logs, and the inodes that were recalled from them.
     counts: [u64; 2],
 }
 
 impl World {
-    /// Ends the last fault of a server, and begins the next fault.
+    /// Brings back any server that the previous fault has killed or stopped, and then causes `fault`.
     async fn strike(&mut self, fault: Fault, round: &mut Round, dice: &mut StdRng) {
         self.heal().await;
         let (leader, data) = (self.cluster.leader().await, dice.random_range(self.cluster.data_indexes()));
@@ -168,7 +175,8 @@ impl World {
             Fault::KillDataServer => self.cluster.nodes[data].kill(),
             Fault::StopDataServer => self.cluster.nodes[data].pause(),
             Fault::KillMount => {
-                // A killed mount loses what is not synced. It dies as the owner of its inodes all the same.
+                // Sync first, because a killed mount loses unsynced changes. A sync releases no inodes, so
+                // the mount still owns them when it dies.
                 round.open.drain(..).for_each(|file| file.sync_all().unwrap());
                 File::open(&round.roots[side]).unwrap().sync_all().unwrap();
                 self.count(side);
@@ -248,7 +256,7 @@ async fn two_mounts_equal_a_local_directory_while_servers_and_mounts_die() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_directory_that_another_mount_has_moved_can_be_moved_on_after_a_stat() {
+async fn a_directory_moved_by_another_mount_can_be_moved_again_after_a_stat() {
     if !possible() {
         return;
     }

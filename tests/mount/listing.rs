@@ -1,5 +1,5 @@
-//! Directories read with attributes, as by `ls -l`: the kernel keeps what it has read, but never shows
-//! anything outdated to a caller, and never lets a caller in without permission.
+//! The tests list directories with attributes, as `ls -l` does. The kernel caches such a listing, but never
+//! shows anything outdated to a caller, and never lets a caller in without permission.
 //!
 //! Changes by another mount are visible at once, although the kernel was told to keep the entries.
 
@@ -13,7 +13,7 @@ use std::process::{Command, Stdio};
 use crate::common::Cluster;
 use crate::mounts::{Mount, blocking, possible};
 
-/// More files than one page of the kernel holds.
+/// So many files that their listing does not fit into one memory page of the kernel.
 const FILES: usize = 300;
 
 fn name(index: usize) -> String {
@@ -48,7 +48,7 @@ fn reads(path: &Path) -> bool {
 /// Each change by the other mount is visible at once. The directory is listed before each change, so that the
 /// kernel has just been told to keep the entries.
 fn changes_of_others_show_at_once(here: &Path, there: &Path) {
-    // The directory stays open, because a close would make the kernel ask again.
+    // The directory stays open, because after a close the kernel would ask the mount for the entries again.
     let list = || {
         let mut entries = fs::read_dir(here).unwrap();
         entries.by_ref().for_each(|entry| drop(entry.unwrap().metadata()));
@@ -128,7 +128,7 @@ async fn a_listing_by_root_gives_other_users_no_access() {
             assert_eq!(reads(&dir.join(name(7))), may, "{}", dir.display());
             drop(listing);
         }
-        // The same for a directory further up the path.
+        // The kernel also checks the permissions of a directory further up the path.
         let (outer, inner) = (root.join("outer"), root.join("outer/inner"));
         fs::create_dir(&outer).unwrap();
         fs::set_permissions(&outer, Permissions::from_mode(0o700)).unwrap();

@@ -1,5 +1,5 @@
-//! More threads want the lock of one file than the file has room for waiters. Other calls go on, and in the
-//! end every thread has had the lock.
+//! A file has room for a limited number of lock waiters, and more threads than that want its lock. Other
+//! calls go on, and in the end every thread has had the lock.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Result;
@@ -14,16 +14,17 @@ use crate::locks::{flock_process, in_flight, waiting};
 use crate::mounts::{Mount, blocking, possible};
 use crate::record_lock::{Family, Want, is_free, set, set_waiting};
 
-/// Locks that one more open file holds, each on a byte of its own. They take room as waiters do. As many more
-/// waiters instead would take minutes, because each waiter is compared with all others.
+/// Number of one-byte locks that the test holds only to use up room: locks and waiters count against the same
+/// limit. Filling that room with waiters would take minutes, because each waiter is compared with all others.
 const TAKEN: usize = 800;
 /// Threads that want the lock, each through its own open file: half of them with `flock`, half with a record
 /// lock on a range of bytes.
 const CROWD: usize = 300;
-/// Waiters for which the file then has room: it may have 1,024 locks and waiters (docs/limits.md). One place
-/// is reserved for splitting a lock, and two more locks are held.
+/// Number of waiters that still fit. A file may have 1,024 locks and waiters in all (docs/limits.md). One
+/// place is reserved for splitting a lock. The test holds the two locks that the threads wait for, and
+/// `TAKEN` others.
 const ROOM: usize = 1024 - 3 - TAKEN;
-/// Hundreds of requests take minutes on a machine that is busy with other work.
+/// How long the test waits for each stage. On a busy machine, hundreds of requests can take minutes.
 const PATIENCE: Duration = Duration::from_secs(4 * LONG.as_secs());
 /// The bytes that are locked.
 const BYTES: std::ops::Range<u64> = 3..300;
@@ -98,7 +99,7 @@ fn others_go_on(dirs: &[std::path::PathBuf; 2]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn more_waiters_than_a_file_has_room_for_all_get_the_lock() {
+async fn every_thread_gets_the_lock_although_the_file_has_no_room_for_so_many_waiters() {
     if !possible() {
         return;
     }
@@ -122,7 +123,7 @@ async fn more_waiters_than_a_file_has_room_for_all_get_the_lock() {
 
     let crowd = Arc::new(Crowd::default());
     let paths = [a.path("lock"), b.path("lock")];
-    // All files are opened before the first thread asks for the lock: with a thousand requests on a busy
+    // All files are opened before the first thread asks for the lock: with hundreds of requests on a busy
     // machine, an open may be late.
     let files: Vec<File> = (0..CROWD).map(|number| open(&paths[number % 2])).collect();
     let members: Vec<_> = (0..CROWD)

@@ -1,5 +1,5 @@
-//! A removed server never becomes a member again under its id, and every server that has applied the log that
-//! far remembers the removal.
+//! A removed server never becomes a member again under its id. Every server that has applied the removal
+//! remembers it.
 
 use std::collections::BTreeMap;
 
@@ -9,12 +9,14 @@ use pohmelfs::wire::status::MetaStatus;
 /// Ids of removed servers.
 #[derive(Default)]
 pub struct Removed {
-    /// The applied index that each server reported when it first knew of a removal. The removal may be in a
-    /// slightly later entry, which was being applied at that moment.
+    /// For each reporting server and removed id: the applied index in the first status that listed the
+    /// removal. The removal itself may be in a slightly later entry, which the server was applying at that
+    /// moment.
     heard: BTreeMap<(String, NodeId), u64>,
-    /// The first index at which each removal is certain, and the server that showed it.
+    /// For each removed id: the lowest index by which the removal was certainly applied, and the server that
+    /// reported this index.
     known: BTreeMap<NodeId, (u64, String)>,
-    /// The removed server that was a member again in the last status of each server.
+    /// For each server whose latest status listed an id both as removed and as a member: that id.
     again: BTreeMap<String, NodeId>,
 }
 
@@ -27,9 +29,9 @@ impl Removed {
                 self.known.insert(*node, (status.applied, server.to_owned()));
             }
         }
-        // A status takes the members from the last report of consensus, and the removals from the applied
-        // state, which may be slightly newer. So a removed server counts as a member again only if two
-        // statuses in a row show it as one.
+        // A status takes the members from raft's last report, and the removals from the applied state, which
+        // may be slightly newer. So one status may list a server both as removed and as a member. That is an
+        // error only if it happens in two statuses in a row.
         let again =
             status.members.iter().map(|member| member.node).find(|node| status.removed.contains(node));
         let before = match again {
@@ -74,7 +76,8 @@ mod tests {
             ("a", status(9, &[1, 2, 4], &[3])),
             ("b", status(8, &[1, 2, 3, 4], &[])),
             ("b", status(8, &[1, 2, 4], &[3])),
-            // Entry 11 was being applied when the first two servers reported the removal.
+            // "c" does not know of the removal at index 10, and that is no error. The removal may be in entry
+            // 11, which "a" and "b" were still applying when they reported it.
             ("c", status(10, &[1, 2, 3, 4], &[])),
             ("a", status(11, &[1, 2, 4], &[3])),
             ("c", status(0, &[], &[])),

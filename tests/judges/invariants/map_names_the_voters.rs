@@ -6,11 +6,11 @@ use std::time::Duration;
 use pohmelfs::client::Client;
 use pohmelfs::types::{NodeAddress, NodeId};
 
-/// Maximum number of looks; by the last one, the leader must have updated the map.
+/// The map is fetched at most this many times. By the last time, the leader must have updated it.
 const LOOKS_MAX: usize = 50;
 const BETWEEN_LOOKS: Duration = Duration::from_millis(200);
 
-/// How the map differs from these voters.
+/// Waits for the cluster map to list exactly `voters`. If it never does, returns the difference.
 pub async fn broken(client: &Client, voters: &BTreeMap<NodeId, NodeAddress>) -> Vec<String> {
     let mut told = String::new();
     for _ in 0..LOOKS_MAX {

@@ -11,11 +11,12 @@ use pohmelfs::wire::message::{DataReply, DataRequest, MetaReply, MetaRequest, Re
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Maximum number of blocks in one request.
 const PAGE: u32 = 256;
-/// Least number of replicas that were durable before the extent was committed (`durable_min`).
+/// The write rule (`durable_min`): at least this many replicas of a block were durable before its extent was
+/// committed.
 const DURABLE_MIN: usize = 2;
 
-/// Maximum number of looks: the first one finds damage, and then the data servers repair it from the other
-/// replicas.
+/// The blocks are checked at most this many times. The first check makes the data servers notice damaged
+/// replicas. They then repair those from the good replicas, so a later check can pass.
 const LOOKS_MAX: usize = 5;
 const BETWEEN_LOOKS: Duration = Duration::from_secs(6);
 

@@ -4,7 +4,8 @@
 use pohmelfs::types::NodeId;
 use pohmelfs::wire::status::MetaStatus;
 
-/// What is wrong with the running metadata servers, if `voters` should be the voters.
+/// Checks the statuses of the running metadata servers, and returns what is wrong. `voters` are the expected
+/// voters.
 pub fn broken(voters: &[NodeId], statuses: &[(NodeId, &MetaStatus)]) -> Vec<String> {
     let leading = statuses.iter().filter(|(_, status)| status.raft_state == "leader");
     let Some((_, leader)) = leading.max_by_key(|(_, status)| status.term) else {

@@ -34,7 +34,8 @@ async fn fill_up(client: &Client) -> Files {
     unreachable!("the disks are small")
 }
 
-/// Writes the same small file without a rest until `end`, so that the disks hardly fill. Prints the rate.
+/// Writes without a pause until `end` completes, and prints the rate. It always overwrites the same small
+/// file, so that the disks hardly fill.
 async fn write_until(client: &Client, what: &str, end: impl Future<Output = ()>) {
     let (began, mut count, mut longest) = (Instant::now(), 0, Duration::ZERO);
     let writes = async {
@@ -50,7 +51,8 @@ async fn write_until(client: &Client, what: &str, end: impl Future<Output = ()>)
     println!("{what}: {rate:.0} writes/s for {time:.1?}, the longest {longest:.2?}");
 }
 
-/// Prints the figures of `docs/results.md`. `POHMELFS_ROUNDS` multiplies the size of the disks.
+/// Writes go on during a rebalance. The test prints their rates for `docs/results.md`. `POHMELFS_ROUNDS`
+/// multiplies the size of the disks.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "measures: run it with --no-capture"]
 async fn writers_go_on_during_a_rebalance() {
@@ -105,7 +107,8 @@ async fn a_full_cluster_takes_writes_again_when_a_server_joins() {
     Files(count + 1, 1 << 20).compare(&client).await;
 }
 
-/// The only group is split on the way. `POHMELFS_ROUNDS` multiplies the size of the disks.
+/// A new server gets an equal share of the blocks. The cluster begins with only one group, so the rebalance
+/// must split that group. `POHMELFS_ROUNDS` multiplies the size of the disks.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_server_takes_its_share_of_a_cluster_that_is_nearly_full() {
     let mib = 100 * rounds(1);
@@ -150,7 +153,7 @@ async fn a_new_server_takes_its_share_of_a_cluster_that_is_nearly_full() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn replicas_in_one_failure_domain_are_named_and_then_separated() {
+async fn replicas_that_share_a_failure_domain_are_reported_and_then_separated() {
     let mut cluster = start(1, 3).await;
     Files(3, 50_000).write(&cluster).await;
     let moved = cluster.data_indexes().start;

@@ -1,4 +1,5 @@
-//! Coded blocks and other numbers of replicas are read, repaired, moved and deleted beside the default ones.
+//! One cluster holds blocks of several storage classes: coded, with two replicas, and with the default number
+//! of replicas. Blocks of these classes are read, repaired, moved and deleted.
 
 use std::process::Command;
 
@@ -7,9 +8,10 @@ use pohmelfs::client::{Client, OpenOptions, Place};
 use super::*;
 use crate::common::node::program;
 
-/// Two blocks; the second one ends within a piece.
+/// Length of each file: two blocks. The second block does not divide evenly into the pieces of the code.
 const LEN: usize = (4 << 20) + 700_001;
-/// The directories, each with one file: shards, two replicas, the default of three.
+/// Each directory has one file. The first file is coded, the second has two replicas, and the third has the
+/// default of three.
 const DIRS: [&str; 3] = ["coded", "two", "plain"];
 const STORED: u64 = 2 * (6 + 2 + 3);
 
@@ -43,7 +45,7 @@ async fn keepers(cluster: &Cluster) -> Vec<usize> {
     replicas.iter().map(|r| cluster.nodes.iter().position(|node| node.name == r.name).unwrap()).collect()
 }
 
-/// Runs `pohmelfs fs`; with `POHMELFS_BEFORE`, that older program.
+/// Runs `pohmelfs fs`. If `POHMELFS_BEFORE` is set, uses the older program that it names.
 fn fs(cluster: &Cluster, words: &[&str]) -> Vec<u8> {
     let mut command = std::env::var_os("POHMELFS_BEFORE").map_or_else(program, Command::new);
     let output = command.args(["--cluster", &cluster.meta()[0].address, "fs"]).args(words).output().unwrap();
@@ -70,7 +72,7 @@ async fn read_bytes(cluster: &Cluster) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn coded_blocks_outlast_rot_two_lost_servers_and_a_drain() {
+async fn coded_blocks_survive_damaged_shards_a_drain_and_the_loss_of_two_servers() {
     let mut shape = shape(1, 6);
     shape.meta_timers += "rewrite_ms = 300\n";
     let mut cluster = Cluster::of(shape).await;
@@ -86,7 +88,8 @@ async fn coded_blocks_outlast_rot_two_lost_servers_and_a_drain() {
     assert!(read_bytes(&cluster).await - before < 1 << 20, "a small read took a whole shard");
     file.close().await.unwrap();
 
-    // Readers find a damaged data shard; the check finds a damaged parity shard.
+    // A damaged data shard is noticed when a client reads it. A damaged parity shard is noticed by
+    // `check --deep`.
     let keepers = keepers(&cluster).await;
     rot(&cluster.nodes[keepers[0]].dir);
     for dir in DIRS {
@@ -119,8 +122,8 @@ async fn coded_blocks_outlast_rot_two_lost_servers_and_a_drain() {
     settled(&cluster, STORED - 4).await;
     compare(&cluster, &cluster.client().await, "coded").await;
 
-    // A writer of any release puts these files into the default class. A class that has no blocks left does
-    // not hold up a drain.
+    // New files outside the three directories must get the default class, even from a writer of an older
+    // release. Then the coded file is removed: its class has no blocks left, and must not hold up a drain.
     let local = cluster.root().join("local");
     std::fs::write(&local, [7; 50_000]).unwrap();
     for number in 0..8 {

@@ -1,6 +1,7 @@
 //! Compaction folds a file of random overwrites and a log of small appends into whole blocks.
 //!
-//! `scripts/bench-compaction` runs the long form, with the servers and the reader of `POHMELFS_BIN`.
+//! `scripts/bench-compaction` runs the long form of the test. There, `POHMELFS_BIN` names the program that
+//! runs the servers and reads the files.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -20,7 +21,8 @@ use crate::common::{Cluster, content_of};
 const PAGE: usize = 4096;
 const BLOCK: usize = 4 << 20;
 
-/// Writes a file, overwrites `count` random pages, and syncs after every 64. Returns its contents.
+/// Writes a file, overwrites `count` random pages, and syncs after every 64 pages. Returns the file's
+/// contents.
 async fn overwrite(client: &Client, len: usize, count: usize) -> Vec<u8> {
     let (mut bytes, mut dice) = (content_of("image", BLOCK).repeat(len / BLOCK), StdRng::seed_from_u64(27));
     let file = client.open("/image", OpenOptions::writing()).await.unwrap();
@@ -37,8 +39,8 @@ async fn overwrite(client: &Client, len: usize, count: usize) -> Vec<u8> {
     bytes
 }
 
-/// Appends `count` lines of 100 bytes, and syncs after every 40. A sync of each line would leave the same
-/// extents, because inline extents are joined up to 4 KiB.
+/// Appends `count` lines of 100 bytes, and syncs after every 40 lines. A sync after each line would give the
+/// same extents, because adjacent inline extents are merged until they reach 4 KiB.
 async fn append(client: &Client, count: usize) -> Vec<u8> {
     let (file, mut bytes) = (client.open("/log", OpenOptions::writing()).await.unwrap(), Vec::new());
     for number in 0..count {
@@ -53,8 +55,8 @@ async fn append(client: &Client, count: usize) -> Vec<u8> {
     bytes
 }
 
-/// Returns the number of extents of a file, and the bytes stored per byte of the file: in blocks, and in the
-/// metadata.
+/// Returns three numbers for a file: its number of extents, the length of its blocks divided by its size, and
+/// the length of its inline bytes divided by its size.
 async fn layout(client: &Client, path: &str) -> (usize, f64, f64) {
     let (attr, ranges) = client.locate(client.stat(path).await.unwrap().inode).await.unwrap();
     let (mut blocks, mut inline) = (BTreeMap::new(), 0);
@@ -101,7 +103,7 @@ async fn compact(program: PathBuf, len: usize, overwrites: usize, appends: usize
     assert!(layout(&client, "/image").await.1 > 2.0 && layout(&client, "/log").await.0 >= appends / 40);
     run(&cluster, "workers resume rewrite").unwrap();
     let began = Instant::now();
-    // The files are read during the compaction; with `POHMELFS_BEFORE`, by an earlier release.
+    // The files are read during the compaction. If `POHMELFS_BEFORE` is set, that older program reads them.
     let reader = std::env::var_os("POHMELFS_BEFORE").map_or_else(|| program.clone(), PathBuf::from);
     for (path, bytes) in &files {
         until_within(Duration::from_secs(600), "whole blocks", async || {

@@ -15,7 +15,8 @@ async fn restart_with(cluster: &mut Cluster, dirs: &[&Path]) {
     cluster.ready().await;
 }
 
-/// Each block has one replica, so nothing could replace a copy that a move loses.
+/// No block is lost when blocks move between directories. Each block has only one replica here, so no repair
+/// can hide a loss.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_directory_takes_its_share_and_then_replaces_the_old_one() {
     let (Some(old_disk), Some(new_disk)) = (SmallDisk::mount(100), SmallDisk::mount(100)) else { return };
@@ -62,8 +63,8 @@ async fn a_new_directory_takes_its_share_and_then_replaces_the_old_one() {
     whole(&cluster, 1).await;
 }
 
-/// All three directories are on one disk, so only the `replace` command can be the reason that one of them
-/// gets all blocks.
+/// `cluster replace` moves all blocks of a directory to the named successor. All three directories are on one
+/// disk, so free space cannot be the reason why the successor gets the blocks.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replaced_directory_gives_its_blocks_to_its_successor_after_a_pause_and_a_restart() {
     let mut cluster = Cluster::prepare(shape(1, 1)).await;

@@ -1,4 +1,5 @@
-//! A drained server can be wiped, whatever happened during the drain, and however old the maps of others are.
+//! A drained server can be wiped without loss, whatever happened during the drain. This holds even if others
+//! still use an old cluster map.
 
 use std::io::Write;
 use std::process::{Command, Stdio};
@@ -7,7 +8,7 @@ use super::*;
 use crate::common::node::program;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_drain_under_load_is_called_off_and_then_outlasts_the_leader_and_a_restart() {
+async fn a_drain_under_load_can_be_cancelled_and_survives_restarts_of_the_leader_and_of_data_servers() {
     let mut cluster = start(3, 3).await;
     let files = Files(40, 500_000).write(&cluster).await;
     let load = steady_load(&cluster).await;
@@ -43,7 +44,7 @@ async fn a_drain_under_load_is_called_off_and_then_outlasts_the_leader_and_a_res
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn paused_workers_copy_and_delete_nothing_and_the_drain_names_them() {
+async fn paused_workers_neither_copy_nor_delete_and_a_drain_says_which_worker_it_waits_for() {
     let mut cluster = start(1, 1).await;
     let files = Files(6, 50_000).write(&cluster).await;
     for name in ["catch_up", "hand_over", "reclaim"] {
@@ -68,8 +69,9 @@ async fn paused_workers_copy_and_delete_nothing_and_the_drain_names_them() {
     Files(5, files.1).compare(&cluster.client().await).await;
 }
 
-/// The only server that the writer has uploaded to is wiped before the publish. With `POHMELFS_BEFORE`, the
-/// writer and a reader are that older program.
+/// A drain also saves unpublished blocks. A writer uploads blocks to the only data server, which is drained
+/// and wiped before the writer publishes them. If `POHMELFS_BEFORE` is set, that older program writes the
+/// file and reads it back.
 #[tokio::test(flavor = "multi_thread")]
 async fn blocks_that_are_published_after_their_server_has_gone_can_be_read() {
     let mut cluster = start(1, 1).await;
@@ -85,7 +87,8 @@ async fn blocks_that_are_published_after_their_server_has_gone_can_be_read() {
     let mut writer = fs(&["put", "-", "/late"]).stdin(Stdio::piped()).spawn().unwrap();
     writer.stdin.as_ref().unwrap().write_all(&content).unwrap();
     stored(&cluster, 3).await;
-    // The group moves to the successor, and the unpublished blocks may go to another server.
+    // Two servers join. The group moves to the successor, data-2. The unpublished blocks have no group yet,
+    // so they may go to data-3 instead.
     join(&mut cluster).await;
     join(&mut cluster).await;
     run(&cluster, "cluster replace data-1 data-2 --timeout 90").unwrap();
@@ -99,7 +102,7 @@ async fn blocks_that_are_published_after_their_server_has_gone_can_be_read() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_dump_from_before_a_drain_finds_its_blocks() {
+async fn files_restored_from_a_dump_are_readable_although_their_server_was_drained_since() {
     let mut cluster = start(1, 1).await;
     let files = Files(3, 50_000).write(&cluster).await;
     let dump = cluster.root().join("dump").display().to_string();

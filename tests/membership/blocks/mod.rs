@@ -84,7 +84,7 @@ impl Files {
     }
 }
 
-/// Waits until a line of `pohmelfs workers` is as wanted.
+/// Waits until the status of the job `name`, as `pohmelfs workers` shows it, satisfies `is_wanted`.
 async fn work(cluster: &Cluster, name: &str, is_wanted: impl Fn(&WorkStatus) -> bool) {
     until(name, async || {
         let upkeep = cluster.cluster_status().await?.upkeep.ok_or("no leader")?;
@@ -93,7 +93,7 @@ async fn work(cluster: &Cluster, name: &str, is_wanted: impl Fn(&WorkStatus) -> 
     .await;
 }
 
-/// Pauses a worker of the data servers, and waits until all of them know it.
+/// Pauses the worker `name`, and waits until every data server shows it as paused.
 async fn pause(cluster: &Cluster, name: &str) {
     run(cluster, &format!("workers pause {name}")).unwrap();
     for node in cluster.data() {

@@ -13,7 +13,7 @@ fn upgrade(cluster: &mut Cluster, index: usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs an older program: POHMELFS_BEFORE=PATH"]
-async fn moves_end_when_the_last_data_server_is_upgraded() {
+async fn a_drain_completes_only_after_the_last_data_server_is_upgraded() {
     let before = PathBuf::from(std::env::var_os("POHMELFS_BEFORE").expect("POHMELFS_BEFORE=PATH"));
     let mut cluster = Cluster::prepare(Shape { meta: 1, data: 3, ..Shape::default() }).await;
     cluster.nodes.iter_mut().for_each(|node| node.program = Some(before.clone()));

@@ -35,7 +35,8 @@ async fn blocks(client: &Client, path: &str) -> Vec<BlockRef> {
     ranges.into_iter().filter_map(|range| block(range.place)).collect()
 }
 
-/// Waits until the file has `count` blocks, all of `class`. It must read right all the time.
+/// Waits until the file has `count` blocks, all of `class`. Meanwhile, every read must return the right
+/// bytes.
 async fn becomes(client: &Client, path: &str, class: &str, count: usize) {
     until(&format!("{path} to be {count} blocks of {class}"), async || {
         let found: Vec<_> = blocks(client, path).await.iter().map(|block| block.group.class()).collect();
@@ -131,7 +132,8 @@ async fn new_files_follow_a_policy_at_once_and_moved_ones_later() {
     run(&cluster, "fs mv /tree /a/tree").unwrap();
     becomes(&client, "/a/tree/f", "2", 1).await;
 
-    // A rewrite waits for all replicas; a writer does not.
+    // While a data server is down, a client can still write. But a rewrite waits until it can store all
+    // replicas.
     let away = cluster.data_indexes().start;
     cluster.nodes[away].kill();
     write(&client, "/a/b/meanwhile").await;
@@ -155,7 +157,8 @@ async fn cold_files_are_coded_and_decoded_and_their_clones_stay_clones() {
     for path in paths {
         becomes(&client, path, "4+2", 1).await;
     }
-    // Two blocks of six shards, each with a checksum.
+    // The clone shares the block of its source, so there are two blocks. Each has six shards, and each shard
+    // ends with a seal of four bytes.
     let stored = 2 * 6 * (LEN / 4 + 4);
     let sum = told(&cluster, "fs du --stored /cold");
     assert_eq!((&sum["stored"], &sum["erasure"]), (&json!(stored), &json!(["4+2"])));
@@ -214,7 +217,7 @@ async fn with_keys_only_an_admin_sets_a_policy_and_every_client_follows_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_block_of_packed_files_shrinks_while_their_owner_goes_on() {
+async fn a_pack_is_compacted_while_the_owner_of_its_files_keeps_writing() {
     const SMALL: usize = 10_000;
     let (cluster, owner) = start(1, 1).await;
     assert!(owner.start_write_back());

@@ -5,9 +5,10 @@ use std::time::Instant;
 use super::*;
 use crate::common::rounds;
 
-/// With `POHMELFS_ROUNDS=5`, none of the first five servers is left at the end.
+/// No byte is lost when data servers are destroyed one after another, with a repair after each. With
+/// `POHMELFS_ROUNDS=5`, all five original data servers are destroyed.
 #[tokio::test(flavor = "multi_thread")]
-async fn blocks_survive_the_loss_of_one_server_after_another_under_load() {
+async fn blocks_survive_when_servers_are_lost_one_after_another_under_load() {
     let mut cluster = start(3, 5).await;
     let round_count = rounds(2).min(5);
     let files = Files(4 * round_count * round_count, 1 << 20).write(&cluster).await;
@@ -44,7 +45,8 @@ async fn blocks_survive_the_loss_of_one_server_after_another_under_load() {
     cluster.same_state().await;
 }
 
-/// Nobody reads or checks here, so only the scrub can find the damage.
+/// The scrub finds and repairs damaged replicas by itself. After the damage, the test neither reads the files
+/// nor runs `check`, so nothing else can find it.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_scrub_finds_and_mends_every_kind_of_damage() {
     let mut cluster =
@@ -66,10 +68,10 @@ async fn the_scrub_finds_and_mends_every_kind_of_damage() {
     until("the old bytes", async || if read() == good { Ok(()) } else { Err("other bytes".into()) }).await;
 }
 
-/// While a server is away, all other replicas rot unnoticed. When the server returns, it must not delete its
-/// own replicas before the others are good again.
+/// A server that returns must keep its replicas until the replicas on other servers are good. Here, all those
+/// other replicas are silently damaged while the server is away.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_that_returns_late_gives_up_only_what_is_whole_elsewhere() {
+async fn a_server_that_returns_late_deletes_its_replicas_only_when_the_others_are_good() {
     let mut cluster = start(1, 3).await;
     let files = Files(4, 50_000).write(&cluster).await;
     whole(&cluster, 3).await;
