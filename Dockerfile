@@ -1,5 +1,5 @@
-# For people with a registry: builds the binary in a container. Without one, scripts/image makes the same image
-# from a binary built on this machine.
+# Builds the binary in a container, which needs access to an image registry. Without a registry, use
+# scripts/image: it makes the same image from a binary built on this machine.
 FROM rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .

@@ -1,5 +1,6 @@
-# Three metadata servers and three data servers. First `scripts/image` (or `docker build -t pohmelfs:local .`), then
-# `docker-compose up -d`; the status page is at http://127.0.0.1:8001/ then. Any metadata server takes any request.
+# Three metadata servers and three data servers. First run `scripts/image` (or `docker build -t pohmelfs:local
+# .`), then `docker-compose up -d`. The status page is at http://127.0.0.1:8001/. Any metadata server takes
+# any request.
 #
 #   docker-compose exec meta-1 pohmelfs status
 #   docker cp "$(docker-compose ps -q meta-1)":/keys/admin.key .
@@ -7,8 +8,9 @@
 #
 # `POHMELFS_ALLOW_KEYLESS=true docker-compose up -d` also lets in clients without a key.
 #
-# Clients get the addresses of the data servers from the cluster, so one address must work on both sides. A name such as
-# data-1.localhost is the container within this network, and 127.0.0.1 on the host, where the same port is published.
+# Clients get the addresses of the data servers from the cluster, so each address must work both in the
+# containers and on the host. In the containers, a name such as data-1.localhost resolves to that server's
+# container. On the host it resolves to 127.0.0.1, where the same port is published.
 #
 # Accepted by docker-compose 1.29 and by Compose v2.
 version: "3.8"
@@ -16,7 +18,7 @@ version: "3.8"
 x-keys: &keys
   POHMELFS_KEY_FILE: /keys/servers.key
   POHMELFS_ALLOW_KEYLESS: ${POHMELFS_ALLOW_KEYLESS:-false}
-  # For commands in the container.
+  # The key for commands that are run in the container.
   POHMELFS_KEY: /keys/admin.key
 
 x-server: &server
@@ -25,7 +27,7 @@ x-server: &server
   depends_on:
     keys:
       condition: service_completed_successfully
-  # Longer than a server waits for its tasks before it gives up on them.
+  # This is longer than a stopping server waits for its tasks, so that Docker does not kill the server first.
   stop_grace_period: 20s
   healthcheck: &health
     test: ["CMD", "/pohmelfs", "health", "127.0.0.1:8000"]
@@ -35,7 +37,8 @@ x-server: &server
     start_period: 60s
 
 services:
-  # Makes the keys at the first start, and ends. `docker-compose run --rm keys keys client NAME` makes another.
+  # Makes the keys at the first start, and ends. To make a key for a client, run `docker-compose run --rm keys
+  # keys client NAME`.
   keys:
     image: ${POHMELFS_IMAGE:-pohmelfs:local}
     command: ["keys", "init", "--hosts", "servers"]

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# The gate: formatting, lints, scripts, dependencies, the rules of the sources. Only reads; scripts/fix.sh writes.
+# Checks formatting, lints, scripts, dependencies and the rules of the sources. This script changes no source
+# file; scripts/fix.sh applies fixes.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -7,8 +8,8 @@ if [ "${1:-}" = --help ] || [ "${1:-}" = -h ]; then
     cat <<'TEXT'
 usage: scripts/check.sh [--no-tests]
 
-Fails with the first rule that is broken; changes no file of the sources. --no-tests leaves out the rules that are tests: for
-scripts/test, which runs those with all others.
+Stops at the first rule that is broken, and changes no source file. --no-tests skips the rules that are
+written as tests. scripts/test uses that option, because it runs those tests with all the others.
 TEXT
     exit 0
 fi
@@ -28,21 +29,23 @@ else
 fi
 
 step "broken builds"
-# All together, as scripts/simulate --broken builds them.
+# Check that all patches apply together, because scripts/simulate --broken builds them into one program.
 cat tests/simulation/broken/*.patch | git apply --check || { echo "a broken build does not fit the sources any more" >&2; exit 1; }
 
 step lints
 cargo clippy --all-targets --all-features --locked -- -D warnings
-# What ships has no simulation in it. With the examples, the dependencies have the features above and are not checked again.
+# Lint the program as it ships, without the feature `simulation`. `--examples` gives the dependencies the same
+# features as in the command above, so cargo does not check them again.
 cargo clippy --lib --bins --examples --locked -- -D warnings
-# The client alone, as programs embed it.
+# Lint the client alone, as other programs embed it.
 cargo clippy --lib --no-default-features --locked -- -D warnings
 
 if [ "${1:-}" != --no-tests ]; then
     step "dependencies and rules of the sources"
     cargo test --locked --all-features --quiet --test dependencies --test tidy
 fi
-# Only cargo-deny knows the list of advisories, which is fetched. scripts/before-release installs it.
+# Check security advisories if cargo-deny is installed and can fetch their list. No other tool here knows that
+# list. scripts/before-release installs cargo-deny.
 if cargo deny --version >/dev/null 2>&1; then
     if cargo deny --locked fetch db >/dev/null 2>&1; then
         cargo deny --locked check advisories

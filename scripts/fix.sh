@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Puts right what a program can put right: formatting and the lints with a known fix. Only writes; check.sh reads.
+# Formats the sources, and applies the fixes that clippy knows. To check without changing any file, use
+# scripts/check.sh.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 

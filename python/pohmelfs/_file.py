@@ -1,4 +1,4 @@
-"""Open files: a raw file under the buffers of Python's own ``io``."""
+"""Open files. ``RawFile`` calls the cluster, and the buffered classes of Python's ``io`` wrap it."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from ._native import Connection, OpenFile
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer, WriteableBuffer
 
-# The maximum number of bytes in one call of the library, which copies them.
+# The maximum number of bytes to read or write in one call. It is limited because the library copies them.
 PART_MAX = 8 << 20
-# Large enough that the cost of a call does not count, small enough for reads at random places.
+# The buffer is large enough to make the cost of a call negligible, and small enough for random reads.
 BUFFER_LEN = 256 << 10
 
 
@@ -146,7 +146,7 @@ class StagedWriter(Writer):
             return None
 
     def _keep_rights(self) -> None:
-        """Takes the permissions of the replaced file, and its group and owner if this user may."""
+        """Gives the new file the mode of the replaced file, and also its group and owner if permitted."""
         if old := self._stat_target() or self._replaced:
             with suppress(PermissionError):
                 self._connection.chown(self._temporary, None, old["gid"])
@@ -180,6 +180,7 @@ def open_file(connection: Connection, path: str, mode: str, autocommit: bool) ->
         return StagedWriter(connection, path, replace=kind == "w")
     raw = RawFile(connection, path, mode)
     if "a" in kind:
-        # A buffer would cut records in two, and would repeat an append whose outcome is unknown.
+        # Return the file without a buffer. A buffer could split one record into two appends, and would repeat
+        # an append whose outcome is unknown.
         return raw
     return ReaderWriter(raw, BUFFER_LEN) if "+" in kind else Writer(raw, BUFFER_LEN)

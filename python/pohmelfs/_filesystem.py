@@ -25,13 +25,13 @@ T = TypeVar("T")
 
 SCHEME = "pohmelfs://"
 TYPES = {stat.S_IFREG: "file", stat.S_IFDIR: "directory", stat.S_IFLNK: "link"}
-# These errors say that a path leads nowhere. All others leave it unknown.
+# These errors mean that a path does not exist. After any other error, it is unknown whether the path exists.
 ABSENT = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
 TIMEOUT_MAX = 86_400
 
 
 def split_url(url: str) -> tuple[str, str]:
-    """The servers and the absolute path. ``?``, ``#`` and ``%`` are ordinary characters of a name."""
+    """Splits a URL into its servers and its absolute path. ``?``, ``#`` and ``%`` have no special meaning."""
     cluster, path = "", url
     if url.lower().startswith(SCHEME):
         cluster, _, path = url[len(SCHEME) :].partition("/")
@@ -47,7 +47,10 @@ def servers_of(cluster: str) -> set[str]:
 
 
 def path_in(cluster: str | None, url: Any) -> Any:
-    """The path of a URL, or of each in a list. Refuses a URL that shares no server with ``cluster``."""
+    """Returns the path of a URL, or the paths of a list of URLs.
+
+    Refuses a URL that names servers if none of them is in ``cluster``.
+    """
     if isinstance(url, list):
         return [path_in(cluster, each) for each in url]
     named, path = split_url(stringify_path(url))
@@ -59,7 +62,10 @@ def path_in(cluster: str | None, url: Any) -> Any:
 
 
 class StripProtocol:
-    """fsspec calls ``_strip_protocol`` on the class too, but only an instance has a cluster to compare."""
+    """Makes ``_strip_protocol`` work on both the class and an instance, because fsspec calls it on both.
+
+    Only an instance has a cluster, so only a call on an instance checks the servers of the URL.
+    """
 
     def __get__(self, fs: PohmelFileSystem | None, owner: type | None = None) -> Callable[[Any], Any]:
         return partial(path_in, None if fs is None else fs.cluster)
@@ -80,7 +86,7 @@ def raise_unless_absent(error: OSError) -> None:
 
 
 class PohmelFileSystem(AbstractFileSystem):
-    """The files of a POHMELFS cluster, with the rights and the umask of this process.
+    """The files of a POHMELFS cluster, accessed with the rights and the umask of this process.
 
     Parameters
     ----------
@@ -125,7 +131,7 @@ class PohmelFileSystem(AbstractFileSystem):
         return self._connected[1]
 
     def __reduce__(self) -> tuple[Any, ...]:
-        # A worker on another machine may lack POHMELFS_CLUSTER.
+        # Pickle the resolved addresses, because a worker on another machine may lack POHMELFS_CLUSTER.
         return type(self), (self.cluster, self.timeout, self.key)
 
     _strip_protocol = StripProtocol()
@@ -146,7 +152,11 @@ class PohmelFileSystem(AbstractFileSystem):
         return info_of(path, self._connection.stat(path, follow=True))
 
     def _type(self, path: str, follow: bool = True) -> str | None:
-        """None if nothing is there. fsspec's own tests of a path would take an outage for a missing file."""
+        """Returns the type of the file at ``path``, or None if it does not exist. Raises other errors.
+
+        ``exists``, ``isdir`` and ``isfile`` use this, because fsspec's own versions would mistake an outage
+        for a missing file.
+        """
         try:
             return str(info_of(path, self._connection.stat(self._strip_protocol(path), follow))["type"])
         except OSError as error:
@@ -181,7 +191,10 @@ class PohmelFileSystem(AbstractFileSystem):
         return infos if detail else [info["name"] for info in infos]
 
     def _listed(self, info: Info) -> Info:
-        """A symlink to a file is listed as that file. Others stay links, so that no walk leaves its tree."""
+        """Returns the entry as ``ls`` shows it: a symlink to a file gets the attributes of that file.
+
+        Other symlinks are shown as links, so that a walk never follows one out of its tree.
+        """
         try:
             return self.info(info["name"]) if info["type"] == "link" and self.isfile(info["name"]) else info
         except PermissionError:
@@ -190,7 +203,8 @@ class PohmelFileSystem(AbstractFileSystem):
     def walk(
         self, path: str, maxdepth: int | None = None, topdown: bool = True, **kwargs: Any
     ) -> Iterator[Any]:
-        # fsspec leaves out directories that it cannot list: a data set would silently lose a part.
+        # Raise an error if a directory exists but cannot be listed. By default fsspec skips it, and a data
+        # set would silently lose a part.
         kwargs.setdefault("on_error", raise_unless_absent)
         yield from super().walk(path, maxdepth, topdown, **kwargs)
 
@@ -244,7 +258,7 @@ class PohmelFileSystem(AbstractFileSystem):
         check_moves(moves)
         inodes = {self._inode(source) for source, _ in moves}
         for source, target in moves:
-            # Through symlinks, paths that differ can still lead to one file.
+            # Compare inodes too, because symlinks can make different paths lead to the same file.
             if source != target and self.lexists(target) and self._inode(target) in inodes:
                 raise FileExistsError(errno.EEXIST, "the target is one of the moved files", target)
             self.makedirs(self._parent(target), exist_ok=True)
@@ -287,7 +301,7 @@ class PohmelFileSystem(AbstractFileSystem):
         return attempt() if "r" in mode else self._with_parents(path, attempt)
 
     def _with_parents(self, path: str, create: Callable[[], T]) -> T:
-        """Makes missing directories for a new file, as users of fsspec expect."""
+        """Calls ``create``. If parents are missing, makes them and retries, as fsspec users expect."""
         try:
             return create()
         except FileNotFoundError:

@@ -1,4 +1,4 @@
-"""Plans the renames of a ``mv`` of several paths, so that none undoes another."""
+"""Plans the renames of a ``mv`` of several paths, so that no rename undoes another."""
 
 from __future__ import annotations
 
@@ -14,7 +14,11 @@ def is_below(path: str, trees: set[str]) -> bool:
 
 
 def moves_into(directory: str, sources: set[str]) -> Moves:
-    """A path below another source moves with that tree. The directory itself stays."""
+    """Plans the moves of ``sources`` into ``directory``.
+
+    A source inside another source gets no move of its own, because it moves with that tree. If ``directory``
+    is one of the sources, it is not moved.
+    """
     tops = sorted(each for each in sources if each != directory and not is_below(each, sources))
     return [(each, posixpath.join(directory, posixpath.basename(each))) for each in tops]
 

@@ -139,7 +139,8 @@ impl Connection {
         self.run(py, |client| async move { client.put(&data[..], path, options).await.map(drop) })
     }
 
-    /// `mode` is a valid mode of Python's `open`. If `private`, only its owner can open a new file.
+    /// Opens a file. `mode` is a valid mode of Python's `open`. If `private` is set, a new file gets
+    /// permissions for its owner only.
     fn open(&self, py: Python<'_>, path: PathBuf, mode: &str, private: bool) -> PyResult<OpenFile> {
         let options = OpenOptions {
             read: mode.contains(['r', '+']),

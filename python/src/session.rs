@@ -14,7 +14,8 @@ use tokio::runtime::{Builder, Runtime};
 
 /// How often a waiting call lets Python handle signals.
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(100);
-/// Most threads of a session. Pools of worker processes have one session in each process.
+/// The maximum number of threads of a session. It is small, because a pool of worker processes has one
+/// session in each process.
 const THREADS_MAX: usize = 4;
 
 /// A value that only the process that made it may use or drop. A forked child has a copy of the value, but
@@ -43,7 +44,7 @@ impl<T> Drop for OfProcess<T> {
     }
 }
 
-/// A connection and its open files share one session. It ends with the last of them.
+/// A connection and its open files share one session. The session ends when the last of them is dropped.
 pub struct Session {
     pub client: Client,
     runtime: Runtime,
@@ -81,11 +82,11 @@ pub trait Call<T>: Future<Output = Result<T, ClientError>> + Send + 'static {}
 
 impl<T, F: Future<Output = Result<T, ClientError>> + Send + 'static> Call<T> for F {}
 
-/// Runs a call in the threads of `runtime`. The calling thread is not used: after a fork, it would draw the
-/// same random ids in every child.
+/// Runs a call in the threads of `runtime`, and waits for its result. The call must not run in the calling
+/// thread: a fork copies that thread's random generator, so every child would draw the same ids.
 fn wait<T: Send + 'static>(py: Python<'_>, runtime: &Runtime, call: impl Call<T>) -> PyResult<T> {
     let (sender, mut receiver) = mpsc::channel();
-    // Nobody receives the result of an interrupted call.
+    // Ignore a failed send: after an interrupt, nobody waits for the result.
     let task = runtime.spawn(async move { drop(sender.send(call.await)) });
     loop {
         let receiver = &mut receiver;

@@ -1,4 +1,4 @@
-"""Files, errors, processes and signals."""
+"""Tests of files, errors, processes and signals."""
 
 import io
 import multiprocessing
@@ -19,7 +19,7 @@ ROOT = Path(__file__).parents[2]
 
 
 def command(*words):
-    """Runs `pohmelfs fs`, which is another client."""
+    """Runs `pohmelfs fs`, to use the cluster through a second client."""
     return subprocess.check_output([os.environ["POHMELFS_BIN"], "fs", *words])
 
 
@@ -31,7 +31,7 @@ def test_the_programs_of_the_manual_work(fs, tmp_path, monkeypatch):
     assert command("cat", "/data/sales.csv") == Path("sales.csv").read_bytes()
 
 
-def test_a_key_can_be_named_instead_of_the_variable(home, monkeypatch):
+def test_the_key_argument_overrides_the_environment_variable(home, monkeypatch):
     key = os.environ["POHMELFS_KEY"]
     monkeypatch.setenv("POHMELFS_KEY", "/no/such.key")
     with pytest.raises(ValueError, match="key file /no/such"):
@@ -111,7 +111,7 @@ def test_rm_and_mv_touch_only_what_they_were_given(fs, home):
 
 
 @pytest.mark.parametrize("mode", [0o600, 0o775])
-def test_a_transaction_keeps_the_mode_and_shows_nothing_to_others(fs, home, mode):
+def test_a_transaction_keeps_the_mode_and_its_temporary_file_is_private(fs, home, mode):
     fs.pipe(f"{home}/f", b"old")
     fs._connection.chmod(f"{home}/f", mode)
     with fs.transaction:

@@ -1,9 +1,9 @@
 # shellcheck shell=bash
-# Throw-away machines, each with its own root, network address, processes and systemd.
+# Functions that make throw-away machines, each with its own root, network address, processes and systemd.
 #
-# The caller has mount, network and process namespaces of its own, so all machines end with it. A root is an overlay in
-# memory over this machine's /usr; /etc and /var are new. No service of this machine starts there, and the settings of
-# the kernel are read-only.
+# The caller has mount, network and process namespaces of its own, so all machines end when the caller ends. A
+# machine's /usr is an overlay in memory over the real /usr; its /etc and /var are new. No service of the real
+# machine starts there, and the settings of the kernel are read-only.
 
 : "${work:?a directory}" "${cgroup:?a control group}"
 declare -A init_of
@@ -42,7 +42,8 @@ make_root() { # DIRECTORY
     systemd-id128 new >"$top/etc/machine-id"
     printf '127.0.0.1 localhost\n10.0.0.1 host1\n10.0.0.2 host2\n10.0.0.3 host3\n' >"$top/etc/hosts"
     echo 'hosts: files' >"$top/etc/nsswitch.conf"
-    # dpkg knows only what the package may depend on, and that the common directories are not its own.
+    # Write a dpkg database with only the packages that pohmelfs may depend on. List the common directories as
+    # theirs, so that dpkg does not delete those directories when it removes pohmelfs.
     for name in passwd libc6 libgcc-s1; do
         dpkg-query --status "$name:$(dpkg --print-architecture)" | grep -E '^(Package|Status|Version|Architecture|Maintainer|Description):'
         echo
@@ -50,7 +51,7 @@ make_root() { # DIRECTORY
     done >"$top/var/lib/dpkg/status"
 }
 
-# The first process of a machine.
+# Runs as the first process of a machine: mounts its filesystems, changes to its root, and executes systemd.
 become_init() { # ROOT HOST
     cd "$1" || return
     mount -t proc proc proc

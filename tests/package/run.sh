@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# A new user follows docs/start.md on machines that have only the package; then the package is upgraded, removed and
-# purged, and the files of the cluster stay. POHMELFS_BIN names the program. Exit code 77: it cannot run here.
+# Follows docs/start.md as a new user would, on machines that have only the package. Then upgrades, removes
+# and purges the package, and checks that the files of the cluster stay. POHMELFS_BIN names the program. Exit
+# code 77 means that the test cannot run on this machine.
 # shellcheck disable=SC2016  # the shells of the machines expand the scripts in single quotes
 set -Eeuo pipefail
 root=$(cd "$(dirname "$0")/../.." && pwd)
@@ -27,7 +28,8 @@ step() { printf '\n== %s (%d s so far)\n' "$*" "$SECONDS"; }
 fails() { ! on "$@"; }
 is_healthy() { [[ $(on host2 'pohmelfs status --json') == *$'\n  "health": "ok"'* ]]; }
 
-# Reads the first commands below a heading of docs/start.md into `commands`.
+# Reads the first code block below a heading of docs/start.md into `commands`. Fails unless the block has
+# COUNT commands.
 read_commands() { # HEADING COUNT
     mapfile -t commands < <(sed -n "/^## $1\$/,/^\`\`\`\$/p" "$root/docs/start.md" | sed '1,/^```sh/d; $d; s/ *#.*//; s/^sudo //')
     [ "${#commands[@]}" = "$2" ]
@@ -77,7 +79,7 @@ says() { [[ $(on "$1" "$2 2>&1 || true") == *"$3"* ]]; }
 says host3 'pohmelfs fs ls / --cluster 10.0.0.1:7000' 'needs a key'
 says host3 'setpriv --reuid=nobody pohmelfs fs ls /' 'run this as root'
 says host3 'exec 3<>/dev/tcp/host1/7010; printf "GET /lookup?path=/ HTTP/1.0\r\n\r\n" >&3; cat <&3' 'only over TLS'
-# The files in /proc of a process that writes no core file belong to root.
+# Check that the server has turned core files off: the kernel then makes root the owner of its files in /proc.
 says host3 'stat -c %U "/proc/$(pgrep --full "^pohmelfs meta")/mem"' root
 
 step "the user, the helper of mount(8), completions and pages"

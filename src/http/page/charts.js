@@ -1,4 +1,4 @@
-// The charts of /history. A line is broken where no server has kept the history.
+// Draws the charts of /history. A line has a gap where no server has kept the history.
 
 // In seconds: the time that a chart covers (`span`), and the time between two of its points (`step`).
 const RANGES = { hour: { span: 3600, step: 10 }, day: { span: 86400, step: 240 } };
@@ -6,7 +6,7 @@ const RANGES = { hour: { span: 3600, step: 10 }, day: { span: 86400, step: 240 }
 const STEPS_MIN = 30;
 const PLOT = { left: 68, top: 12, bottom: 120 };
 
-// The top of an axis: a round value that is not below `value`.
+// These two functions choose the top of an axis: a round value that is not below `value`.
 const roundBinary = (value) => 2 ** Math.ceil(Math.log2(Math.max(value, 2048)));
 function roundDecimal(value) {
   const power = 10 ** Math.floor(Math.log10(Math.max(value, 10)));
@@ -20,8 +20,8 @@ const CHARTS = [
     series: Object.fromEntries(["query", "update", "read", "write"].map((kind) => [kind, (p) => p.latency[kind]])) },
   { title: "Throughput", format: speed, round: roundBinary,
     series: { read: (p) => p.rates.read_bytes, "written, all replicas": (p) => p.rates.write_bytes } },
-  // The free space is shown as text, not as a line: on its scale, a young filesystem's growth would be
-  // invisible.
+  // The free space is shown as text, not as a line. On a scale that fits the free space, the growth of a
+  // nearly empty filesystem would be invisible.
   { title: "Space", format: bytes, round: roundBinary, series: { used: (p) => p.used }, aside: (p) => `${bytes(p.free)} free` },
 ];
 
@@ -75,7 +75,8 @@ function drawCharts() {
   const distance = (point) => Math.abs(point.at - from - (pointed ?? 1) * (past.at - from));
   const chosen = points.reduce((a, b) => (distance(a) < distance(b) ? a : b));
   const draw = (width) => update($("charts"), ...CHARTS.map((one) => chart(one, { points, chosen, from, width })));
-  // The browser knows the width of a chart only once it is on the page.
+  // If no chart exists yet, draw once without a width: the browser knows the width of a chart only once the
+  // chart is on the page.
   if (!$("charts").querySelector("svg")) draw(0);
   draw($("charts").querySelector("svg").clientWidth);
 }

@@ -49,7 +49,7 @@ const button = (text, onclick) => el("p", "", Object.assign(el("button", "", tex
 const remark = (text) => el("p", "dim", text);
 const card = (label, value, note) => el("div", "card", el("small", "", label), el("b", "", value), el("small", "", note));
 
-// Servers put commands between backquotes.
+// Shows the parts of `text` between backquotes as code. Servers mark commands that way.
 const withCode = (text) => text.split("`").map((part, i) => (i % 2 ? el("code", "", part) : part));
 const notice = (color, what, advice = "") => el("div", `reason ${color}`, ...withCode(what), el("span", "", ...withCode(advice)));
 const failure = (error) => notice("warn", error.message, error.hint);

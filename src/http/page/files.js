@@ -10,8 +10,8 @@ const readable = (path) => path.replace(/%([0-9A-F]{2})/g, (_, hex) => (hex === 
 const below = (path, name) => `${path.replace(/\/+$/, "")}/${name}`;
 const fileLink = (text, path) => link(readable(text), `#files${inUrl(path)}`);
 
-// Fills `place` with the elements that `render` makes of an answer. A late answer to an earlier question goes
-// into a box that is no longer on the page.
+// Requests `target`, and fills `place` with the elements that `render` makes of the answer. Each request gets
+// a new box, so a late answer to an earlier request goes into a box that is no longer on the page.
 async function load(place, target, render) {
   const box = el("div", "", remark("Loading…"));
   place.replaceChildren(box);
@@ -51,7 +51,8 @@ function directoryView({ found: { path }, entries, next }) {
 
 const replicaPill = (name, state) => pill(state, state === "up" ? name : `${name}: ${state}`);
 
-// The blocks of a file are read once, but the states of their servers follow the status.
+// Updates the server state that is shown on each replica. The blocks of a file are fetched only once, but
+// these states change with each new status of the cluster.
 function showReplicaStates() {
   for (const replica of document.querySelectorAll(".replica")) {
     const server = cluster.data.find(({ node }) => node === replica.node);
@@ -115,7 +116,7 @@ function usageView(usage) {
   ];
 }
 
-// `address`: a path as it stands in the address of the page.
+// Shows a file or directory. `address` is its path, encoded as in the URL of the page.
 function openPath(address) {
   showPath("/");
   $("usage").replaceChildren();

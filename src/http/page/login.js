@@ -1,4 +1,5 @@
-// The login for names of files. The token stays in this tab, and goes only to the server that sent the page.
+// The login that is needed to see names of files. The token stays in this tab, and is sent only to the server
+// that sent the page.
 
 // Error codes of the server.
 const NEEDS_TLS = 2909;
@@ -6,7 +7,8 @@ const NEEDS_LOGIN = 2910;
 
 let token = null;
 
-// A browser may forbid storage. The token then lasts until the page is loaded again.
+// Calls `use` with the tab's storage, unless the browser forbids storage. Without storage, the token lasts
+// only until the page is loaded again.
 function withStorage(use) {
   try {
     use(sessionStorage);
@@ -31,7 +33,7 @@ function loginView(error, again) {
   const form = el("form", "", field, " ", el("button", "", "Log in"));
   form.onsubmit = (event) => {
     event.preventDefault();
-    // A terminal may add line breaks.
+    // Keep only word characters: a token that was copied from a terminal may contain line breaks.
     token = field.value.replace(/\W/g, "");
     withStorage((storage) => storage.setItem("token", token));
     again();

@@ -1,6 +1,6 @@
 // Chooses the view, keeps it up to date, and says when its figures are old.
 
-// Milliseconds without a status after which the page no longer claims to know the health.
+// If a status request takes longer than this many milliseconds, the page shows the health as unknown.
 const SILENCE_MAX = 4000;
 
 let view = "";
@@ -42,7 +42,8 @@ function route() {
   if (view === "work") offerLackingFiles();
 }
 
-// The pause begins after each answer, so that requests to a slow server do not pile up.
+// Calls `work` for ever, with a pause before each call. The pause begins only after the last answer, so that
+// requests to a slow server do not pile up.
 async function repeat(pause, work) {
   for (;;) {
     await new Promise((resolve) => setTimeout(resolve, pause));

@@ -1,7 +1,8 @@
-// Asks the server that sent the page, and other servers of the same cluster while that one does not answer.
+// Sends requests to the server that sent the page. While that server does not answer, the requests go to
+// another server of the same cluster.
 
-// Timeout of a status request in milliseconds, for a server that hangs or whose machine is gone. A dead
-// server refuses the connection at once.
+// Timeout of a status request in milliseconds. It matters only if the server hangs or its machine is gone; if
+// just the process is dead, the connection is refused at once.
 const STATUS_PATIENCE = 4000;
 // Timeout of other requests in milliseconds: longer than a server works on any request.
 const REPORT_PATIENCE = 12000;
@@ -13,8 +14,8 @@ const home = { name: document.body.dataset.server, base: "" };
 let current = home;
 // The last status of the cluster.
 let cluster = null;
-// Requests in flight. They are aborted when the page switches to another server, so that no view waits for
-// them and shows old figures meanwhile.
+// Requests in flight. They are aborted when the page switches to another server. Otherwise a view would keep
+// waiting for them, and show old figures meanwhile.
 const pending = new Set();
 
 async function ask(target, server = current, patience = REPORT_PATIENCE, headers = {}) {
