@@ -199,13 +199,17 @@ impl Load {
 
     /// Ends the load, after the last call of each writer.
     pub async fn stop(self) -> Stopped {
+        if self.acked() == 0 {
+            // A load without an acknowledged call proves nothing.
+            self.progress(0).await;
+        }
         self.shared.stop.store(true, Ordering::Relaxed);
         let acked = self.acked();
         let mut memories = Vec::new();
         for task in self.tasks {
             memories.push(task.await.unwrap());
         }
-        Stopped { dir: self.dir, acked: acked.max(1), memories }
+        Stopped { dir: self.dir, acked, memories }
     }
 }
 

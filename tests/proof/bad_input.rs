@@ -493,7 +493,7 @@ async fn requests_that_make_no_sense_are_refused() {
     assert!(!matches!(crowded, Ok(Ok(_))), "{crowded:?}");
     let long = Update::OpenSession(OpenSession { ttl_ms: u32::MAX, label: "x".repeat(100_000) });
     let long = raw.update(request(SessionId(0), 0, 0, long)).await;
-    println!("a session with a label of 100,000 bytes: {:?}", long.map(|l| l.map(drop)));
+    assert!(!matches!(long, Ok(Ok(_))), "a session with a label of 100,000 bytes: {long:?}");
     unharmed(&mut cluster).await;
     let client = cluster.client().await;
     assert_eq!(names_of(&client, "/").await, Vec::<Vec<u8>>::new());
