@@ -331,7 +331,8 @@ impl KeptRecords {
 
     /// Stops asking the leader for records until `so_long` has passed.
     fn pause(&self, so_long: Duration) {
-        self.state.write().pause = Some(runtime::now() + so_long);
+        let pause = &mut self.state.write().pause;
+        *pause = (*pause).max(Some(runtime::now() + so_long));
     }
 
     /// Call this before an update of this client is sent. Until the update has ended, the cache answers no
