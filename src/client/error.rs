@@ -72,7 +72,7 @@ pub enum ClientError {
     /// will. There are two causes. Either a change of an open file got no answer in time. Or the answer to a
     /// change of the root directory's attributes was lost, and the next attempt was denied.
     #[error(
-        "no metadata server answered within {after:.1?}: the change has taken effect or never will; check, and repeat it if needed, once `pohmelfs status` shows a leader"
+        "after {after:.1?}, the outcome of the change is still unknown: it has taken effect or never will; check, and repeat it if needed, once `pohmelfs status` shows a leader"
     )]
     GivenUp {
         /// How long the call waited.

@@ -6,6 +6,7 @@
 //! - A read names the block's length and checksum, so it never gets a different block with the same id.
 //! - A put is answered only when its block is durable. The store verifies the bytes of a put; `net` does not.
 //! - Memory is bounded: a request holds at most one block (4 MiB), and `net` limits the requests in flight.
+//!
 //! Not here: deleting. No request can delete a block; `reclaim` asks the metadata servers which ones may go.
 
 use std::sync::atomic::Ordering::SeqCst;

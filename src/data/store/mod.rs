@@ -302,7 +302,7 @@ impl BlockStore {
             tracing::warn!(
                 blocks = block_count,
                 bound = store.config.block_count_max,
-                "this data server has reached block_count_max, and takes no new blocks"
+                "this data server holds as many blocks as it can, and takes no new ones"
             );
         }
         Ok(store)

@@ -585,7 +585,7 @@ fn level_of(request: &MetaRequest) -> Level {
 }
 
 /// The reason that a wiped server gives when it refuses to say how far its log goes.
-const FORGETFUL: &str = "it started with an empty disk and has not caught up with the log yet";
+const FORGETFUL: &str = "it was removed, or it started with an empty disk and has not caught up yet";
 
 /// True for errors after which another leader, or this one a moment later, may succeed.
 fn worth_waiting(error: &RpcError) -> bool {
