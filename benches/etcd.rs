@@ -1,7 +1,8 @@
 //! Measures puts and linearizable gets of etcd, over its v3 API, for the comparison in `scripts/bench-meta`.
 //!
-//! Speaks gRPC by hand (`tests/common/grpc.rs`), so that only etcd itself is measured. The callers are spread
-//! over all members; each has one call in flight. Not here: starting etcd, and our own figures.
+//! Speaks gRPC by hand (`tests/common/grpc.rs`), so that no client library adds to the times. The callers are
+//! spread over all etcd members; each caller has one call in flight.
+//! Not here: starting etcd, and measuring pohmelfs.
 //!
 //! ```text
 //! etcd --endpoints 127.0.0.1:2379,127.0.0.1:2381,127.0.0.1:2383 --callers 1,16,64,256 --seconds 5
@@ -26,9 +27,9 @@ mod grpc;
 /// Maximum number of connections to each etcd member. If there are more callers than connections, several
 /// callers share a connection, each with its own HTTP/2 stream.
 const CONNECTIONS_MAX: usize = 16;
-/// Size of a value: about the size of a small file's records.
+/// Size of the value of each put: about as much as pohmelfs stores in the records of a small file.
 const VALUE_LEN: usize = 128;
-/// Pause before the gets.
+/// Pause between creating the keys and measuring the gets.
 const REST: Duration = Duration::from_secs(4);
 /// Number of keys that are created for the gets; each get reads a random one.
 const KEY_COUNT: u64 = 10_000;
@@ -59,7 +60,8 @@ async fn main() {
         return;
     }
     fill(&endpoints).await;
-    // Pause, as `pohmelfs bench meta` does, so that the background writes of the puts do not slow the gets.
+    // Pause, as `pohmelfs bench meta` does, so that etcd's background writes of the new keys do not slow the
+    // gets.
     tokio::time::sleep(REST).await;
     for op in [Op::Get, Op::Put] {
         for &count in &callers {
@@ -72,7 +74,7 @@ async fn connect(address: &str) -> SendRequest<Bytes> {
     grpc::connect(address).await.unwrap()
 }
 
-/// Makes one call and reads the whole answer, whose status must be 0.
+/// Makes one put or get, and reads the whole answer. Panics unless the gRPC status is 0 (OK).
 async fn call(send: &SendRequest<Bytes>, op: Op, key: &str, value: &[u8]) {
     let mut message = BytesMut::new();
     field(&mut message, 1, key.as_bytes());

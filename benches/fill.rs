@@ -2,18 +2,18 @@
 //! `scripts/bench-memory` and `scripts/bench-size` use this program.
 //!
 //! ```text
-//! # Makes empty files, 1,000 in a directory.
+//! # Makes the empty files with the numbers 0 to 99,999. Each directory gets 1,000 of them.
 //! fill --cluster 127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003 --from 0 --to 100000
-//! # Creates files for ten seconds, in random directories of those that exist.
+//! # Creates more files for ten seconds, each in a random one of the filled directories.
 //! fill --cluster ... --creates 10 --to 100000
-//! # The same in ten of the directories.
+//! # The same, but in only ten of the directories.
 //! fill --cluster ... --creates 10 --to 100000 --dirs 10
-//! # Looks up random names of those that exist, for ten seconds.
+//! # Looks up random files among the first 100,000, for ten seconds.
 //! fill --cluster ... --lookups 10 --to 100000
 //! ```
 //!
-//! `--creates` and `--lookups` print a line for each second, `SECOND CALLS` (seconds since the epoch), and
-//! then `rate CALLS_PER_SECOND p50 MILLISECONDS p99 MILLISECONDS`.
+//! `--creates` and `--lookups` print a line `SECOND CALLS` for each second; `SECOND` is the Unix time. Their
+//! last line is `rate CALLS_PER_SECOND p50 MILLISECONDS p99 MILLISECONDS`.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -79,7 +79,7 @@ async fn main() {
     let servers: Vec<NodeAddress> = asked.cluster.split(',').map(|a| NodeAddress(a.to_owned())).collect();
     let options = ClientOptions { label: "fill".into(), spread: Spread::Even, ..ClientOptions::default() };
     let client = Client::connect(&servers, options).await.unwrap();
-    // A measurement uses the whole tree, so it ignores `--from`.
+    // `--creates` and `--lookups` choose among all files below `--to`, so they ignore `--from`.
     let measured = asked.creates > 0 || asked.lookups > 0;
     let first = if measured { 0 } else { asked.from / DIR_LEN };
     let mut dirs: Vec<InodeId> = Vec::new();

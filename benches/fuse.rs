@@ -5,10 +5,10 @@
 //! sudo -E cargo bench --bench fuse -- 0.5       # shorter
 //! ```
 //!
-//! The kernel caches nothing, because all ttls are zero and files use direct I/O. So each call causes at
-//! least one FUSE request. For example, creating a file causes four: lookup, create, flush and release.
+//! The kernel caches nothing, because names and attributes expire at once and files use direct I/O. So each
+//! system call causes at least one FUSE request. Creating a file causes four: lookup, create, flush, release.
 //! The row "stat, waiting handler" measures `stat` with a handler that yields once, like a handler that asks
-//! a server. That row shows the cost of continuing in another thread.
+//! a server. The row shows what it costs when another thread has to finish the request.
 //! The callers, the kernel and the handlers share the processors, so the figures only compare transports on
 //! one machine.
 
@@ -31,8 +31,8 @@ use pohmelfs::mount::fuse::{
 };
 
 const WORKERS: [usize; 3] = [1, 4, 16];
-/// The length of this array is the largest number in `WORKERS`. It is an array so that `map` can make one
-/// value for each worker.
+/// One element for each worker of the largest measurement in `WORKERS`. This is an array and not a number, so
+/// that `WORKERS_MAX.map` can make one value for each worker.
 const WORKERS_MAX: [(); 16] = [(); 16];
 /// Size of the file that is read and written.
 const FILE_LEN: usize = 64 << 20;
@@ -71,8 +71,8 @@ fn main() {
         if let Err(e) = with_mount(transport, plain, |dir| {
             row(&mut table, "create", rates(time, |w, i| create(dir, w, i)));
             row(&mut table, "stat", rates(time, |w, i| stat(dir, w, i)));
-            // The counters last through all measurements, because each measurement starts with the names that
-            // the previous one left.
+            // Each worker renames one file back and forth, and its counter (even or odd) gives the direction.
+            // The counters are never reset: a measurement finds each file where the previous one left it.
             let renames = WORKERS_MAX.map(|_| AtomicU64::new(0));
             let rename = |w: usize| rename(dir, w, renames[w].fetch_add(1, Ordering::Relaxed));
             row(&mut table, "rename", rates(time, |w, _| rename(w)));
@@ -140,8 +140,8 @@ fn rates(time: Duration, call: impl Fn(usize, u64) + Sync) -> Vec<String> {
 }
 
 fn create(dir: &Path, worker: usize, call: u64) {
-    // The first two calls of a worker always use the names 0 and 1, which `stat` and `rename` need. All other
-    // names come from a static counter, so they differ from the names of earlier measurements.
+    // The first two calls of a worker create (or reopen) its files named `0` and `1`: `stat` needs both, and
+    // `rename` needs `1`. Later calls take their file names from `NEXT`, so no measurement repeats them.
     static NEXT: AtomicU64 = AtomicU64::new(0);
     let number = if call < 2 { call } else { 2 + NEXT.fetch_add(1, Ordering::Relaxed) };
     let path = dir.join(format!("{worker}/{number}"));
@@ -181,7 +181,7 @@ fn write(file: &File, len: usize, worker: usize, call: u64) {
     with_buffer(|buffer| file.write_all_at(&buffer[..len], place(len, worker, call)).unwrap());
 }
 
-/// Runs `f` with a buffer of this thread, aligned as direct I/O wants it.
+/// Runs `f` with this thread's buffer of 1 MiB. The buffer is aligned to 4 KiB, for direct I/O.
 fn with_buffer(f: impl FnOnce(&mut [u8])) {
     thread_local! {
         static BUFFER: std::cell::RefCell<Vec<u8>> = std::cell::RefCell::new(vec![0; (1 << 20) + 4096]);

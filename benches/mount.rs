@@ -1,10 +1,11 @@
 //! A benchmark for mounts, and for other filesystems to compare them with. It measures metadata calls, small
 //! files, large files, and common commands on a tree.
 //!
-//! Every figure is measured in all directories, one right after the other, in each of several runs; medians
-//! are printed as Markdown. Before a cold measurement the program drops the caches of the whole machine, so
-//! it needs root. The program uses only threads and calls of the standard library, so it compiles in seconds.
-//! Not here: the cluster and the mounts (`scripts/bench-mount`).
+//! The program compares directories, usually one on each filesystem. It takes each measurement in all of
+//! them, one right after the other, and prints the medians of several runs as Markdown. Before a cold
+//! measurement it drops the caches of the whole machine, so it needs root. It uses only the standard library,
+//! so it compiles in seconds.
+//! Not here: starting the cluster and mounting it (`scripts/bench-mount`).
 //!
 //! ```text
 //! mount --scratch DIR [--other NAME=DIR]... --base NAME=DIR --here NAME=DIR... [--quick] [--runs N]
@@ -31,7 +32,8 @@ const LISTED: usize = 10_000;
 const TREE: usize = 5_000;
 const TREE_WIDTH: usize = 100;
 const MIB: usize = 1 << 20;
-/// Number of files of the tree that the measurements with warm caches read again and again.
+/// The measurements "stat, warm" and "open + read + close, warm" use only the first `WARM` files of the
+/// unpacked tree. They go through these files again and again, so the files stay cached.
 const WARM: usize = 1_000;
 
 /// A part of the benchmark. Its last argument names the subdirectory to work in; that subdirectory exists in
@@ -49,7 +51,7 @@ const PARTS: [(&str, Part); 7] = [
 
 /// How much work the benchmark does.
 struct Plan {
-    /// For how long calls are made, in the measurements that run for a fixed time.
+    /// Duration of each measurement that repeats a call for a fixed time.
     time: Duration,
     /// Size of the large file.
     mebibytes: usize,
@@ -75,7 +77,7 @@ struct Bench {
     sides: Vec<PathBuf>,
     /// The heading of each side's column.
     names: Vec<String>,
-    /// The index of the side to which ratios refer.
+    /// The index in `sides` of the `--base` directory. Ratios in the table are relative to its figures.
     base: usize,
     /// A directory for temporary files, on the disk that all sides use.
     scratch: PathBuf,
@@ -87,8 +89,8 @@ impl Bench {
     /// is always better.
     fn figure(&self, what: &str, workers: usize, unit: &'static str, measure: impl Fn(&Path) -> f64) {
         let measure = |side: &PathBuf| {
-            // All sides are on one disk. Without this sync, a side would wait for the writes of the previous
-            // side.
+            // All compared directories are on one disk. Without this sync, the measurement in one directory
+            // would wait for the writes left over from the previous directory.
             run(&mut Command::new("sync"));
             measure(side)
         };
@@ -173,7 +175,7 @@ fn main() {
         for (_, part) in PARTS.iter().filter(|(name, _)| only.as_ref().is_none_or(|only| name == only)) {
             part(&bench, &plan, &root);
         }
-        // The files of the last run stay: they are deleted together with the cluster.
+        // The files of the last run stay: `scripts/bench-mount` deletes them together with the cluster.
         if run + 1 < plan.runs {
             for side in &bench.sides {
                 fs::remove_dir_all(side.join(&root)).unwrap();
@@ -312,7 +314,7 @@ fn large_file(bench: &Bench, plan: &Plan, root: &str) {
     }
     bench.figure("random read of 4 KiB in 16 MiB, warm", 1, "1/s", |dir| {
         let (file, pages) = (File::open(dir.join(&name)).unwrap(), 16 * MIB / 4096);
-        // Warm the cache backwards, so that these reads are not taken for a sequential stream.
+        // Read the pages into the cache from last to first, so that the reads do not start a read-ahead.
         (0..pages as u64).rev().for_each(|index| file.read_exact_at(&mut [0; 4096], index * 4096).unwrap());
         read_pages(&file, 1, pages)
     });
@@ -346,7 +348,7 @@ fn tree(bench: &Bench, plan: &Plan, root: &str) {
         fs::create_dir(dir.join(&name)).unwrap();
         through(dir, r#"tar -xf "$1""#)
     });
-    // No file has these words, so grep reads every file to its end, and exits with 1.
+    // No file contains the search text, so grep reads every file to its end, and exits with 1.
     let grep = "grep -rq 'needle in a haystack' dir-*; test $? = 1";
     bench.figure("`grep -r` in them, cold", 1, "files/s", |dir| {
         drop_caches();
@@ -394,8 +396,8 @@ fn programs(bench: &Bench, plan: &Plan, root: &str) {
         fs::create_dir_all(dir.join("src")).unwrap();
         let manifest = "[package]\nname = \"small\"\nedition = \"2024\"\n[workspace]\n";
         fs::write(dir.join("Cargo.toml"), manifest).unwrap();
-        // The crate is a copy of this program. The next line includes `mount.rs`, so the copy needs a file of
-        // that name too; an empty one is enough.
+        // The crate's `main.rs` is a copy of this source file, so it contains the `include_str!` below too.
+        // To compile, the copy therefore needs a `mount.rs` beside it; an empty one is enough.
         fs::write(dir.join("src/main.rs"), include_str!("mount.rs")).unwrap();
         fs::write(dir.join("src/mount.rs"), "").unwrap();
         let mut cargo = Command::new("cargo");
@@ -449,7 +451,8 @@ fn rate(workers: usize, time: Duration, call: impl Fn(usize, u64) -> bool + Sync
                     let mut calls = 0;
                     while began.elapsed() < time && !stop.load(Ordering::Relaxed) {
                         if !call(worker, calls) {
-                            // Stop the other workers too, or the figure would be that of fewer workers.
+                            // This worker has run out of work. Stop the others too, or the rest of the time
+                            // would measure fewer workers.
                             stop.store(true, Ordering::Relaxed);
                             break;
                         }
@@ -483,8 +486,8 @@ fn per_second(count: usize, began: Instant) -> f64 {
     count as f64 / began.elapsed().as_secs_f64()
 }
 
-/// Runs `sync`, and then makes the kernel drop its cached names, attributes and pages. This affects all
-/// filesystems, local ones too.
+/// Runs `sync`, and then makes the kernel drop its cached names, attributes and pages. The kernel drops them
+/// for all filesystems of the machine, local ones too.
 fn drop_caches() {
     run(&mut Command::new("sync"));
     fs::write("/proc/sys/vm/drop_caches", "3").expect("dropping caches needs root");
@@ -495,12 +498,12 @@ fn run(command: &mut Command) {
     assert!(status.success(), "{command:?}: {status}");
 }
 
-/// Bytes that do not compress, the same ones for the same seed.
+/// Returns `len` bytes that do not compress. The same seed gives the same bytes.
 fn noise(len: usize, seed: u64) -> Vec<u8> {
     (0..len.div_ceil(8) as u64).flat_map(|index| mix((seed << 32) + index).to_le_bytes()).take(len).collect()
 }
 
-/// Splitmix64: spreads a counter over all numbers.
+/// Turns a counter into a number that looks random (the algorithm splitmix64).
 fn mix(counter: u64) -> u64 {
     let mut z = counter.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -1,7 +1,8 @@
 //! How many creates and lookups one thread applies per second: `cargo bench --bench namespace`.
 //!
-//! The view is a `BTreeMap`, so this measures the namespace alone. The aim is 150,000 creates a second in
-//! batches of 64: several times what consensus delivers, so that a cluster never waits for `apply`.
+//! The records are in a `BTreeMap` and not in a database, so this measures the namespace code alone. The aim
+//! is 150,000 creates a second in batches of 64. That is several times as many as Raft can commit, so a
+//! cluster never waits for `apply`.
 
 use std::time::Instant;
 

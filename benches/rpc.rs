@@ -1,8 +1,8 @@
 //! Measures calls per second, and the throughput of 4 MiB payloads, between one channel and one server. Both
 //! are in one process and talk over loopback.
 //!
-//! `cargo bench --bench rpc`. Callers ask small questions, one after the other, all over one connection; the
-//! handler answers either at once or after a turn of the scheduler.
+//! `cargo bench --bench rpc`. For the calls per second, each caller sends small requests one after the other,
+//! and all callers share one connection. The handler answers at once, or after it has yielded once.
 
 use std::time::Duration;
 

@@ -1,9 +1,9 @@
 //! A benchmark in which two clients share one directory or one file, so that each client needs what the other
 //! has cached.
 //!
-//! Prints a table in Markdown: the calls per second of both clients together, the share of the client that
-//! made fewer calls, and the longest call. Uses the standard library alone.
-//! Not here: the cluster and the mounts (`scripts/bench-mount`).
+//! Prints a table in Markdown. Each cell shows the calls per second of both clients together, the percentage
+//! of the calls that the slower client made, and the duration of the longest call.
+//! Uses only the standard library. Not here: starting the cluster and mounting it (`scripts/bench-mount`).
 //!
 //! ```text
 //! turns SECONDS [NAME DIR_ON_ONE_MOUNT THE_SAME_DIR_ON_ANOTHER]...
@@ -70,7 +70,7 @@ impl Side {
     }
 }
 
-/// Runs the calls of the two clients in a certain order, for a given time.
+/// A function that makes both clients repeat a `Work` for a given time: in turns, or both at once.
 type Order = fn(&mut [Side; 2], Work, Duration);
 const ORDERS: [(&str, Order); 3] = [
     ("call by call", |sides, work, time| in_turns(sides, work, time, 1)),
@@ -110,7 +110,7 @@ fn measure(dirs: [PathBuf; 2], work: Work, order: Order, time: Duration) -> Stri
 }
 
 fn main() {
-    // `cargo bench` and `cargo test --benches` pass a flag to every target.
+    // Ignore flags: `cargo bench` and `cargo test --benches` pass one to every target.
     let arguments: Vec<String> = std::env::args().skip(1).filter(|word| !word.starts_with("--")).collect();
     let Some((seconds, columns)) = arguments.split_first() else {
         println!("nothing to measure: see scripts/bench-mount");

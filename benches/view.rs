@@ -1,4 +1,5 @@
-//! What the state of a metadata server costs: `cargo bench --bench view [records [MiB of cache]]`.
+//! Measures the time and memory that the `State` of a metadata server needs:
+//! `cargo bench --bench view [records [MiB of cache]]`.
 //!
 //! Prints:
 //! - how fast changes are applied;
@@ -29,7 +30,8 @@ fn resident_mib() -> u64 {
     line.split_whitespace().nth(1).and_then(|kib| kib.parse::<u64>().ok()).unwrap_or(0) / 1024
 }
 
-/// A short key with a common prefix, like that of an inode or a dentry. Its value has 120 bytes.
+/// Returns the key of record `n`. Like the keys of inodes and dentries, it is short and shares a prefix with
+/// its neighbours: each 1,000 records have the same prefix.
 fn key(n: u64) -> Bytes {
     Bytes::from(
         [b"d", &(n / 1000).to_be_bytes()[..], &n.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes()].concat(),

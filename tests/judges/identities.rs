@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn an_identity_for_two_nodes_is_found() {
+    fn the_judge_reports_an_identity_for_two_nodes() {
         for (second, what) in [
             (call(2, 6, 7, create("/b"), made(1)), "made twice"),
             (call(2, 6, 7, mkdir("/b"), made(1)), "two kinds"),

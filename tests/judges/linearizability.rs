@@ -451,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stale_read_after_an_acknowledged_write_is_found() {
+    fn the_judge_reports_a_stale_read_after_an_acknowledged_write() {
         let lines = |read_from| {
             vec![
                 call(1, 0, 1, create("/a"), made()),
@@ -469,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn the_loss_of_an_acknowledged_create_is_found() {
+    fn the_judge_reports_the_loss_of_an_acknowledged_create() {
         bad(vec![call(1, 0, 1, create("/a"), made()), call(2, 2, 3, stat("/a"), no(Errno::NotFound))]);
         bad(vec![call(1, 0, 1, create("/a"), made()), call(2, 2, 3, readdir("/"), names(&[]))]);
         bad(vec![call(1, 0, 1, create("/a"), made()), call(2, 2, 3, stat("/a"), no(Errno::Other(5)))]);
@@ -477,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn a_create_that_took_effect_twice_is_found() {
+    fn the_judge_reports_a_create_that_took_effect_twice() {
         // The first create is applied again after another client has removed the file.
         bad(vec![
             call(1, 0, 9, create("/a"), made()),
@@ -497,7 +497,7 @@ mod tests {
     }
 
     #[test]
-    fn a_half_visible_rename_is_found() {
+    fn the_judge_reports_a_half_visible_rename() {
         let during = |a: Outcome, b: Outcome| {
             vec![
                 call(1, 0, 1, create("/a"), made()),
@@ -525,7 +525,7 @@ mod tests {
     }
 
     #[test]
-    fn a_doubled_lost_torn_or_reordered_append_is_found() {
+    fn the_judge_reports_a_doubled_lost_torn_or_reordered_append() {
         let seen = |seen| {
             vec![
                 call(1, 0, 1, create("/a"), made()),

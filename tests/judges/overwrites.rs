@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stale_read_is_found() {
+    fn the_judge_reports_a_stale_read() {
         let mut log = FileLog::new();
         put(&mut log, 1, 0)(&mut log);
         put(&mut log, 2, 0)(&mut log);
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn a_partly_visible_write_is_found() {
+    fn the_judge_reports_a_partly_visible_write() {
         // Write 2 overlaps writes 1 and 3. A read may show all of write 2 or none of it, but not just its
         // first half.
         let mut log = FileLog::new();
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_of_bytes_that_are_not_written_yet_is_found() {
+    fn the_judge_reports_a_read_of_bytes_that_are_not_written_yet() {
         let mut log = FileLog::new();
         read(&mut log, of(1));
         put(&mut log, 1, 0)(&mut log);

@@ -298,7 +298,7 @@ async fn a_separate_filesystem_comes_with_a_warning() {
 /// `mount --foreground` runs for as long as its directory is mounted, even if another process serves the
 /// directory. Service managers start a mount in this way.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_mount_in_the_foreground_lasts_as_long_as_its_directory() {
+async fn a_foreground_mount_runs_as_long_as_its_directory_is_mounted() {
     if !possible() {
         return;
     }

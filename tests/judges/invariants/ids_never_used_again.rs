@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn a_removed_server_that_comes_back_or_is_forgotten_is_found() {
+    fn the_judge_reports_a_removed_server_that_rejoins_and_a_forgotten_removal() {
         let mut seen = Removed::default();
         for (server, good) in [
             ("a", status(7, &[1, 2, 3], &[])),
