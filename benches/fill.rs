@@ -42,7 +42,7 @@ struct Asked {
     creates: u64,
     lookups: u64,
     callers: u64,
-    /// Number of directories in which `--creates` makes files; 0: all.
+    /// Number of directories in which `--creates` makes files. 0 means all directories.
     dirs: u64,
 }
 

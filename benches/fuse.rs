@@ -31,8 +31,7 @@ use pohmelfs::mount::fuse::{
 };
 
 const WORKERS: [usize; 3] = [1, 4, 16];
-/// One element for each worker of the largest measurement in `WORKERS`. This is an array and not a number, so
-/// that `WORKERS_MAX.map` can make one value for each worker.
+/// An array as long as the largest number of workers. `WORKERS_MAX.map` makes one value for each worker.
 const WORKERS_MAX: [(); 16] = [(); 16];
 /// Size of the file that is read and written.
 const FILE_LEN: usize = 64 << 20;
@@ -140,8 +139,8 @@ fn rates(time: Duration, call: impl Fn(usize, u64) + Sync) -> Vec<String> {
 }
 
 fn create(dir: &Path, worker: usize, call: u64) {
-    // The first two calls of a worker create (or reopen) its files named `0` and `1`: `stat` needs both, and
-    // `rename` needs `1`. Later calls take their file names from `NEXT`, so no measurement repeats them.
+    // The first two calls of a worker make its files `0` and `1`, which the later benchmarks use. Every other
+    // call must make a new file, so it takes an unused number from `NEXT`.
     static NEXT: AtomicU64 = AtomicU64::new(0);
     let number = if call < 2 { call } else { 2 + NEXT.fetch_add(1, Ordering::Relaxed) };
     let path = dir.join(format!("{worker}/{number}"));

@@ -55,8 +55,7 @@ struct Plan {
     time: Duration,
     /// Size of the large file.
     mebibytes: usize,
-    /// Given the number of workers, returns how many files they `stat` in total in the measurement "stat,
-    /// cold".
+    /// Returns how many files the measurement "stat, cold" asks about, depending on the number of workers.
     stats: fn(workers: usize) -> usize,
     runs: usize,
 }
@@ -314,7 +313,7 @@ fn large_file(bench: &Bench, plan: &Plan, root: &str) {
     }
     bench.figure("random read of 4 KiB in 16 MiB, warm", 1, "1/s", |dir| {
         let (file, pages) = (File::open(dir.join(&name)).unwrap(), 16 * MIB / 4096);
-        // Read the pages into the cache from last to first, so that the reads do not start a read-ahead.
+        // Read the pages into the cache from last to first, because reading in order would start a read-ahead.
         (0..pages as u64).rev().for_each(|index| file.read_exact_at(&mut [0; 4096], index * 4096).unwrap());
         read_pages(&file, 1, pages)
     });
