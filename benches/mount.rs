@@ -313,7 +313,7 @@ fn large_file(bench: &Bench, plan: &Plan, root: &str) {
     }
     bench.figure("random read of 4 KiB in 16 MiB, warm", 1, "1/s", |dir| {
         let (file, pages) = (File::open(dir.join(&name)).unwrap(), 16 * MIB / 4096);
-        // Read the pages into the cache from last to first, because reading in order would start a read-ahead.
+        // Fill the cache from the last page to the first, because reading in order would start a read-ahead.
         (0..pages as u64).rev().for_each(|index| file.read_exact_at(&mut [0; 4096], index * 4096).unwrap());
         read_pages(&file, 1, pages)
     });

@@ -152,6 +152,7 @@ impl World {
                 let block_count = namespace::blocks(&*view, None, usize::MAX).unwrap().len() as u64;
                 MetaReply::Checked { violations, at: LogIndex(1), inode_count, block_count }
             }
+            MetaRequest::FilesFree => MetaReply::FilesFree(None),
             other => panic!("the fake does not answer {other:?}"),
         }
     }
