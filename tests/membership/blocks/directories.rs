@@ -44,7 +44,7 @@ async fn a_new_directory_takes_its_share_and_then_replaces_the_old_one() {
         run(&cluster, &format!("{drain} --no-wait")).err().ok_or("the drain is accepted".into())
     })
     .await;
-    assert!(said.contains("have 30.00 MiB, but its other directories have room for only"), "{said}");
+    assert!(said.contains("take 30.00 MiB, but its other directories have room for only"), "{said}");
     std::fs::remove_file(new.join("other")).unwrap();
     until("room", async || run(&cluster, &format!("{drain} --no-wait"))).await;
     assert!(run(&cluster, &format!("{drain} --cancel")).unwrap().starts_with("done"));
