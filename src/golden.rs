@@ -1,4 +1,4 @@
-//! Frozen bytes: samples of everything that is stored or sent, compared with the bytes of the first release
+//! Frozen bytes: samples of everything that is stored or sent, compared with the bytes of release 0.1
 //! that knew them.
 //!
 //! Each module that defines a byte layout has a test that calls [`check`] with its samples; samples of public

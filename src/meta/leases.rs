@@ -1,6 +1,6 @@
 //! Leases on answers: an answer stays true for a short time on the client that asked.
 //!
-//! Mounts of the first release and programs that use the library cache such answers. So the leader notes the
+//! Mounts of release 0.1 and programs that use the library cache such answers. So the leader notes the
 //! facts that an answer states, for which session, and until when. An update that changes any of these facts
 //! is acknowledged only after that time.
 //!

@@ -1,4 +1,4 @@
-//! A program that was written for the library of the first release compiles and works with every later one.
+//! A program that was written for the library of release 0.1 compiles and works with every later one.
 //! Calls may be added, but none is changed.
 
 use pohmelfs::client::{Client, ClientError, ClientOptions, File, OpenOptions, PutOptions, Spread};
@@ -86,7 +86,7 @@ async fn a_program_of_the_first_release_works() {
 }
 
 /// A query sent with `Client::request` gets the reply `Answered`, even if another client has a claim on the
-/// file. Programs written for the first release expect this: that release had no reply about claims.
+/// file. Programs written for release 0.1 expect this: that release had no reply about claims.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_raw_query_about_a_claimed_file_is_answered() {
     use pohmelfs::types::{Epoch, Query};
@@ -110,7 +110,7 @@ async fn a_raw_query_about_a_claimed_file_is_answered() {
     }
 }
 
-/// Names every variant that [`RpcError`] had in the first release.
+/// Names every variant that [`RpcError`] had in release 0.1.
 fn is_about_a_peer(error: &RpcError) -> bool {
     use RpcError::*;
     match error {
@@ -157,7 +157,7 @@ fn may_have_taken_effect(error: &ClientError) -> bool {
     }
 }
 
-/// The variants of the library's enums, and the fields of its structs, are those of the first release.
+/// The variants of the library's enums, and the fields of its structs, are those of release 0.1.
 #[test]
 fn a_program_that_names_every_case_and_field_compiles() {
     let rename = |mode| match mode {

@@ -29,7 +29,7 @@ pub(super) struct Given {
     pub(super) transport: Option<Transport>,
     pub(super) memory: Option<usize>,
     pub(super) timeout: Option<Duration>,
-    /// True if `list_ttl` or `call_window` was given. These options had an effect only in the first release.
+    /// True if `list_ttl` or `call_window` was given. These options had an effect only in release 0.1.
     pub(super) has_old_times: bool,
     pub(super) long_cookies: bool,
     no_atime: bool,

@@ -21,8 +21,8 @@ const READ_LEN_MAX: u32 = SECTOR_LEN / 2;
 /// Bytes of the page table for one sector.
 const ROW_LEN: usize = 4 * SECTOR_PAGES;
 
-/// True if the page table of the file cannot be read, or does not match the verified `head`. A file that the
-/// first release wrote has zeros or nothing in place of the table. That does not count as damage.
+/// True if the page table of the file cannot be read, or does not match the verified `head`. A file that
+/// release 0.1 wrote has zeros or nothing in place of the table. That does not count as damage.
 pub(super) fn is_table_damaged(file: &dyn DiskFile, head: &Head) -> bool {
     let len = page_table_len(head.block.len as usize);
     let Ok(table) = file.read_at(HEAD_LEN as u64 + u64::from(head.block.len), len) else { return true };

@@ -86,7 +86,7 @@ fn a_small_read_of_a_large_block_verifies_its_pages_and_no_others() {
     }
 }
 
-/// A block stays readable if its page table is damaged or missing. The first release wrote no page tables.
+/// A block stays readable if its page table is damaged or missing. Release 0.1 wrote no page tables.
 #[test]
 fn a_block_is_read_and_verified_without_a_good_page_table() {
     let block = id(1, 1);
