@@ -2,7 +2,8 @@
 //!
 //! `service` and `leading` submit operations. One task turns all queued operations into one entry when
 //! `batch_timing` says so, and keeps several entries in flight. So many callers share one fsync. Holds:
-//! operations enter the log in the order in which they were submitted.
+//! operations enter the log in the order in which they were submitted, and none is above the cluster's format
+//! level.
 //! Not here: finding the leader (`service`), resending (clients do, with the same request id).
 
 use std::sync::Arc;
@@ -18,9 +19,9 @@ use super::prepare::Prepare;
 use super::raft::{Consensus, ConsensusError};
 use super::recalls::Turn;
 use super::state::State;
-use crate::namespace::{self, Command, Op, Reply};
+use crate::namespace::{self, Command, Op, Reply, View};
 use crate::runtime::{self, Instant, Tasks};
-use crate::types::{NodeAddress, RestoreStep, RewriteStep, Timestamp, Update, codec};
+use crate::types::{Level, NodeAddress, RestoreStep, RewriteStep, Timestamp, Update, codec};
 use crate::wire::RpcError;
 
 /// Maximum number of operations that wait for a place in an entry: more than all clients of a busy cluster
@@ -60,6 +61,7 @@ pub struct Proposer {
     queue: mpsc::Sender<Item>,
     own_address: NodeAddress,
     counts: Arc<Counts>,
+    state: State,
 }
 
 /// What this server has proposed since its start.
@@ -78,7 +80,7 @@ impl Proposer {
         let (queue, items) = mpsc::channel(QUEUE_MAX);
         let counts = Arc::new(Counts::default());
         let stop = tasks.stopping();
-        let task = run(consensus, state, items, counts.clone());
+        let task = run(consensus, state.clone(), items, counts.clone());
         tasks.spawn("proposer", async move {
             // When the server stops, `task` is cancelled. Entries in flight may still commit; their callers
             // ask another server again.
@@ -87,7 +89,7 @@ impl Proposer {
                 () = stop.stopped() => {}
             }
         });
-        Self { queue, own_address, counts }
+        Self { queue, own_address, counts, state }
     }
 
     /// Proposes `op` and awaits the reply of the namespace. When the reply comes, a majority has the
@@ -102,6 +104,7 @@ impl Proposer {
 
     /// As [`Proposer::submit`], and keeps `turn` until the outcome of `op` is known.
     pub(super) async fn submit_in_turn(&self, op: Op, turn: Option<Turn>) -> Result<Reply, RpcError> {
+        self.state.read(|view| check_level(view, &op))?;
         let (reply, answered) = oneshot::channel();
         self.queue.try_send(Item { op, waiter: Waiter { reply, turn } }).map_err(|e| match e {
             mpsc::error::TrySendError::Full(_) => RpcError::Busy { peer: self.own_address.clone() },
@@ -115,6 +118,19 @@ impl Proposer {
     pub fn counts(&self) -> &Counts {
         &self.counts
     }
+}
+
+/// Refuses an operation above the cluster's format level: it would stop every member with an older program.
+fn check_level(view: &dyn View, op: &Op) -> Result<(), RpcError> {
+    let needed = op.level();
+    if needed == Level::FIRST || matches!(op, Op::RaiseLevel(_)) {
+        return Ok(());
+    }
+    let (active, _) = namespace::level(view).map_err(|e| RpcError::StoreFailed { reason: e.to_string() })?;
+    if needed <= active {
+        return Ok(());
+    }
+    Err(RpcError::LevelTooLow { active, needed, reason: "`pohmelfs cluster upgrade` raises it".into() })
 }
 
 type Waiters = Vec<Waiter>;
@@ -255,5 +271,20 @@ fn refuse(waiters: Waiters, error: &codec::CodecError) {
 fn answer_all(waiters: Waiters, error: &RpcError) {
     for waiter in waiters {
         waiter.answer(Err(error.clone()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::namespace::MemoryView;
+
+    #[test]
+    fn only_a_raise_may_be_above_the_level_of_the_cluster() {
+        let first = MemoryView::default();
+        assert!(check_level(&first, &Op::FreeOrphans(Vec::new())).is_ok());
+        assert!(check_level(&first, &Op::RaiseLevel(Level::NEWEST)).is_ok());
+        let refused = check_level(&first, &Op::EndClaims(Vec::new()));
+        assert!(matches!(refused, Err(RpcError::LevelTooLow { active: Level(1), needed: Level(3), .. })));
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A program knows a range of levels ([`LevelRange::OURS`]). The level that a cluster works at is a record of
 //! the namespace, so it changes at the same log index on every voter. Holds: a command above the cluster's
-//! level is not proposed (`meta/membership/levels`); and if a new level changes what an older command does,
+//! level is not proposed (`meta/proposer`); and if a new level changes what an older command does,
 //! `apply` checks the cluster's level first.
 //!
 //! ```text
