@@ -12,6 +12,7 @@
 //! level 3  whiteouts; a write clears file capabilities; the client's kernel may vouch for a caller's rights;
 //!          groups move and are split; orders and policies of operators; leases on records, claims, grants
 //!          and access times; signed tokens
+//! level 4  safeguards against the loss of acknowledged changes
 //! ```
 //!
 //! Not here: versions of the protocol, which `wire/hello` agrees on for each connection.
@@ -46,8 +47,11 @@ impl Level {
     pub const UPKEEP: Self = Self(3);
     /// From this level on, reads on mounts set access times.
     pub const ACCESS_TIMES: Self = Self(3);
+    /// From this level on, the state has the records that guard against the loss of acknowledged changes.
+    #[doc(hidden)]
+    pub const SAFEGUARDS: Self = Self(4);
     /// The newest level that this program knows.
-    pub const NEWEST: Self = Self(3);
+    pub const NEWEST: Self = Self(4);
 }
 
 impl Default for Level {

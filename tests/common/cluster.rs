@@ -486,6 +486,13 @@ impl Cluster {
         .await;
     }
 
+    /// Waits for the newest level that the program of the first server knows, and returns that level.
+    pub async fn at_newest_level(&self) -> u16 {
+        let newest = until("a status", async || self.meta_status(0).await).await.0.levels.last;
+        self.at_level(newest).await;
+        newest
+    }
+
     /// Waits until all metadata servers have applied the same index, and compares their states. Nothing may
     /// write meanwhile.
     ///

@@ -41,7 +41,7 @@ impl Keyed {
         });
         keyed.cluster.start_all();
         keyed.cluster.ready().await;
-        keyed.cluster.at_level(3).await;
+        keyed.cluster.at_newest_level().await;
         let admin = keyed.client(&key(KeyRole::Admin)).await;
         admin.replace_signing_key().await.unwrap();
         (keyed, admin)

@@ -289,7 +289,7 @@ async fn callers_have_the_same_rights_as_on_a_local_disk() {
         return;
     }
     let cluster = Cluster::start(3, 3).await;
-    cluster.at_level(3).await;
+    cluster.at_newest_level().await;
     fs::set_permissions(cluster.root(), Permissions::from_mode(0o755)).unwrap();
     let (a, b) = (Mount::start(&cluster, "a", &["-o", "suid"]).await, Mount::start(&cluster, "b", &[]).await);
     let (here, there) = (a.dir.clone(), b.dir.clone());
@@ -315,7 +315,7 @@ async fn a_mount_program_in_a_container_knows_the_groups_of_its_callers() {
         return;
     }
     let cluster = Cluster::start(1, 0).await;
-    cluster.at_level(3).await;
+    cluster.at_newest_level().await;
     fs::set_permissions(cluster.root(), Permissions::from_mode(0o755)).unwrap();
     let launcher = ["unshare", "--pid", "--fork", "--kill-child"].map(OsString::from).to_vec();
     let mount = Mount::start_at(&Place { launcher, ..Place::default() }, &cluster, "a", &[]).await;

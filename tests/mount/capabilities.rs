@@ -89,7 +89,7 @@ async fn a_program_that_is_written_loses_its_capabilities() {
         return;
     }
     let cluster = Cluster::start(3, 3).await;
-    cluster.at_level(3).await;
+    cluster.at_newest_level().await;
     fs::set_permissions(cluster.root(), fs::Permissions::from_mode(0o755)).unwrap();
     let (a, b) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);
     let (here, there) = (a.path("program"), b.path("program"));

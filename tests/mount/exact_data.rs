@@ -126,7 +126,7 @@ async fn mounts_that_write_in_turns_make_many_writes_without_a_claim() {
         return;
     }
     let cluster = Cluster::start(1, 0).await;
-    cluster.at_level(3).await;
+    cluster.at_newest_level().await;
     let mounts = [Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await];
     let files = mounts.each_ref().map(|mount| open(mount.path("f")));
     let mut expected = Vec::new();

@@ -225,7 +225,7 @@ async fn two_mounts_equal_a_local_directory_while_servers_and_mounts_die() {
         return;
     }
     let cluster = Cluster::start(3, 3).await;
-    cluster.at_level(3).await;
+    cluster.at_newest_level().await;
     let mounts =
         [Mount::start(&cluster, "a", WRITE_BACK).await, Mount::start(&cluster, "b", WRITE_BACK).await];
     let mut world = World { cluster, mounts, counts: [0; 2] };

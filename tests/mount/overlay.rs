@@ -120,7 +120,7 @@ async fn an_overlay_keeps_its_upper_layer_on_a_mount() {
         return;
     }
     let cluster = Cluster::start(3, 3).await;
-    cluster.at_level(3).await;
+    cluster.at_newest_level().await;
     let (a, b) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);
     // Another user must be able to reach the overlay, because this test also writes as that user.
     fs::set_permissions(cluster.root(), fs::Permissions::from_mode(0o755)).unwrap();

@@ -122,7 +122,7 @@ async fn less_common_calls_work_as_on_linux() {
         return;
     }
     let cluster = Cluster::start(3, 3).await;
-    cluster.at_level(3).await;
+    cluster.at_newest_level().await;
     // Other users must be able to reach the mounts, because this test also reads as them.
     fs::set_permissions(cluster.root(), fs::Permissions::from_mode(0o755)).unwrap();
     let (a, b) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);

@@ -61,7 +61,7 @@ async fn a_killed_owner_loses_only_its_last_changes_and_nothing_synced() {
     }
     let shape = Shape { meta_keys: "write_back = true\n".into(), ..Shape::default() };
     let cluster = Cluster::of(shape.with_short_sessions()).await;
-    cluster.at_level(3).await;
+    cluster.at_newest_level().await;
     let mut a = Mount::start(&cluster, "a", &[]).await;
     let b = Mount::start(&cluster, "b", &["-o", "nowriteback"]).await;
     let (root, done) = (a.path("tree"), Arc::new([AtomicU32::new(0), AtomicU32::new(0)]));
@@ -118,7 +118,7 @@ async fn a_stopped_owner_returns_no_stale_data_and_reports_its_lost_changes() {
         return;
     }
     let mut cluster = Cluster::of(Shape::default().with_short_sessions()).await;
-    cluster.at_level(3).await;
+    cluster.at_newest_level().await;
     let (a, b) = (Mount::start(&cluster, "a", WRITE_BACK).await, Mount::start(&cluster, "b", &[]).await);
     let dir = owned_dir(&cluster, &a, "stopped").await.join("0");
     let open = File::open(a.path(&dir)).unwrap();

@@ -41,7 +41,7 @@ async fn a_bound_key_reads_what_another_client_owns() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_made_in_write_back_mode_follows_the_policy_of_its_directory() {
     let cluster = Cluster::start(1, 3).await;
-    cluster.at_level(3).await;
+    cluster.at_newest_level().await;
     let owner = cluster.client().await;
     owner.mkdir("/two", 0o755).await.unwrap();
     let set = cluster.command(&["policy", "set", "/two", "--replicas", "2"]);
@@ -74,7 +74,7 @@ async fn a_file_made_in_write_back_mode_follows_the_policy_of_its_directory() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_that_lost_its_bytes_cannot_be_renamed_over_a_good_file() {
     let mut cluster = Cluster::start(1, 1).await;
-    cluster.at_level(3).await;
+    cluster.at_newest_level().await;
     let (owner, other) = (cluster.client().await, cluster.client().await);
     owner.start_write_back();
     owner.mkdir("/d", 0o755).await.unwrap();
@@ -110,7 +110,7 @@ async fn a_file_that_lost_its_bytes_cannot_be_renamed_over_a_good_file() {
 #[tokio::test(flavor = "multi_thread")]
 async fn removing_a_tree_waits_for_owners_and_recalls_leases() {
     let cluster = Cluster::start(1, 1).await;
-    cluster.at_level(3).await;
+    cluster.at_newest_level().await;
     let (owner, reader, remover) = (cluster.client().await, cluster.client().await, cluster.client().await);
     owner.start_write_back();
     owner.mkdir_all("/tree/below", 0o755).await.unwrap();
@@ -144,7 +144,7 @@ async fn removing_a_tree_waits_for_owners_and_recalls_leases() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_owner_needs_few_log_entries_to_remove_files_in_any_order() {
     let cluster = Cluster::start(1, 1).await;
-    cluster.at_level(3).await;
+    cluster.at_newest_level().await;
     let (maker, remover) = (cluster.client().await, cluster.client().await);
     maker.start_write_back();
     maker.mkdir("/d", 0o755).await.unwrap();

@@ -52,6 +52,7 @@ async fn servers_of_an_earlier_release_are_upgraded_one_by_one() {
     }
     cluster.start_all();
     cluster.ready().await;
+    let level_before = cluster.at_newest_level().await;
     let load = Load::creators(&cluster, "/load", 4).await;
     let blocks = Load::writers(&cluster, "/blocks", 2, 300_000).await;
     load.progress(20).await;
@@ -79,7 +80,7 @@ async fn servers_of_an_earlier_release_are_upgraded_one_by_one() {
     }
 
     // Going back is possible: the older program reads what the new one wrote.
-    cluster.at_level(2).await;
+    cluster.at_level(level_before).await;
     restart_with(&mut cluster, 1, Some(&before)).await;
     load.progress(20).await;
     restart_with(&mut cluster, 1, None).await;
@@ -88,7 +89,7 @@ async fn servers_of_an_earlier_release_are_upgraded_one_by_one() {
         other => Err(format!("{other:?}")),
     })
     .await;
-    cluster.at_level(3).await;
+    cluster.at_newest_level().await;
     label(&cluster, "farm").unwrap();
 
     older_clients_see_what_an_owner_has_not_sent(&cluster, &before).await;
