@@ -89,6 +89,16 @@ pub struct Attr {
     pub version: Version,
 }
 
+impl Attr {
+    /// The mtime and the ctime after a write at `at`. If the writer's clock is behind, both still move forward.
+    pub(crate) fn times_after_write(&self, at: Timestamp) -> (Timestamp, Timestamp) {
+        // An mtime after the ctime was set by a program, and is no sign of a clock.
+        let last = self.mtime.min(self.ctime);
+        let mtime = if at < last { Timestamp(last.0.saturating_add(1)) } else { at };
+        (mtime, self.ctime.max(mtime))
+    }
+}
+
 /// A timestamp to set (`utimensat(2)`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SetTime {

@@ -169,6 +169,19 @@ pub struct Publish {
     pub mtime: Option<Timestamp>,
 }
 
+impl Publish {
+    /// Marks `at` as the time of the last write, which is no time that a program has set. From format level 4
+    /// on, it becomes the ctime too. The mark is a `grow_to` of 0, which means nothing to older servers.
+    pub(crate) fn written(self, at: Timestamp) -> Self {
+        Self { grow_to: Some(0), mtime: Some(at), ..self }
+    }
+
+    /// The time that [`Publish::written`] has marked.
+    pub(crate) fn written_at(&self) -> Option<Timestamp> {
+        self.mtime.filter(|_| self.grow_to == Some(0) && !self.extents.is_empty())
+    }
+}
+
 /// What `fallocate(2)` does with a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FallocateMode {

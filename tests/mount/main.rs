@@ -41,3 +41,4 @@ mod tour;
 mod two_mounts;
 mod unnamed;
 mod write_back;
+mod write_times;

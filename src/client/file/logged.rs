@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::File;
 use super::own_changes::OwnChanges;
 use super::unpublished::State;
-use crate::types::{Attr, Extent, ExtentSource, INLINE_LEN_MAX, Publish, Update, UpdateReply, UpdateResult};
+use crate::types::{Attr, Extent, ExtentSource, INLINE_LEN_MAX, Update, UpdateReply, UpdateResult};
 
 impl File {
     /// Puts an update into the owner's log; `None` if the log does not take it. `publishes` is true if the
@@ -61,7 +61,7 @@ impl File {
             source: ExtentSource::Inline(bytes),
         };
         let extents = pieces.into_iter().map(extent).collect();
-        let publish = Publish { inode: self.inode(), extents, grow_to: None, append, mtime: state.mtime };
+        let publish = self.stamped(state, extents, append);
         match self.log(state, &Update::Publish(publish), !append)? {
             Ok(UpdateReply::Attr(attr)) => Some(attr),
             // The log has refused the update. The caller now sends the update as usual, and gets the same

@@ -45,7 +45,7 @@ use tokio::sync::Mutex;
 
 use crate::runtime::{self, Failures};
 use crate::types::{
-    Attr, Cred, Extent, FsError, INLINE_LEN_MAX, InodeId, Policy, Publish, Update, UpdateReply, Version,
+    Attr, Cred, Extent, FsError, INLINE_LEN_MAX, InodeId, Policy, Update, UpdateReply, Version,
 };
 use crate::wire::Applied;
 
@@ -522,7 +522,7 @@ impl File {
         append: bool,
         pending_count: usize,
     ) -> Result<Attr, ClientError> {
-        let publish = Publish { inode: self.inode(), extents, grow_to: None, append, mtime: state.mtime };
+        let publish = self.stamped(state, extents, append);
         let published = self.update(state, Update::Publish(publish), pending_count).await;
         if matches!(&published, Err(e) if e.fs() == Some(FsError::Stale)) {
             // The file no longer exists, so drop the bytes. If they were kept, every flush would store them

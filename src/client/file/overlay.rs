@@ -38,6 +38,11 @@ impl Overlay {
         self.told = false;
     }
 
+    /// The time of the last write.
+    pub(super) const fn written_at(&self) -> Option<Timestamp> {
+        self.written_at
+    }
+
     /// Records that a sync returned an error for these writes.
     pub(super) fn was_told(&mut self) {
         self.told = !self.is_empty();
@@ -80,9 +85,7 @@ impl Overlay {
         let room = holes.saturating_add(self.end.saturating_sub(attr.size));
         attr.used = attr.used.saturating_add(self.len.min(room));
         attr.size = attr.size.max(self.end);
-        // The clock of the cluster may be ahead of the local one; times must not go back.
-        attr.mtime = attr.mtime.max(at);
-        attr.ctime = attr.ctime.max(at);
+        (attr.mtime, attr.ctime) = attr.times_after_write(at);
         if self.unprivileged {
             attr.mode &= !S_ISUID;
             if attr.mode & S_IXGRP != 0 {

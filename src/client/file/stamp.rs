@@ -4,12 +4,23 @@
 //! Programs that unpack archives write a file and then set its time. Holds: the writes and the time are
 //! durable and visible on return, as after two separate updates.
 
-use crate::types::{Attr, Timestamp};
+use crate::types::{Attr, Extent, Publish, Timestamp};
 
 use super::super::ClientError;
 use super::File;
+use super::unpublished::State;
 
 impl File {
+    /// A publish with the time that was set, or else with that of the last write. An append is published within
+    /// its call, and gets the time of its command.
+    pub(super) fn stamped(&self, state: &State, extents: Vec<Extent>, append: bool) -> Publish {
+        let publish = Publish { inode: self.inode(), extents, grow_to: None, append, mtime: state.mtime };
+        match self.overlay().written_at() {
+            Some(at) if state.mtime.is_none() && !append => publish.written(at),
+            _ => publish,
+        }
+    }
+
     /// Flushes with `mtime` as the modification time and returns the attributes. Returns `None` if there were
     /// no writes to publish or the writes were lost; the caller must then set the time itself. This function
     /// does not check who owns the file, so call it only on behalf of root.

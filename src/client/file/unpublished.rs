@@ -58,7 +58,7 @@ pub(in crate::client) struct State {
     /// The rights with which the next publish is sent. These are the rights of the last writer, except that
     /// root never replaces another user here.
     pub(super) writer: Option<Cred>,
-    /// The modification time that the next publish sets. `None`: the time of the command.
+    /// The modification time that the next publish sets. `None`: the time of the last write.
     pub(super) mtime: Option<Timestamp>,
     /// The pending parts, the oldest first.
     pub(super) pending: VecDeque<Pending>,

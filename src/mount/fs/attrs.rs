@@ -140,6 +140,11 @@ impl MountFs {
         if set.atime.is_some() {
             self.shared.accesses.forget(inode).await;
         }
+        // Bytes that were written through a mapping would set the time again when they arrive. During a truncate,
+        // the kernel writes no page back.
+        if set.mtime.is_some() && set.size.is_none() && self.shared.inodes.may_be_dirty(inode) {
+            self.shared.notifier.drop_pages(self.number(inode)).await?;
+        }
         // Publish earlier writes first. Otherwise a later flush would undo the change.
         if let (Some(file), Some(mtime), 0) = (&file, only_mtime(&set), caller.uid)
             && let Some(attr) = file.flush_stamped(mtime).await.map_err(|e| errno(&e))?

@@ -11,7 +11,7 @@ use super::super::txn::Step;
 use super::super::usable::require_file;
 use super::super::{Txn, access};
 use super::xattr::drop_capability;
-use crate::types::{BlockId, BlockRef, Extent, ExtentSource, FsError, Publish, UpdateReply};
+use crate::types::{BlockId, BlockRef, Extent, ExtentSource, FsError, Level, Publish, UpdateReply};
 
 pub(crate) fn publish(txn: &mut Txn<'_>, caller: &Caller<'_>, publish: &Publish) -> Step<UpdateReply> {
     let id = publish.inode;
@@ -63,6 +63,12 @@ pub(crate) fn publish(txn: &mut Txn<'_>, caller: &Caller<'_>, publish: &Publish)
     if changes {
         drop_capability(txn, id, &inode)?;
     }
+    let written = match publish.written_at() {
+        Some(at) if super::level::is_reached(txn, Level::SAFEGUARDS)? => {
+            Some(inode.attr(id).times_after_write(at.min(caller.at)))
+        }
+        _ => None,
+    };
     let attr = txn.with_inode(id, |inode| {
         if changes {
             inode.size = size;
@@ -71,7 +77,9 @@ pub(crate) fn publish(txn: &mut Txn<'_>, caller: &Caller<'_>, publish: &Publish)
             inode.mode = access::mode_after_write(inode, caller.rights);
             inode.modified(caller.at);
         }
-        if let Some(mtime) = publish.mtime {
+        if let Some(times) = written {
+            (inode.mtime, inode.ctime) = times;
+        } else if let Some(mtime) = publish.mtime {
             inode.mtime = mtime;
             inode.changed(caller.at);
         }
