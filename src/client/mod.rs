@@ -68,6 +68,8 @@ pub use self::names::by_path::{Resolved, Spot};
 pub use self::names::directories::{DirStream, RemovedTree};
 pub use self::names::leases::{Lease, Leased};
 pub use self::options::{ClientOptions, OpenOptions, Spread};
+#[doc(hidden)]
+pub use self::owner::Unstored;
 pub use self::owner::{SyncMark, WriteBackUse};
 pub use self::records::RecordUse;
 pub use crate::types::SYMLINKS_MAX;

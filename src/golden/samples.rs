@@ -160,7 +160,16 @@ pub(super) fn updates() -> Vec<Update> {
     }]));
     let read = crate::types::Accessed { inode: InodeId(3), before: Timestamp(5), at: Timestamp(300) };
     all.push(Update::Accessed(vec![read]));
+    all.push(resend());
     all
+}
+
+fn resend() -> Update {
+    use crate::types::{Expected, Resend, Resent};
+    let found = Some((InodeId(3), crate::types::Version(2)));
+    let expected = Expected { subject: found, targets: vec![None, found], made: Some(InodeId(300)) };
+    let change = Resent { at: Timestamp(5), cred: cred(), update: Bytes::from_static(&[18, 3, 7]), expected };
+    Update::Resend(Resend { session: SessionId(6), grant: 7, changes: vec![change] })
 }
 
 fn owner_updates() -> [Update; 2] {
@@ -190,6 +199,7 @@ pub(super) fn update_replies() -> Vec<UpdateReply> {
         UpdateReply::Owner(OwnerOutcome::Done { at: Timestamp(5), ids: 300..364 }),
         UpdateReply::Owner(OwnerOutcome::Stopped(FsError::Exists)),
         UpdateReply::Unlinked(vec![InodeId(300)]),
+        UpdateReply::Resent { done: 2, unused: InodeId(300) },
     ]
 }
 

@@ -127,6 +127,12 @@ impl Touched {
             Update::Owner(update) => {
                 update.taken().iter().flat_map(|inode| [Fact::Attrs(*inode), Fact::Access(*inode)]).collect()
             }
+            Update::Resend(resend) => {
+                let targets =
+                    resend.changes.iter().flat_map(|change| change.expected.targets.iter().flatten());
+                let facts = resend.updates().flat_map(|update| Self::by(&update).facts);
+                facts.chain(targets.map(|(inode, _)| Fact::Attrs(*inode))).collect()
+            }
             Update::Range(range) => vec![Fact::Attrs(range.inode)],
             Update::Clone(clone) => vec![Fact::Attrs(clone.to)],
             // `Accessed` need not wait for leases: access times lag anyway, and leases end soon.

@@ -212,6 +212,9 @@ fn weight(op: &Op) -> usize {
             make.content.len()
         }
         Op::Client { update: Update::Owner(update), .. } => update.weight(),
+        Op::Client { update: Update::Resend(resend), .. } => {
+            resend.changes.iter().map(crate::types::Resent::weight).sum()
+        }
         Op::Client { update: Update::UnlinkMany(unlinks), .. } => {
             unlinks.iter().map(|unlink| 16 + unlink.name.as_bytes().len()).sum()
         }

@@ -128,6 +128,7 @@ pub(super) fn client_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Upd
         Update::Claim { inode, number } => ops::claim::begin(txn, caller, *inode, *number),
         Update::MakeClaimed { make, number } => ops::claim::make(txn, caller, make, *number),
         Update::Owner(update) => ops::grant::update(txn, caller, update, client_update),
+        Update::Resend(resend) => ops::resend::resend(txn, caller, resend, client_update),
         Update::SetLabel(set) => ops::label::set(txn, caller, set),
         // `decide` handles both before it looks at a session.
         Update::OpenSession(_) | Update::CloseSession => Err(FsError::Invalid.into()),

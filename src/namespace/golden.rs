@@ -253,7 +253,7 @@ fn values() -> Vec<Sample> {
 
 /// Each table, and the name of a sample of its values. The format level has a golden file of its own,
 /// which the tests in `ops/level.rs` check.
-const TABLES: [(u8, &str); 26] = [
+const TABLES: &[(u8, &str)] = &[
     (keys::SUPERBLOCK[0], "superblock"),
     (keys::INODE, "inode (untouched)"),
     (keys::DENTRY, "dentry"),
@@ -263,6 +263,7 @@ const TABLES: [(u8, &str); 26] = [
     (keys::ORPHAN, "orphan"),
     (keys::SESSION, "session"),
     (keys::GRANT, "grant"),
+    (keys::ENDED_GRANT, "grant"),
     (keys::REPLY, "reply (done)"),
     (keys::DATA_NODE, "data node (Up)"),
     (keys::META_NODE, "meta node"),
@@ -325,7 +326,7 @@ fn golden_values() {
         samples().into_iter().chain(values.iter().cloned()).map(|(name, _)| name).collect();
     let mut tables = tables();
     assert!(tables.remove(&keys::LEVEL[0]) && tables.len() >= 19, "keys.rs was not read: {tables:?}");
-    for (table, name) in TABLES {
+    for &(table, name) in TABLES {
         assert!(tables.remove(&table), "table {table:#04x} is none of keys.rs");
         assert!(samples.contains(name), "there is no sample {name}");
     }
@@ -346,6 +347,7 @@ fn golden_keys() {
         ("orphan", keys::orphan(InodeId(5)).to_vec()),
         ("session", keys::session(SessionId(6)).to_vec()),
         ("grant", keys::grant(SessionId(6)).to_vec()),
+        ("ended grant", keys::ended_grant(SessionId(6)).to_vec()),
         ("reply", keys::reply(SessionId(6), RequestId(9)).to_vec()),
         ("data node", keys::data_node(NodeId(10)).to_vec()),
         ("meta node", keys::meta_node(NodeId(11)).to_vec()),

@@ -32,6 +32,7 @@
 //! 1c 01 inode%4096:2                number of clones from or into the files that share this key
 //! 1c 02 time:8 session:8 index:8    block that was rewritten, and is retained for a dump
 //! 1c 03 session:8 index:8           the time in that block's key under 1c 02
+//! 22 session:8                      grant that has ended with its session
 //! ```
 //!
 //! Numbers are big-endian, so that keys sort in the order of their numbers. Tags from 0x80 on are free for
@@ -70,6 +71,7 @@ pub(super) const LOCK_COUNT: u8 = 17;
 pub(super) const ROUTE: u8 = 21;
 pub(super) const REVOKED: u8 = 24;
 pub(super) const GRANT: u8 = 25;
+pub(super) const ENDED_GRANT: u8 = 34;
 
 /// The length of the keys in the table `tag`, if these keys end in a number that counts up, such as an inode
 /// id. None for the other tables. In such a table, records that are written together are adjacent.
@@ -132,6 +134,10 @@ pub(super) fn session(id: SessionId) -> [u8; 9] {
 
 pub(super) fn grant(session: SessionId) -> [u8; 9] {
     one(GRANT, session.0)
+}
+
+pub(super) fn ended_grant(session: SessionId) -> [u8; 9] {
+    one(ENDED_GRANT, session.0)
 }
 
 pub(super) fn reply(session: SessionId, request: RequestId) -> [u8; 17] {
@@ -296,6 +302,10 @@ pub(super) fn all_revoked() -> Range {
 
 pub(super) fn all_grants() -> Range {
     Range::prefix(&[GRANT])
+}
+
+pub(super) fn all_ended_grants() -> Range {
+    Range::prefix(&[ENDED_GRANT])
 }
 
 pub(super) fn all_replies() -> Range {

@@ -56,6 +56,7 @@ pub use ops::claim::{claim_on, claims_in};
 #[cfg(test)]
 pub(crate) use ops::fixture;
 pub use ops::rights::{Opener, is_revoked, revoked_keys, signing};
+pub(crate) use owned::Basis;
 pub use owned::{Owned, owned_records};
 pub use partial::{Footprint, Keeps, Lacking, Partial, leave_out_groups, leave_out_owned, subjects};
 pub use policies::policy_of;

@@ -13,14 +13,14 @@ use std::ops::{ControlFlow, Range};
 use bytes::Bytes;
 
 use super::command::Caller;
-use super::lookup::inode_of;
+use super::lookup::{hash_rule, inode_of};
 use super::policies::NO_DIR;
 use super::records::Grant;
 use super::txn::Stop;
-use super::{Key, Txn, View, ViewError, access, grants, keys, ops};
+use super::{Key, Txn, View, ViewError, access, dentry, grants, keys, ops};
 use crate::types::{
-    Cred, FsError, FsResult, InodeId, Query, QueryReply, Records, RequestId, SessionId, Timestamp, Update,
-    UpdateResult,
+    Cred, Expected, FsError, FsResult, InodeId, Query, QueryReply, Records, RequestId, SessionId, Timestamp,
+    Update, UpdateResult, Version,
 };
 
 /// Maximum number of bytes of records that are read for one request of an owner.
@@ -67,6 +67,36 @@ pub fn owned_records(
         }
     }
     Ok(Records { single, ranges: Vec::new() })
+}
+
+/// What an update of an owner rests on. The owner needs it if the update outlives the grant.
+#[derive(Clone, Debug)]
+pub(crate) struct Basis {
+    /// The directories of the update's names, with their versions before it.
+    pub(crate) dirs: Vec<(InodeId, Version)>,
+    pub(crate) expected: Expected,
+    /// The directory that probably holds the subject of the update.
+    pub(crate) home: InodeId,
+    /// The ctime that the update leaves on its inodes.
+    pub(crate) ctime: Timestamp,
+}
+
+impl Default for Basis {
+    fn default() -> Self {
+        Self { dirs: Vec::new(), expected: Expected::default(), home: NO_DIR, ctime: Timestamp(0) }
+    }
+}
+
+impl Basis {
+    /// The inodes that the update changes, with their versions before it.
+    pub(crate) fn versions(&self) -> impl Iterator<Item = (InodeId, Version)> {
+        self.dirs.iter().chain(&self.expected.subject).chain(self.expected.targets.iter().flatten()).copied()
+    }
+
+    /// The inodes that the update changes or makes.
+    pub(crate) fn inodes(&self) -> impl Iterator<Item = InodeId> {
+        self.versions().map(|(inode, _)| inode).chain(self.expected.made)
+    }
 }
 
 /// The records under one grant.
@@ -128,6 +158,26 @@ impl Owned {
         // Only names in owned directories are left. All their records are here, so the lookup cannot fail.
         let targets = needed.find_targets(self).unwrap_or_default();
         needed.inodes.into_iter().chain(targets).filter(|inode| self.has(*inode)).collect()
+    }
+
+    /// What an update finds if it runs now. `None` if it needs an inode that is not owned.
+    pub(crate) fn basis(&self, update: &Update) -> Option<Basis> {
+        let (needed, mut basis) = (grants::needed_by(update), Basis::default());
+        let version = |id| Some((id, inode_of(self, id).ok()??.version));
+        for (dir, name) in &needed.names {
+            basis.dirs.push(version(*dir)?);
+            basis.expected.targets.push(
+                match dentry::find(self, hash_rule(self).ok()?, *dir, name).ok()? {
+                    Some((_, entry)) => Some(version(entry.inode)?),
+                    None => None,
+                },
+            );
+        }
+        if let Some(id) = needed.inodes.get(needed.names.len()) {
+            let inode = inode_of(self, *id).ok()??;
+            (basis.expected.subject, basis.home) = (Some((*id, inode.version)), inode.parent);
+        }
+        Some(basis)
     }
 
     /// Finds an inode that has the same policy as `inode`, and that the cluster knows already. The search

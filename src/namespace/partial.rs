@@ -18,7 +18,7 @@ use bytes::Bytes;
 
 use super::keys::subject;
 use super::lookup::hash_rule;
-use super::records::Inode;
+use super::records::{Inode, Record, Slot};
 use super::{Key, Owned, View, ViewError, dentry, keys};
 use crate::types::{
     Claim, Cookie, Cred, FsResult, InodeId, LogIndex, Name, Query, QueryReply, RecordRange, Records,
@@ -138,6 +138,16 @@ impl Partial {
         let rule = hash_rule(&reader).ok()?;
         let entry = dentry::find(&reader, rule, parent, name).ok()?;
         Some(entry.map(|(_, entry)| entry.inode))
+    }
+
+    /// The inode of each known dentry, with its directory and name.
+    pub(crate) fn names(&self) -> impl Iterator<Item = (InodeId, (InodeId, Name))> {
+        self.records.iter().filter(|(key, _)| key.first() == Some(&keys::DENTRY)).filter_map(
+            |(key, known)| {
+                let entry = Slot::decode(known.value.as_ref()?).ok()?.entry?;
+                Some((entry.inode, (subject(key)?, entry.name)))
+            },
+        )
     }
 
     fn reader(&self) -> Reader<'_> {

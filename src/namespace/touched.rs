@@ -7,6 +7,8 @@
 //! Holds: if an update changes records of an inode, [`Touched`] lists the inode or one of its names. The only
 //! exception is an inode that the update itself makes.
 
+use std::collections::BTreeSet;
+
 use super::lookup::hash_rule;
 use super::txn::Stop;
 use super::{View, ViewError, dentry};
@@ -37,6 +39,18 @@ impl Touched {
             Update::Owner(update) => return Self { inodes: update.taken().to_vec(), ..Self::default() },
             Update::Accessed(reads) => {
                 return Self { inodes: reads.iter().map(|read| read.inode).collect(), ..Self::default() };
+            }
+            Update::Resend(resend) => {
+                let (mut inodes, mut names) = (BTreeSet::new(), BTreeSet::new());
+                for touched in resend.updates().map(|update| Self::by(&update)) {
+                    inodes.extend(touched.inodes);
+                    names.extend(touched.names);
+                }
+                return Self {
+                    targets: !names.is_empty(),
+                    inodes: Vec::from_iter(inodes),
+                    names: Vec::from_iter(names),
+                };
             }
             Update::Link(link) => (vec![(link.parent, link.name.clone())], false),
             Update::Unlink(unlink) => (vec![(unlink.parent, unlink.name.clone())], true),

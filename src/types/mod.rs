@@ -24,6 +24,7 @@ mod name;
 mod params;
 mod policy;
 mod records;
+mod resend;
 mod room;
 mod shard;
 mod tally;
@@ -64,6 +65,9 @@ pub use params::{
 };
 pub use policy::{Copied, Erasure, FilesOrder, Policy, PolicyOf, RewriteStep, SwapPiece};
 pub use records::{RecordRange, Records};
+#[doc(hidden)]
+pub use resend::Resend;
+pub(crate) use resend::{Expected, Resent};
 pub use room::{Storage, fitting};
 #[cfg(feature = "server")]
 pub(crate) use shard::RUN_LEN;

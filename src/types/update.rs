@@ -73,6 +73,9 @@ pub enum Update {
     UnlinkMany(Vec<Unlink>),
     /// Set the access times of at most [`Update::ACCESSED_MAX`] inodes that were read.
     Accessed(Vec<super::Accessed>),
+    /// Send the changes again that were left in an owner's log when its session ended.
+    #[doc(hidden)]
+    Resend(super::Resend),
 }
 
 impl Update {
@@ -107,6 +110,7 @@ impl Update {
             Self::Claim { .. } | Self::MakeClaimed { .. } => Level::CLAIMS,
             Self::Owner(_) | Self::UnlinkMany(_) => Level::OWNERS,
             Self::Accessed(_) => Level::ACCESS_TIMES,
+            Self::Resend(_) => Level::SAFEGUARDS,
         }
     }
 
@@ -137,6 +141,7 @@ impl Update {
             | Self::Unlock(_)
             | Self::CancelLock(_)
             | Self::Claim { .. }
+            | Self::Resend(_)
             | Self::SetLabel(_) => false,
         }
     }
@@ -188,6 +193,7 @@ impl Update {
             | Self::Unlock(_)
             | Self::CancelLock(_)
             | Self::Owner(_)
+            | Self::Resend(_)
             | Self::SetLabel(_) => None,
         }
     }
@@ -238,6 +244,14 @@ pub enum UpdateReply {
     Owner(super::OwnerOutcome),
     /// UnlinkMany: for each name that was removed, the inode that had it.
     Unlinked(Vec<InodeId>),
+    /// Answer to `Resend`.
+    #[doc(hidden)]
+    Resent {
+        /// How many changes took effect. The next one conflicts.
+        done: u16,
+        /// The first reserved id that no inode has got.
+        unused: InodeId,
+    },
 }
 
 /// The result of an update. The cluster remembers it for each session and request id.

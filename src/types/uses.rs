@@ -52,7 +52,11 @@ impl Update {
             Self::Lock(lock) => vec![(lock.inode, Use::Lock)],
             // A session may always give up its own locks.
             Self::Unlock(_) | Self::CancelLock(_) => Vec::new(),
-            Self::OpenSession(_) | Self::CloseSession | Self::Owner(_) | Self::SetLabel(_) => Vec::new(),
+            Self::OpenSession(_)
+            | Self::CloseSession
+            | Self::Owner(_)
+            | Self::Resend(_)
+            | Self::SetLabel(_) => Vec::new(),
         }
     }
 }

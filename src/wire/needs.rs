@@ -147,7 +147,7 @@ impl Need {
             | Update::Clone(_)
             | Update::Claim { .. }
             | Update::Lock(_) => Self::Write,
-            Update::Owner(_) => Self::WholeWrite,
+            Update::Owner(_) | Update::Resend(_) => Self::WholeWrite,
             Update::SetLabel(_) => Self::Admin,
         }
     }

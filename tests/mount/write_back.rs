@@ -1,5 +1,5 @@
 //! Mounts in write-back mode. After a crash, the cluster has all changes of the mount up to some point, and
-//! none after it. A mount that has lost changes reports the loss.
+//! none after it. A mount that lives keeps its changes beyond its session.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -113,7 +113,7 @@ async fn owned_dir(cluster: &Cluster, mount: &Mount, name: &str) -> PathBuf {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stopped_owner_returns_no_stale_data_and_reports_its_lost_changes() {
+async fn a_stopped_owner_returns_no_stale_data_and_keeps_its_closed_files() {
     if !possible() {
         return;
     }
@@ -125,18 +125,19 @@ async fn a_stopped_owner_returns_no_stale_data_and_reports_its_lost_changes() {
     // The close returns without the data servers. But the batch that publishes the write must wait for them,
     // so the write is still unpublished when the owner is stopped.
     cluster.data_indexes().for_each(|index| cluster.nodes[index].pause());
-    fs::write(a.path(dir.join("lost")), contents(3)).unwrap();
+    fs::write(a.path(dir.join("closed")), contents(3)).unwrap();
     a.pause();
     cluster.data_indexes().for_each(|index| cluster.nodes[index].resume());
     let written = fs::write(b.path(dir.join("0")), "newer");
     a.resume();
     written.unwrap();
     assert_eq!(fs::read(a.path(dir.join("0"))).unwrap(), b"newer");
-    assert_eq!(fs::read(a.path(dir.join("lost"))).unwrap_or_default(), b"");
-    assert_eq!(open.sync_all().unwrap_err().raw_os_error(), Some(libc::EIO));
-    assert_eq!(fs::create_dir(a.path("next")).unwrap_err().raw_os_error(), Some(libc::EIO));
+    for mount in [&a, &b] {
+        assert!(fs::read(mount.path(dir.join("closed"))).unwrap() == contents(3));
+    }
     open.sync_all().unwrap();
-    assert!(stats(&cluster, &a).lost_changes > 0);
+    fs::create_dir(a.path("next")).unwrap();
+    assert_eq!(stats(&cluster, &a).lost_changes, 0);
 
     // An owner that keeps running loses nothing, even while no data server answers.
     cluster.ready().await;

@@ -129,6 +129,7 @@ impl Script {
             UpdateReply::Removed(Some(attr)) => format!("removed: {}", stat(&attr)),
             UpdateReply::Locked => "locked".into(),
             UpdateReply::Owner(outcome) => format!("{outcome:?}"),
+            UpdateReply::Resent { done, .. } => format!("{done} done"),
             UpdateReply::Unlinked(inodes) => format!("{inodes:?}"),
             UpdateReply::LockQueued { .. } => "waits".into(),
             UpdateReply::Cloned { attr, len, rest } => format!("{len} of {}: {}", len + rest, stat(&attr)),

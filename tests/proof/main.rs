@@ -19,6 +19,7 @@ mod locks;
 mod majority;
 mod moved;
 mod orphans;
+mod outages;
 mod owners;
 mod power;
 mod rights;

@@ -1,11 +1,10 @@
-//! Clients that write back keep the promises of keys and policies, and report what they lose.
+//! Clients that write back keep the promises of keys and policies.
 
 use pohmelfs::client::Place;
-use pohmelfs::types::{KeyRole, ROOT_INODE, RenameMode, Update};
+use pohmelfs::types::{KeyRole, ROOT_INODE};
 use pohmelfs::{Client, OpenOptions};
 
 use crate::common::keyed::{Keyed, key, key_for};
-use crate::common::raw::{self, Raw};
 use crate::common::{Cluster, until};
 
 /// Contents that are too long to be inline, but short enough to be packed into a block with other files.
@@ -66,43 +65,6 @@ async fn a_file_made_in_write_back_mode_follows_the_policy_of_its_directory() {
         assert_eq!(class_of(path).await, "2 replicas", "{path}");
     }
     assert!(owner.write_back_use().changes > 0);
-}
-
-/// A file whose bytes were lost must not replace a good file. Here a file is written and flushed, and then
-/// the session ends before the bytes are stored. A rename over the good file must fail, even if another call
-/// has already reported the loss.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_file_that_lost_its_bytes_cannot_be_renamed_over_a_good_file() {
-    let mut cluster = Cluster::start(1, 1).await;
-    cluster.at_newest_level().await;
-    let (owner, other) = (cluster.client().await, cluster.client().await);
-    owner.start_write_back();
-    owner.mkdir("/d", 0o755).await.unwrap();
-    write(&owner, "/d/good", b"good").await;
-    let file = owner.open("/d/next", OpenOptions::writing()).await.unwrap();
-    let durable = file.version().unwrap();
-    sync(&owner).await;
-
-    // The flush returns without the data server. But the batch that publishes the write must wait for the
-    // data server, so the write is still unpublished when the session ends.
-    let data = cluster.data_indexes().start;
-    cluster.nodes[data].pause();
-    file.write_at(0, SMALL.into()).await.unwrap();
-    file.flush().await.unwrap();
-    let end = raw::request(owner.session_id().unwrap(), 0, 0, Update::CloseSession);
-    Raw::connect(&cluster.nodes[0].address).await.unwrap().update(end).await.unwrap().unwrap();
-    cluster.nodes[data].resume();
-
-    let is_loss = |error: pohmelfs::ClientError| error.errno() == libc::EIO;
-    assert!(owner.mkdir("/first", 0o755).await.is_err_and(is_loss));
-    assert!(owner.rename("/d/next", "/d/good", RenameMode::Replace).await.is_err_and(is_loss));
-    assert_eq!(other.read("/d/good").await.unwrap(), b"good"[..]);
-
-    // The cluster never saw the lost write, so it gives the same version number to this write. The owner must
-    // not take that version for its own: a mount would then keep stale pages of the file.
-    write(&other, "/d/next", b"theirs").await;
-    assert!(!file.has_changed_alone(durable, other.stat("/d/next").await.unwrap().version));
-    owner.rename("/d/next", "/d/good", RenameMode::Replace).await.unwrap();
 }
 
 /// The removal of a tree respects owners and leases, although one update removes many names. The update waits

@@ -20,6 +20,7 @@ mod lease_stories;
 mod members;
 mod model_rules;
 mod moves;
+mod owner_outage;
 mod owner_stories;
 mod owners;
 mod random_histories;

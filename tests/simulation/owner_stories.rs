@@ -3,8 +3,8 @@
 //! faults of the run strike.
 //!
 //! A story holds (passes) if its last call sees the expected result. The story proves nothing if a call gets
-//! no answer, or if an owner loses changes because its session ends. An owner must lose nothing as long as
-//! its session stays alive.
+//! no answer, or if an owner's session ends: others then miss its changes until it sends them again
+//! (`owner_outage`). No change of an owner conflicts as long as its session stays alive.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use super::cluster::meta_addresses;
 use super::workload;
 
 /// File contents that are too long to be stored inline, so the owner packs them into the block of a batch.
-const PACKED: &[u8] = &[7; 5000];
+pub const PACKED: &[u8] = &[7; 5000];
 
 #[derive(Clone, Copy, Debug)]
 enum Story {
@@ -69,9 +69,10 @@ pub async fn run(number: u32, seed: u64, time: Duration) -> Vec<String> {
         let held =
             cast.play(story, number, dice.random_range(Duration::ZERO..Duration::from_millis(10))).await;
         let (sessions_now, lost_now) = cast.settled().await;
-        if lost_now == lost && matches!(held, Ok(false)) {
+        let have_lived = sessions_now == sessions && sessions.iter().all(Option::is_some);
+        if have_lived && matches!(held, Ok(false)) {
             broken.push(format!("the story {story:?} does not hold"));
-        } else if lost_now > lost && sessions_now == sessions && sessions.iter().all(Option::is_some) {
+        } else if lost_now > lost && have_lived {
             broken.push(format!("the story {story:?} has lost changes although the sessions live"));
         }
     }

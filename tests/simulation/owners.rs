@@ -2,9 +2,9 @@
 //! the directories of the others.
 //!
 //! The rules: once the close of a file has returned, every client sees its full contents; and no name is
-//! created twice. A file may be lost only if it was not synced and its client died or its session expired. In
-//! that case, all later files of that session must be missing too. A client loses nothing as long as its
-//! session stays alive.
+//! created twice. Others may miss a file only if its session has ended, and only until a sync. In the end the
+//! file is there, under its name or as a conflict copy, unless its client has died before a sync. In that
+//! case, all later files of that session must be missing too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,6 +33,7 @@ struct Made {
     name: u32,
     inode: InodeId,
     session: SessionId,
+    client: u32,
     is_synced: bool,
 }
 
@@ -45,6 +46,8 @@ struct Notes {
     missed: BTreeSet<usize>,
     /// Sessions that lived until their client had synced everything.
     lasting: BTreeSet<SessionId>,
+    /// Clients that lived until their logs were empty.
+    survivors: BTreeSet<u32>,
     broken: Vec<String>,
     /// How many changes the clients logged, and how many of them were lost.
     counts: (u64, u64),
@@ -119,13 +122,14 @@ impl Owners {
                 // file.
                 5 => {
                     let (dir, next) = *places.values().nth(dice.random_range(0..places.len())).unwrap();
-                    unsynced
-                        .extend(self.make(&client, dir, next.saturating_sub(dice.random_range(0..2))).await);
+                    unsynced.extend(
+                        self.make(&client, number, dir, next.saturating_sub(dice.random_range(0..2))).await,
+                    );
                 }
                 _ => {
                     let (dir, next) = places[&number];
                     self.0.lock().places.insert(number, (dir, next + 1));
-                    unsynced.extend(self.make(&client, dir, next).await);
+                    unsynced.extend(self.make(&client, number, dir, next).await);
                 }
             }
             runtime::sleep(dice.random_range(Duration::ZERO..time * 2 / CALLS)).await;
@@ -133,6 +137,7 @@ impl Owners {
         while !self.sync(&client, &mut unsynced).await {}
         {
             let (mut notes, usage) = (self.0.lock(), client.write_back_use());
+            notes.survivors.insert(number);
             notes.lasting.extend(client.session_id());
             notes.counts = (notes.counts.0 + usage.changes, notes.counts.1 + usage.lost);
             if usage.lost > 0 && client.session_id() == first_session {
@@ -144,7 +149,7 @@ impl Owners {
 
     /// Creates, writes and closes a file. Returns its index in `Notes::files`, or `None` if a call fails or
     /// the session changes.
-    async fn make(&self, client: &Client, dir: InodeId, name: u32) -> Option<usize> {
+    async fn make(&self, client: &Client, number: u32, dir: InodeId, name: u32) -> Option<usize> {
         let session = client.session_id();
         let make = MakeNode {
             parent: dir,
@@ -162,7 +167,7 @@ impl Owners {
         file.close().await.ok()?;
         let session = session.filter(|_| session == client.session_id())?;
         let files = &mut self.0.lock().files;
-        files.push(Made { dir, name, inode, session, is_synced: false });
+        files.push(Made { dir, name, inode, session, client: number, is_synced: false });
         Some(files.len() - 1)
     }
 
@@ -186,18 +191,31 @@ impl Owners {
             Ok(_) => bytes != contents(made.inode),
             Err(error) => matches!(error.fs(), Some(FsError::NotFound | FsError::Stale)),
         };
-        self.0.lock().missed.extend(is_missed.then_some(index));
+        let mut notes = self.0.lock();
+        notes.missed.extend(is_missed.then_some(index));
+        if is_missed && made.is_synced {
+            notes.broken.push(format!("a synced file of an owner was not seen whole: {made:?}"));
+        }
     }
 
     /// Reads all files once more, and returns the rules that were broken.
     pub async fn judge(self) -> Vec<String> {
         let client = workload::connect("judge of the owners", &meta_addresses()).await;
         let count = self.0.lock().files.len();
+        let mut gone = BTreeSet::new();
         for index in 0..count {
             self.look(&client, index).await;
+            // A file whose name another client has taken keeps its inode.
+            let (inode, mut bytes) = (self.0.lock().files[index].inode, Vec::new());
+            let is_gone = match client.get_inode(inode, &mut bytes).await {
+                Ok(_) => bytes != contents(inode),
+                Err(error) => error.fs() == Some(FsError::Stale),
+            };
+            gone.extend(is_gone.then_some(index));
         }
         client.close().await;
-        let Notes { files, missed, lasting, mut broken, counts, .. } = std::mem::take(&mut *self.0.lock());
+        let Notes { files, missed, lasting, survivors, mut broken, counts, .. } =
+            std::mem::take(&mut *self.0.lock());
         println!(
             "OWNERS {count} files, {} missed; {} changes logged, {} lost",
             missed.len(),
@@ -206,10 +224,13 @@ impl Owners {
         );
         let mut cut = BTreeSet::new();
         for (index, made) in files.iter().enumerate() {
-            if missed.contains(&index) {
+            if missed.contains(&index) && lasting.contains(&made.session) {
+                broken.push(format!("a closed file of an owner was not seen whole: {made:?}"));
+            }
+            if gone.contains(&index) {
                 cut.insert(made.session);
-                if made.is_synced || lasting.contains(&made.session) {
-                    broken.push(format!("a closed file of an owner was not seen whole: {made:?}"));
+                if survivors.contains(&made.client) {
+                    broken.push(format!("an owner that lives has lost a closed file: {made:?}"));
                 }
             } else if cut.remove(&made.session) {
                 broken.push(format!("an owner has left no prefix: a file before {made:?} is missing"));

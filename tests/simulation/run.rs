@@ -27,7 +27,7 @@ use super::judges::{Clock, judge, keys};
 use super::owners::{self, Owners};
 use super::roll::Standing;
 use super::workload::{self, Work};
-use super::{lease_stories, members, moves, rewrites, rights};
+use super::{lease_stories, members, moves, owner_outage, rewrites, rights};
 
 /// Time between two checks of the metadata servers' status.
 const LOOK_EVERY: Duration = Duration::from_millis(25);
@@ -162,6 +162,7 @@ pub fn run(plan: &Plan) -> Verdict {
     }
     let of_bounds = running.start_rights(plan.seed);
     let of_stories = running.start_lease_stories(plan);
+    let of_outage = running.start_outage(plan.seed);
     let mut faults: Vec<Timed> = plan.disturbances.iter().flatten().cloned().collect();
     faults.sort_by_key(|timed| timed.at);
     for Timed { at, fault } in faults {
@@ -191,6 +192,7 @@ pub fn run(plan: &Plan) -> Verdict {
     }
     of_bounds.iter().for_each(|found| running.collect("confined client", found));
     of_stories.iter().for_each(|found| running.collect("clients of the stories", found));
+    of_outage.iter().for_each(|found| running.collect("cut-off owner", found));
     running.judge_owners(plan.seed, owners);
     running.judge(&work);
     if plan.has_newcomers {
@@ -400,6 +402,12 @@ impl Running {
         }
         self.verdict.broken.extend(broken);
         self.verdict.broken.extend(self.cluster.roll.broken());
+    }
+
+    fn start_outage(&mut self, seed: u64) -> Option<Found> {
+        let (network, host) = (self.cluster.network.clone(), self.cluster.hosts.len());
+        has_owners(seed)
+            .then(|| self.begin("cut-off owner", move || owner_outage::run(network.clone(), host)))
     }
 
     fn judge_owners(&mut self, seed: u64, owners: Owners) {

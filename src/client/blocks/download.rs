@@ -39,7 +39,7 @@ pub(in crate::client) struct Unread {
     /// Each server that was asked, and its answer.
     pub(in crate::client) tried: Vec<(NodeId, NodeAddress, String)>,
     /// True if another attempt may succeed, because some server did not answer at all.
-    pub(super) transient: bool,
+    pub(in crate::client) transient: bool,
     /// True if the attempt took longer than usual because it kept waiting while bytes were arriving.
     pub(super) is_slow: bool,
     /// At least one replica exists but is damaged.

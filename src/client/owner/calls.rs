@@ -33,6 +33,13 @@ use crate::wire::owners::{OwnerReply, OwnerRequest};
 /// while other clients keep creating and taking new subdirectories.
 const LISTING_ROUNDS_MAX: usize = 3;
 
+/// True if a change of one of `inodes` may change the answer.
+fn rests_on(query: &Query, answer: &Answer, inodes: &BTreeSet<InodeId>) -> bool {
+    let shown = answer.result.iter().flat_map(QueryReply::attrs).map(|attr| attr.inode);
+    // The answer to a walk does not name the directories on its way.
+    matches!(query, Query::Walk { .. }) || shown.chain(query.subject()).any(|inode| inodes.contains(&inode))
+}
+
 impl Client {
     /// Turns the write-back mode on, for all clones. Changes in directories that only this client uses then
     /// return before they are durable; other clients still see them at once. They are durable after
@@ -73,16 +80,26 @@ impl Client {
     /// directory that the caller syncs.
     ///
     /// # Errors
-    /// If no server answers. Also fails once with EIO in each of these cases:
+    /// If no server answers. Also fails once with EIO in each of these cases, where the changes of a directory
+    /// include those of its files, and the changes of the root include all:
     ///
-    /// - Changes were lost since `mark` was made.
+    /// - Changes of `inode` were lost since `mark` was made.
     /// - Changes of `inode` were lost earlier, and no sync of `inode` has reported that yet.
-    /// - This is the client's first sync after a loss.
     pub async fn sync_changes(&self, inode: InodeId, mark: &SyncMark) -> Result<(), ClientError> {
         if !self.core.owner.is_on() {
             return Ok(());
         }
-        self.core.flush_log(Some(self.core.deadline())).await?;
+        let end = self.core.owner.state.write().log.hurry();
+        let batches = || self.core.owner.state.read().counts.batches;
+        let mut before = batches();
+        // On a slow link, the wait goes on for as long as the log advances.
+        while let Err(error) =
+            self.core.wait_for_log(|log| log.has_passed(end), Some(self.core.deadline())).await
+        {
+            if std::mem::replace(&mut before, batches()) == before {
+                return Err(error);
+            }
+        }
         self.core.owner.state.write().losses.tell_sync(inode, mark)
     }
 
@@ -123,9 +140,10 @@ impl Core {
         if !state.log.has_room() {
             return None;
         }
+        let is_first = !state.log.ends_with_change();
         let result = grant.change(cred, update, packed_max, &mut state.log)?;
         state.counts.changes += u64::from(result.is_ok());
-        if state.log.fills_batch() {
+        if is_first || state.log.fills_batch() {
             self.owner.work.notify_one();
         }
         Some(result)
@@ -176,8 +194,8 @@ impl Core {
         self.tell_loss(update).await.map(|()| None)
     }
 
-    /// Reports an earlier loss of written-back changes by returning an error. Only an update that changes a
-    /// name can fail in this way.
+    /// Reports an earlier loss of written-back changes by returning an error. Only a rename or a link of an
+    /// incomplete file can fail in this way.
     async fn tell_loss(&self, update: &Update) -> Result<(), ClientError> {
         let has_incomplete = self.owner.state.read().losses.has_incomplete();
         let named = match update {
@@ -185,8 +203,7 @@ impl Core {
             Update::Rename(rename) | Update::RenameWithWhiteout(rename) if has_incomplete => {
                 self.inode_behind(rename.from_parent, rename.from_name.clone()).await?
             }
-            _ if namespace::Touched::by(update).names.is_empty() => return Ok(()),
-            _ => None,
+            _ => return Ok(()),
         };
         self.owner.state.write().losses.tell_change(named)
     }
@@ -276,7 +293,7 @@ impl Core {
     }
 
     /// Returns when all steps that are in the log now are durable, or lost.
-    async fn flush_log(&self, deadline: Option<Instant>) -> Result<(), ClientError> {
+    pub(super) async fn flush_log(&self, deadline: Option<Instant>) -> Result<(), ClientError> {
         let end = self.owner.state.write().log.hurry();
         self.wait_for_log(|log| log.has_passed(end), deadline).await
     }
@@ -330,6 +347,28 @@ impl Core {
     /// If `only_names` is true, the call recalls just one inode: the one that the query is about
     /// ([`Query::subject`]). The answer may then lack changes of other inodes.
     pub(in crate::client) async fn query_past_owners(
+        &self,
+        cred: &Cred,
+        query: &Query,
+        mut since: Option<LogIndex>,
+        only_names: bool,
+        deadline: Instant,
+    ) -> Result<Answer, ClientError> {
+        loop {
+            let (resends, mut adrift) = self.owner.adrift();
+            let answer = self.query_past_others(cred, query, since.take(), only_names, deadline).await?;
+            let (resends_now, adrift_now) = self.owner.adrift();
+            adrift.extend(adrift_now);
+            if query.subject().is_some() && !adrift.is_empty() && rests_on(query, &answer, &adrift) {
+                self.flush_log(Some(deadline)).await?;
+            } else if resends == resends_now {
+                return Ok(answer);
+            }
+        }
+    }
+
+    /// Like [`Core::query_past_owners`], but the answer may lack the steps of this client's ended session.
+    pub(super) async fn query_past_others(
         &self,
         cred: &Cred,
         query: &Query,

@@ -16,8 +16,8 @@ use super::packs::{Packs, inline_len};
 use crate::namespace::Owned;
 use crate::runtime::{self, Instant};
 use crate::types::{
-    Claim, Cred, Epoch, Extent, ExtentSource, FsResult, INLINE_LEN_MAX, InodeId, Logged, Query, QueryReply,
-    Timestamp, Update, UpdateReply, UpdateResult, codec,
+    Claim, Cred, Epoch, Extent, ExtentSource, FsResult, INLINE_LEN_MAX, InodeId, Logged, Name, Query,
+    QueryReply, Timestamp, Update, UpdateReply, UpdateResult, codec,
 };
 
 /// A grant ends after this time without a change, so that no other client has to wait if an idle mount dies.
@@ -41,6 +41,8 @@ pub(in crate::client) struct Grant {
     pub(super) is_ending: bool,
     /// Inodes whose release is in the log.
     pub(super) leaving: BTreeSet<InodeId>,
+    /// The directory and the name that changes of this grant have last given to an inode, for reports.
+    pub(super) names: BTreeMap<InodeId, (InodeId, Name)>,
     /// The cluster's time, and the local instant at which it was estimated.
     clock: (Timestamp, Instant),
     /// When the last change was made: in the cluster's time, and as a local instant.
@@ -67,6 +69,7 @@ impl Grant {
             recalls: 0,
             is_ending: false,
             leaving: BTreeSet::new(),
+            names: BTreeMap::new(),
             clock: start,
             changed: start,
             shown: Mutex::default(),
@@ -94,7 +97,9 @@ impl Grant {
     /// now, which gives a lower and an upper bound for the cluster's current time. The grant's clock is the
     /// local wall clock, clamped to these bounds.
     pub(super) fn set_clock(&mut self, at: Timestamp, sent: Instant) {
-        self.clock = (runtime::wall_clock().clamp(at, later(at, sent)), runtime::now());
+        // The instant is read first, so that the grant's clock is not behind the time of a write.
+        let now = runtime::now();
+        self.clock = (runtime::wall_clock().clamp(at, later(at, sent)), now);
     }
 
     /// Applies an update to the grant's records, and logs it. A publish may contain up to `packed_max` bytes
@@ -135,22 +140,36 @@ impl Grant {
         (first_packed, packed_len): (usize, usize),
         log: &mut Log,
     ) -> Option<UpdateResult> {
-        let mut inodes = Some(self.records.needed_by(update)).filter(|inodes| !inodes.is_empty())?;
+        let mut basis = self.records.basis(update)?;
         let encoded = codec::encode(update).ok().filter(|encoded| encoded.len() <= BATCH_LEN_MAX / 4)?;
         let at = later(self.clock.0, self.clock.1).max(Timestamp(self.changed.0.0.saturating_add(1)));
         let result = self.records.change(at, cred, update)?;
+        basis.ctime = at;
         match &result {
             Err(_) => return Some(result),
-            Ok(UpdateReply::Made { attr, .. }) => inodes.push(attr.inode),
+            Ok(UpdateReply::Made { attr, created: true }) => basis.expected.made = Some(attr.inode),
+            Ok(UpdateReply::Attr(attr)) => basis.ctime = attr.ctime,
             Ok(UpdateReply::Removed(Some(attr))) if attr.nlink == 0 => {
                 self.shown.get_mut().remove(&attr.inode);
+                self.names.remove(&attr.inode);
             }
             Ok(_) => {}
+        }
+        match (update, basis.expected.made, &basis.expected.targets[..]) {
+            (Update::Make(make) | Update::MakeClaimed { make, .. }, Some(made), _) => {
+                self.names.insert(made, (make.parent, make.name.clone()));
+            }
+            (Update::Rename(rename), _, [Some((moved, _)), _]) => {
+                self.names.insert(*moved, (rename.to_parent, rename.to_name.clone()));
+            }
+            _ => {}
         }
         self.changed = (at, runtime::now());
         self.calm.get_mut().changed();
         let step = Logged::Change { at, cred: cred.clone(), update: encoded.into() };
-        log.push(Entry { inodes, packed: first_packed..self.packs.count(), packed_len, ..step.into() });
+        let packed = first_packed..self.packs.count();
+        let contents = self.packs.bytes(&Vec::from_iter(packed.clone()));
+        log.push(Entry { basis, packed, packed_len, contents, ..step.into() });
         Some(result)
     }
 
@@ -189,7 +208,7 @@ impl Grant {
             self.records.release(inode);
             self.calm.get_mut().recalled(runtime::now());
             let at = self.shown.get_mut().remove(&inode).into_iter().fold(runtime::now(), Instant::max);
-            log.push(Entry { inodes: vec![inode], at, ..Logged::Release(inode).into() });
+            log.push(Entry { at, ..Logged::Release(inode).into() });
         }
     }
 

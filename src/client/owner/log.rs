@@ -6,11 +6,16 @@ use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
+use bytes::Bytes;
+
+use crate::namespace::Basis;
 use crate::runtime::{self, Instant};
 use crate::types::{InodeId, Logged, OwnerUpdate};
 
-/// Steps are collected for this long before they are sent, unless a call waits for them.
+/// Steps are collected for at most this long before they are sent.
 pub(super) const GATHER: Duration = Duration::from_millis(100);
+/// The log is sent when no step has come for this long. The calls of a busy program follow each other faster.
+const IDLE: Duration = Duration::from_millis(5);
 /// Further changes wait while a step in the log is older than this. So the changes that a crash can lose were
 /// all made within this span of time.
 const AGE_MAX: Duration = Duration::from_secs(1);
@@ -28,12 +33,14 @@ const PACKED_LEN_MAX: usize = 16 << 20;
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
     pub(super) step: Logged,
-    /// The inodes that the step changes or releases.
-    pub(super) inodes: Vec<InodeId>,
+    /// Empty unless the step is a change.
+    pub(super) basis: Basis,
     /// The indexes in `Packs` of the stand-ins (placeholders for a block) that the step publishes.
     /// `packed_len` is the number of file bytes that these stand-ins represent.
     pub(super) packed: Range<usize>,
     pub(super) packed_len: usize,
+    /// The bytes of each stand-in. They outlast the upload, because an unpublished block ends with its session.
+    pub(super) contents: Vec<Bytes>,
     /// When the step was done; the step is not sent before this moment. For a release, the moment may be in
     /// the future: a release counts as done only when no kernel caches the inode any more.
     pub(super) at: Instant,
@@ -49,7 +56,14 @@ impl Entry {
 
 impl From<Logged> for Entry {
     fn from(step: Logged) -> Self {
-        Self { step, inodes: Vec::new(), packed: 0..0, packed_len: 0, at: runtime::now() }
+        Self {
+            step,
+            basis: Basis::default(),
+            contents: Vec::new(),
+            packed: 0..0,
+            packed_len: 0,
+            at: runtime::now(),
+        }
     }
 }
 
@@ -95,7 +109,22 @@ impl Log {
     /// The time at which the next batch should be sent.
     pub(super) fn due(&self) -> Option<Instant> {
         let is_urgent = !self.has_passed(self.wanted) || self.fills_batch();
-        self.entries.front().map(|oldest| if is_urgent { oldest.at } else { oldest.at + GATHER })
+        let (oldest, newest) = (self.entries.front()?.at, self.entries.back()?.at);
+        Some(if is_urgent { oldest } else { (oldest + GATHER).min(newest + IDLE) })
+    }
+
+    /// True if the newest step is a change. The sender then knows that a batch is due soon.
+    pub(super) fn ends_with_change(&self) -> bool {
+        self.entries.back().is_some_and(|entry| matches!(entry.step, Logged::Change { .. }))
+    }
+
+    /// The position of the oldest step.
+    pub(super) const fn position(&self) -> u64 {
+        self.left
+    }
+
+    pub(super) fn entries(&self) -> impl Iterator<Item = &Entry> {
+        self.entries.iter()
     }
 
     pub(super) fn fills_batch(&self) -> bool {
@@ -130,8 +159,11 @@ impl Log {
         self.entries.is_empty()
     }
 
+    /// The inodes that the steps change or release.
     pub(super) fn inodes(&self) -> BTreeSet<InodeId> {
-        self.entries.iter().flat_map(|entry| &entry.inodes).copied().collect()
+        let released =
+            |entry: &Entry| if let Logged::Release(inode) = entry.step { Some(inode) } else { None };
+        self.entries.iter().flat_map(|entry| entry.basis.inodes().chain(released(entry))).collect()
     }
 
     pub(super) fn change_count(&self) -> u64 {

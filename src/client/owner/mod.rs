@@ -8,9 +8,9 @@
 //!
 //! Holds: changes reach the cluster in the order in which they were done. Owned records are used only while
 //! the session is certainly alive. The client removes an inode from its owned records before it logs the
-//! release of that inode. If the log is lost, programs get an error. (Decision 0031.)
+//! release of that inode. The log outlives its session. (Decisions 0031 and 0036.)
 //!
-//! Reading order: `packs`, `log`, `grant`, `habits`, `lost_log`, this file, `calls`, `sender`.
+//! Reading order: `packs`, `log`, `grant`, `habits`, `lost_log`, this file, `calls`, `sender`, `resend`.
 
 mod calls;
 mod grant;
@@ -18,7 +18,9 @@ mod habits;
 mod log;
 mod lost_log;
 mod packs;
+mod resend;
 pub(super) mod sender;
+mod unstored;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -31,6 +33,7 @@ use self::habits::Habits;
 use self::log::Log;
 use self::lost_log::Losses;
 pub use self::lost_log::SyncMark;
+pub use self::unstored::Unstored;
 use crate::runtime;
 use crate::types::{Claim, InodeId, Logged, Update};
 
@@ -54,7 +57,8 @@ pub struct WriteBackUse {
     pub unsent: u64,
     /// Size in bytes of the changes that are not durable yet, including the file contents that they carry.
     pub unsent_len: u64,
-    /// Changes that the client dropped before the cluster had confirmed them. They may be lost.
+    /// Changes that did not reach their place: they conflicted after an outage, or the client dropped them
+    /// before the cluster had confirmed them.
     pub lost: u64,
 }
 
@@ -78,6 +82,8 @@ struct State {
     lost_number: Option<u64>,
     /// The steps of `grant` that are not durable yet.
     log: Log,
+    /// How often the client has begun to send a log again.
+    resends: u64,
     habits: Habits,
     losses: Losses,
     /// The inodes that waiting calls have asked the sender task to take. A call wakes up when the
@@ -117,8 +123,21 @@ impl State {
         if changes > 0 {
             tracing::error!(changes, %reason, "changes that were not written back may be lost");
             self.counts.lost += changes;
-            self.losses.add(&self.log.inodes());
+            let bases = || self.log.entries().map(|entry| &entry.basis);
+            let subjects = bases().filter_map(|basis| basis.expected.subject).map(|(inode, _)| inode);
+            self.losses.add(bases().flat_map(|basis| basis.inodes().chain([basis.home])), subjects);
         }
+        self.drop_grant();
+    }
+
+    /// True if the log has steps that the grant may no longer protect. The cluster then answers queries as if
+    /// these steps did not exist.
+    fn is_adrift(&self) -> bool {
+        let may_have_ended = |grant: &Grant| grant.session.is_gone() || !grant.session.surely_lives();
+        !self.log.is_empty() && self.grant.as_ref().is_some_and(may_have_ended)
+    }
+
+    fn drop_grant(&mut self) {
         self.log.remove(usize::MAX);
         self.lost_number = self.grant.take().map(|grant| grant.number);
     }
@@ -131,7 +150,18 @@ impl Ownership {
 
     /// True if the write-back mode is on, and the next update does not have to report a loss of changes.
     pub(super) fn has_no_loss(&self) -> bool {
-        self.is_on() && !self.state.read().losses.may_fail_change()
+        self.is_on() && !self.state.read().losses.has_incomplete()
+    }
+
+    /// See [`State::is_adrift`].
+    pub(super) fn is_adrift(&self) -> bool {
+        self.is_on() && self.state.read().is_adrift()
+    }
+
+    /// The number of resends so far, and the inodes of the log if it is adrift.
+    fn adrift(&self) -> (u64, BTreeSet<InodeId>) {
+        let state = self.state.read();
+        (state.resends, if state.is_adrift() { state.log.inodes() } else { BTreeSet::new() })
     }
 
     /// The grant, if its records are certain to be current. The records do not change while the guard exists.

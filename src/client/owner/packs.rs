@@ -4,6 +4,8 @@
 //! placeholder for that block. The block id of a stand-in has the session id 0, which no real session has.
 //! Holds: no stand-in leaves this client or reaches a reader.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use crate::types::{
@@ -11,6 +13,9 @@ use crate::types::{
 };
 
 const STAND_IN: SessionId = SessionId(0);
+/// Longest wait for data servers to store the block of a batch. It is short because other clients may be
+/// waiting for the batch.
+pub(super) const UPLOAD_PATIENCE: Duration = Duration::from_secs(5);
 
 /// For each stand-in (placeholder for a block): where its bytes are, in memory or in a stored block. The
 /// field `index` in a stand-in's block id is its position in this list.
@@ -22,6 +27,16 @@ pub(super) fn inline_len(publish: &Publish) -> usize {
     let len =
         |extent: &Extent| if let ExtentSource::Inline(bytes) = &extent.source { bytes.len() } else { 0 };
     publish.extents.iter().map(len).sum()
+}
+
+/// Undoes [`Packs::add`]: `contents` has the bytes of each stand-in in `extents`.
+pub(super) fn put_back(extents: &mut [Extent], contents: &[Bytes]) {
+    let stand_ins = extents.iter_mut().filter(
+        |extent| matches!(extent.source, ExtentSource::Block { block, .. } if block.id.session == STAND_IN),
+    );
+    for (extent, bytes) in stand_ins.zip(contents) {
+        extent.source = ExtentSource::Inline(bytes.clone());
+    }
 }
 
 impl Packs {

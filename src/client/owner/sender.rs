@@ -19,12 +19,13 @@ use super::super::records::shown::KEPT_MAX;
 use super::State;
 use super::grant::Grant;
 use super::log::{Entry, GATHER};
-use super::packs::Packs;
+use super::packs::{Packs, UPLOAD_PATIENCE};
 use crate::runtime::{self, StopSignal};
 use crate::types::{
     BlockRef, Claim, Cred, InodeId, Level, Logged, OwnerOutcome, OwnerUpdate, RetryClass, Update,
     UpdateReply, codec,
 };
+use crate::wire::Applied;
 use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::owners::{OwnerReply, OwnerRequest};
 use crate::{namespace, placement};
@@ -34,9 +35,6 @@ use crate::{namespace, placement};
 /// may be lost. So large reservations would make inode ids grow fast, and 32-bit programs need small ids.
 const ID_COUNT_MIN: u16 = 64;
 const ID_COUNT_MAX: u16 = 4096;
-/// Longest wait for data servers to store the block of a batch. It is short because other clients may be
-/// waiting for the batch.
-const UPLOAD_PATIENCE: Duration = Duration::from_secs(5);
 /// File contents are packed only if some group has this many free bytes, which is more than the log can hold.
 const ROOM_MIN: u64 = 64 << 20;
 /// If no server has accepted a request, it is sent again after this pause.
@@ -123,7 +121,14 @@ impl Core {
         if let Some(at) = entries.iter().map(|entry| entry.at).max().filter(|at| *at > runtime::now()) {
             runtime::sleep_until(at).await;
         }
-        self.send_as_owner(&session, OwnerUpdate::Batch { grant: number, block, steps }).await?;
+        let sent = self.send_as_owner(&session, OwnerUpdate::Batch { grant: number, block, steps }).await;
+        if let Err(ClientError::SessionExpired { applied, .. }) = sent {
+            Box::pin(self.resend_log(if applied == Applied::No { 0 } else { entries.len() })).await?;
+            self.owner.state.write().drop_grant();
+            self.owner.progress.notify_waiters();
+            return Ok(());
+        }
+        sent?;
         let state = &mut *self.owner.state.write();
         state.log.remove(entries.len());
         state.counts.batches += 1;
@@ -160,7 +165,7 @@ impl Core {
                     self.with_grant(|grant| grant.packs.stored(&packed, block));
                     return (entries, Some(block));
                 }
-                // The session is gone, so sending the batch will fail and report that.
+                // The session is gone, so sending the batch will fail, and `resend` takes over.
                 Err(_) if session.is_gone() => {}
                 Err(error) => {
                     tracing::warn!(%error, "cannot store closed files in a block: their bytes go to the metadata servers");

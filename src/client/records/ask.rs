@@ -108,7 +108,13 @@ impl Core {
 
     /// Answers from owned records, from leased ones, or from both.
     fn answer_here(&self, cred: &Cred, query: &Query, shows: bool) -> Local {
-        let Some(grant) = self.owner.usable() else { return self.records.answer(None, cred, query, shows) };
+        let Some(grant) = self.owner.usable() else {
+            return if self.owner.is_adrift() {
+                Local::Other
+            } else {
+                self.records.answer(None, cred, query, shows)
+            };
+        };
         let local = match grant.answer(cred, query) {
             Some(Ok(reply)) if shows => Local::Answer(Ok(reply), Duration::MAX),
             Some(answer) => Local::Answer(answer, Duration::ZERO),
@@ -136,6 +142,9 @@ impl Core {
             Ok(reply) => {
                 let Ok(MetaReply::Records(brought)) = codec::decode(&reply.meta) else { return None };
                 self.saw_epoch(brought.epoch);
+                if self.owner.is_adrift() {
+                    return None;
+                }
                 let grant = self.owner.usable();
                 let answer = self.records.take(
                     grant.as_ref().map(|grant| &grant.records),

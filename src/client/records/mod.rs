@@ -389,6 +389,11 @@ impl KeptRecords {
         if holds { state.part.inode_count() as u64 } else { 0 }
     }
 
+    /// The last known name and directory of inodes, for messages. They may be outdated.
+    pub(super) fn names(&self) -> HashMap<InodeId, (InodeId, crate::types::Name)> {
+        self.state.read().part.names().collect()
+    }
+
     /// Statistics of the cache.
     pub(super) fn usage(&self) -> RecordUse {
         let state = self.state.read();

@@ -24,10 +24,10 @@ impl Touching {
     ///
     /// - The update touches no record.
     /// - This client does not know the slot of a name in the update.
-    /// - The update is an `UnlinkMany`, which may have too many names for a reply to contain their records.
+    /// - The update may have too many names for a reply to contain their records (`UnlinkMany`, `Resend`).
     pub(super) fn by(update: &Update, part: &Partial) -> Option<Self> {
         let touched = Touched::by(update);
-        if touched == Touched::default() || matches!(update, Update::UnlinkMany(_)) {
+        if touched == Touched::default() || matches!(update, Update::UnlinkMany(_) | Update::Resend(_)) {
             return None;
         }
         let mut touching = Self { inodes: touched.inodes.clone(), ..Self::default() };

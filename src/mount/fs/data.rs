@@ -201,7 +201,7 @@ impl MountFs {
             }
         }
         let client = &self.shared.client;
-        client.sync_changes(self.shared.options.root, &client.sync_mark()).await.map_err(|e| errno(&e))?;
+        client.sync_changes(crate::types::ROOT_INODE, &client.sync_mark()).await.map_err(|e| errno(&e))?;
         failed.map_or(Ok(Answer::Done), Err)
     }
 }

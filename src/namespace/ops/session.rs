@@ -61,6 +61,7 @@ pub(crate) fn end(txn: &mut Txn<'_>, session: SessionId) -> Step<UpdateReply> {
     if txn.records.get(&keys::session(session))?.is_some() {
         super::lock::session_ended(txn, session)?;
         txn.records.delete(&keys::session(session))?;
+        super::resend::keep_grant(txn, session)?;
         txn.records.delete(&keys::grant(session))?;
         txn.records.delete_range(&keys::replies(session), usize::MAX)?;
         txn.records.delete_range(&keys::reclaimed_of(session), usize::MAX)?;

@@ -208,6 +208,7 @@ impl Fate {
             Some(
                 keys::SESSION
                 | keys::GRANT
+                | keys::ENDED_GRANT
                 | keys::REPLY
                 | keys::META_NODE
                 | keys::RECLAIMED

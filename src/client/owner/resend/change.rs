@@ -1,0 +1,125 @@
+//! A change that is to be sent again, and the detours that earlier conflicts force on it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::super::log::Entry;
+use super::super::packs;
+use crate::namespace::Basis;
+use crate::types::{
+    Cred, Expected, Extent, InodeId, Logged, MakeNode, Name, Timestamp, Update, Version, codec,
+};
+
+/// A name and its directory.
+pub(super) type Place = (InodeId, Name);
+
+/// No inode has this version, so a change that expects it conflicts.
+const NO_VERSION: Version = Version(0);
+
+#[derive(Debug)]
+pub(super) struct Change {
+    /// The position of the step in the log.
+    pub(super) position: u64,
+    pub(super) at: Timestamp,
+    pub(super) cred: Cred,
+    pub(super) update: Update,
+    pub(super) basis: Basis,
+    /// True if the inline extents of the publish belong into a block.
+    pub(super) is_packed: bool,
+    /// True if the inode that the change makes may have existed already, until another client removed it.
+    pub(super) is_doubtful: bool,
+    /// How many other places were tried for the change.
+    pub(super) detours: u8,
+}
+
+impl Change {
+    /// `None` if the step changes no file. Claims and releases have ended with the session.
+    pub(super) fn of(position: u64, entry: &Entry) -> Result<Option<Self>, codec::CodecError> {
+        let Logged::Change { at, cred, update } = &entry.step else { return Ok(None) };
+        let Expected { made, targets, .. } = &entry.basis.expected;
+        let update = match codec::decode(update)? {
+            Update::Make(make) | Update::MakeClaimed { make, .. } if made.is_some() => {
+                Update::Make(MakeNode { exclusive: true, ..make })
+            }
+            Update::Make(_) | Update::MakeClaimed { .. } | Update::Claim { .. } => return Ok(None),
+            Update::Rename(_) if targets.first() == targets.last() => return Ok(None),
+            empty @ Update::SetAttrs(_) if empty.subject().is_none() => return Ok(None),
+            Update::Publish(mut publish) => {
+                packs::put_back(&mut publish.extents, &entry.contents);
+                Update::Publish(publish)
+            }
+            other => other,
+        };
+        Ok(Some(Self {
+            position,
+            at: *at,
+            cred: cred.clone(),
+            update,
+            basis: entry.basis.clone(),
+            is_packed: !entry.contents.is_empty(),
+            is_doubtful: false,
+            detours: 0,
+        }))
+    }
+
+    pub(super) fn extents(&self) -> &[Extent] {
+        if let Update::Publish(publish) = &self.update { &publish.extents } else { &[] }
+    }
+}
+
+/// How the cluster differs from what the log says. All keys are ids and names of the log.
+#[derive(Debug, Default)]
+pub(super) struct Detours {
+    /// New inodes that could not keep their ids.
+    pub(super) ids: BTreeMap<InodeId, InodeId>,
+    /// Names that were taken, and the names that stand for them.
+    pub(super) places: BTreeMap<Place, Place>,
+    /// Files whose writes go to a conflict copy.
+    pub(super) copies: BTreeMap<InodeId, InodeId>,
+    /// Inodes that lack a change of the log. Their versions prove nothing: another client's change may have
+    /// got the number of the missing one.
+    pub(super) spoiled: BTreeSet<InodeId>,
+}
+
+impl Detours {
+    pub(super) fn id(&self, inode: InodeId) -> InodeId {
+        self.ids.get(&inode).copied().unwrap_or(inode)
+    }
+
+    /// The update and its conditions, as they are sent.
+    pub(super) fn lead(&self, change: &Change) -> (Update, Expected) {
+        let (mut update, mut expected) = (change.update.clone(), change.basis.expected.clone());
+        for (inode, version) in expected.subject.iter_mut().chain(expected.targets.iter_mut().flatten()) {
+            if self.spoiled.contains(inode) {
+                *version = NO_VERSION;
+            }
+            *inode = self.id(*inode);
+        }
+        let place = |dir: &mut InodeId, name: &mut Name| match self.places.get(&(*dir, name.clone())) {
+            Some(other) => (*dir, *name) = other.clone(),
+            None => *dir = self.id(*dir),
+        };
+        let mut subject = |inode: &mut InodeId| match self.copies.get(inode) {
+            Some(copy) => (*inode, expected.subject) = (*copy, None),
+            None => *inode = self.id(*inode),
+        };
+        match &mut update {
+            Update::Make(make) => place(&mut make.parent, &mut make.name),
+            Update::Unlink(unlink) => place(&mut unlink.parent, &mut unlink.name),
+            Update::Link(link) => {
+                link.inode = self.id(link.inode);
+                place(&mut link.parent, &mut link.name);
+            }
+            Update::Rename(rename) => {
+                place(&mut rename.from_parent, &mut rename.from_name);
+                place(&mut rename.to_parent, &mut rename.to_name);
+            }
+            Update::Publish(publish) => subject(&mut publish.inode),
+            Update::Range(range) => subject(&mut range.inode),
+            Update::SetAttrs(set) => subject(&mut set.inode),
+            Update::SetXattr(set) => subject(&mut set.inode),
+            Update::RemoveXattr(remove) => subject(&mut remove.inode),
+            other => unreachable!("{other:?} is never sent again"),
+        }
+        (update, expected)
+    }
+}

@@ -1,0 +1,96 @@
+//! Runs the changes that an owner sends again after its session has ended.
+//!
+//! Holds: such a change overwrites or removes only what the owner had seen. A new inode gets the id that the
+//! owner's programs know, and no id is used twice.
+//! Not here: what becomes of a change that conflicts (`client/owner/resend`). (Decision 0036.)
+
+use std::ops::ControlFlow;
+
+use super::super::command::Caller;
+use super::super::records::{Grant, read};
+use super::super::txn::{Step, Stop};
+use super::super::view::scan;
+use super::super::{Touched, Txn, View, ViewError, access, keys, locks};
+use super::grant::Run;
+use crate::types::{FsError, InodeId, Level, Resend, Resent, SessionId, Update, UpdateReply};
+
+/// How many ended grants are kept. A killed owner never comes back, so those of the oldest sessions go.
+const ENDED_MAX: usize = 1024;
+
+/// Keeps the grant of a session that ends. Its unused ids tell the owner which new inodes have arrived.
+pub(super) fn keep_grant(txn: &Txn<'_>, session: SessionId) -> Result<(), ViewError> {
+    let Some(grant) = txn.records.get(&keys::grant(session))? else { return Ok(()) };
+    if !super::level::is_reached(txn, Level::SAFEGUARDS)? {
+        return Ok(());
+    }
+    let mut count = 1_usize;
+    scan(&txn.records, &keys::all_ended_grants(), |_, _| {
+        count += 1;
+        Ok(ControlFlow::Continue(()))
+    })?;
+    txn.records.delete_range(&keys::all_ended_grants(), count.saturating_sub(ENDED_MAX))?;
+    txn.records.put_bytes(&keys::ended_grant(session), grant)
+}
+
+/// Fails with [`FsError::Stale`] if the grant is not kept.
+pub(crate) fn resend(txn: &mut Txn<'_>, sender: &Caller<'_>, resend: &Resend, run: Run) -> Step<UpdateReply> {
+    if resend.changes.len() > Resend::CHANGES_MAX {
+        return Err(FsError::Invalid.into());
+    }
+    let key = keys::ended_grant(resend.session);
+    let kept = read::<Grant>(&txn.records, &key)?.filter(|grant| grant.number == resend.grant);
+    let (mut grant, mut done) = (kept.ok_or(FsError::Stale)?, 0);
+    for resent in &resend.changes {
+        match change(txn, sender, &mut grant, resent, run) {
+            Ok(()) => done += 1,
+            Err(Stop::Fs(_)) => break,
+            Err(unreadable) => return Err(unreadable),
+        }
+    }
+    txn.records.put(&key, &grant)?;
+    Ok(UpdateReply::Resent { done, unused: InodeId(grant.ids.start) })
+}
+
+fn change(txn: &mut Txn<'_>, sender: &Caller<'_>, grant: &mut Grant, resent: &Resent, run: Run) -> Step<()> {
+    let (update, Resent { at, cred, expected, .. }) = (resent.update().ok_or(FsError::Invalid)?, resent);
+    if let Some(id) = update.subject()
+        && (!expected.allows_subject(&txn.inode(id)?.attr(id)) || is_in_use(txn, id)?)
+    {
+        return Err(FsError::Busy.into());
+    }
+    let mut newer_dirs = Vec::new();
+    for (index, (dir, name)) in Touched::by(&update).names.iter().enumerate() {
+        newer_dirs.extend((txn.dir(*dir)?.ctime > *at).then_some(*dir));
+        if let Some(id) = txn.child(*dir, name)?.map(|(_, entry)| entry.inode)
+            && (!expected.allows_target(index, &txn.named(id)?.attr(id)) || is_in_use(txn, id)?)
+        {
+            return Err(FsError::Busy.into());
+        }
+    }
+    let caller = Caller { at: *at, cred, rights: access::rights_of(&txn.records, cred)?, ..*sender };
+    if matches!(update, Update::Make(_) | Update::MakeClaimed { .. }) {
+        let id = expected.made.filter(|id| grant.ids.contains(&id.0)).ok_or(FsError::Invalid)?;
+        let of_cluster = std::mem::replace(&mut txn.founded()?.next_inode, id);
+        let reply = run(txn, &caller, &update);
+        txn.founded()?.next_inode = of_cluster;
+        reply?;
+        grant.ids.start = id.next().0;
+    } else {
+        run(txn, &caller, &update)?;
+    }
+    // Other clients have changed these directories since, and their times must not go back.
+    for dir in newer_dirs {
+        txn.with_inode(dir, |dir| (dir.mtime, dir.ctime) = (sender.at, sender.at))?;
+    }
+    Ok(())
+}
+
+/// True if a living session has a claim or a lock on the file. Its version does not show that.
+fn is_in_use(txn: &mut Txn<'_>, id: InodeId) -> Result<bool, ViewError> {
+    if let Some((writer, _)) = txn.any_inode(id)?.and_then(|inode| inode.claim)
+        && txn.records.get(&keys::session(writer))?.is_some()
+    {
+        return Ok(true);
+    }
+    Ok(locks::Table::load(&txn.records, id)?.len() > 0)
+}

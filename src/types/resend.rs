@@ -1,0 +1,76 @@
+//! The changes that were left in an owner's log when its session ended, as it sends them in a later session.
+//!
+//! No grant protects these changes any more, so each one says what the owner saw (decision 0036).
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{Attr, Cred, FileKind, InodeId, SessionId, Timestamp, Update, Version, codec};
+
+/// Changes of a grant that has ended with its session. They run in order, up to the first one that conflicts.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Resend {
+    /// The session that has ended.
+    pub(crate) session: SessionId,
+    pub(crate) grant: u64,
+    pub(crate) changes: Vec<Resent>,
+}
+
+impl Resend {
+    /// Maximum number of changes. The leader recalls the leases for all of them at once.
+    pub(crate) const CHANGES_MAX: usize = 256;
+
+    /// The updates that may run.
+    pub(crate) fn updates(&self) -> impl Iterator<Item = Update> {
+        self.changes.iter().take(Self::CHANGES_MAX).map_while(Resent::update)
+    }
+}
+
+/// One change of a [`Resend`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Resent {
+    pub(crate) at: Timestamp,
+    pub(crate) cred: Cred,
+    /// The encoded [`Update`]. It is kept as bytes, so that updates cannot nest without a bound.
+    pub(crate) update: Bytes,
+    pub(crate) expected: Expected,
+}
+
+impl Resent {
+    /// `None` if the bytes are no update that an owner may log.
+    pub(crate) fn update(&self) -> Option<Update> {
+        codec::decode(&self.update).ok().filter(Update::can_be_logged)
+    }
+
+    /// Maximum number of bytes that the change takes in a message.
+    pub(crate) fn weight(&self) -> usize {
+        64 + 20 * self.expected.targets.len() + 5 * self.cred.groups.len() + self.update.len()
+    }
+}
+
+/// What an owner found when it made a change.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Expected {
+    /// The inode that the update names by its id. `None` accepts any version.
+    pub(crate) subject: Option<(InodeId, Version)>,
+    /// For each name of the update, the inode that it led to.
+    pub(crate) targets: Vec<Option<(InodeId, Version)>>,
+    /// The id that the new inode got.
+    pub(crate) made: Option<InodeId>,
+}
+
+impl Expected {
+    /// True if the update may change its subject, which has the attributes `now`.
+    pub(crate) fn allows_subject(&self, now: &Attr) -> bool {
+        self.subject.is_none_or(|subject| subject == (now.inode, now.version))
+    }
+
+    /// True if the update may move or remove the inode behind its name number `index`. A directory may have
+    /// changed: a move keeps its names, and a removal fails unless it is empty.
+    pub(crate) fn allows_target(&self, index: usize, now: &Attr) -> bool {
+        self.targets.get(index).copied().flatten().is_some_and(|(inode, version)| {
+            inode == now.inode && (version == now.version || now.kind == FileKind::Dir)
+        })
+    }
+}

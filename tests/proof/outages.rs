@@ -1,0 +1,173 @@
+//! The log of a client that writes back outlives its session. What conflicts is saved and reported.
+//!
+//! The owner has a runtime of one thread, and stands still whenever the test does not drive that runtime.
+
+use pohmelfs::types::{InodeId, Name, ROOT_INODE, Rename, RenameMode, Update};
+use pohmelfs::{Client, OpenOptions};
+use tokio::runtime::{Builder, Runtime};
+
+use crate::common::raw::{self, Raw};
+use crate::common::{Cluster, until};
+
+const PACKED: &[u8] = &[7; 20_000];
+/// Too long for the log, so the file has a block of its own.
+static LARGE: [u8; 600_000] = [8; 600_000];
+
+struct Scene {
+    owner: Client,
+    other: Client,
+    /// The directory `/d`. The owner owns it, and its durable files `a`, `b`, `c` and `e`.
+    dir: InodeId,
+    cluster: Cluster,
+    of_owner: Runtime,
+    of_others: Runtime,
+}
+
+fn name(text: &str) -> Name {
+    Name::new(text).unwrap()
+}
+
+impl Scene {
+    fn new() -> Self {
+        let of_owner = Builder::new_current_thread().enable_all().build().unwrap();
+        let of_others = Runtime::new().unwrap();
+        let cluster = of_others.block_on(Cluster::start(1, 1));
+        of_others.block_on(cluster.at_newest_level());
+        let (owner, other) = (of_owner.block_on(cluster.client()), of_others.block_on(cluster.client()));
+        owner.start_write_back();
+        let dir = of_owner.block_on(owner.mkdir("/d", 0o755)).unwrap().inode;
+        let scene = Self { owner, other, dir, cluster, of_owner, of_others };
+        scene.of_owner.block_on(until("an owned directory", async || {
+            scene.write(dir, "first", PACKED).await;
+            scene.owner.unlink_at(dir, name("first")).await.unwrap();
+            scene.owner.owns(dir).then_some(()).ok_or_else(String::new)
+        }));
+        scene.of_owner.block_on(async {
+            for text in ["a", "b", "c", "e"] {
+                scene.write(dir, text, b"old").await;
+            }
+            scene.owner.store_changes().await;
+        });
+        scene
+    }
+
+    async fn write(&self, dir: InodeId, text: &str, bytes: &'static [u8]) -> InodeId {
+        let file = self.owner.create_open_at(dir, name(text), OpenOptions::writing()).await.unwrap().file;
+        file.write_at(0, bytes.into()).await.unwrap();
+        file.flush().await.unwrap();
+        file.inode()
+    }
+
+    async fn rename(&self, from: &str, to: &str) -> Result<(), pohmelfs::ClientError> {
+        let (from_parent, to_parent, mode) = (self.dir, self.dir, RenameMode::Replace);
+        let rename = Rename { from_parent, from_name: name(from), to_parent, to_name: name(to), mode };
+        self.owner.rename_at(rename).await.map(drop)
+    }
+
+    /// The owner does `before`, and loses its session. Then `meanwhile` runs, and the owner comes back.
+    fn outage<T>(&self, before: impl Future<Output = T>, meanwhile: impl Future<Output = ()>) -> T {
+        let made = self.of_owner.block_on(tokio::task::unconstrained(before));
+        assert!(self.owner.unstored().changes > 0);
+        self.of_others.block_on(async {
+            let end = raw::request(self.owner.session_id().unwrap(), 0, 0, Update::CloseSession);
+            Raw::connect(&self.cluster.nodes[0].address).await.unwrap().update(end).await.unwrap().unwrap();
+            meanwhile.await;
+        });
+        self.of_owner.block_on(self.owner.store_changes());
+        assert_eq!(self.of_others.block_on(self.cluster.check()), Vec::<String>::new());
+        made
+    }
+
+    fn read(&self, path: &str) -> Vec<u8> {
+        self.of_others.block_on(self.other.read(path)).unwrap()
+    }
+
+    /// The contents of the only conflict copy of a file.
+    fn copy_of(&self, dir: &str, text: &str) -> Vec<u8> {
+        let listing = String::from_utf8(self.cluster.command(&["fs", "ls", dir]).stdout).unwrap();
+        let prefix = format!("{text}.conflict-");
+        let copies: Vec<_> = listing.split_whitespace().filter(|word| word.starts_with(&prefix)).collect();
+        assert_eq!(copies.len(), 1, "{text} in {listing}");
+        self.read(&format!("{dir}/{}", copies[0]))
+    }
+
+    fn syncs(&self, inode: InodeId) -> bool {
+        self.of_owner.block_on(self.owner.sync_changes(inode, &self.owner.sync_mark())).is_ok()
+    }
+}
+
+/// Another client's new file in the same directory is no conflict.
+#[test]
+fn changes_that_nobody_has_touched_arrive_after_the_end_of_their_session() {
+    let scene = &Scene::new();
+    let Scene { owner, other, dir, .. } = scene;
+    let before = async {
+        scene.write(*dir, "large", &LARGE).await;
+        let below = owner.mkdir_at(*dir, name("below"), 0o755).await.unwrap().inode;
+        let inode = scene.write(below, "packed", PACKED).await;
+        owner.link_at(inode, *dir, name("link")).await.unwrap();
+        scene.write(*dir, "next", b"new").await;
+        scene.rename("next", "a").await.unwrap();
+        owner.unlink_at(*dir, name("b")).await.unwrap();
+        let paths = owner.unstored_paths(usize::MAX);
+        assert!(paths.iter().any(|path| path.ends_with("/below/packed")), "{paths:?}");
+        owner.getattr(inode).await.unwrap()
+    };
+    let attr = scene.outage(before, async { other.write("/d/theirs", "theirs").await.unwrap() });
+    assert!(scene.read("/d/large") == LARGE && scene.read("/d/below/packed") == PACKED);
+    assert_eq!(scene.read("/d/a"), b"new");
+    assert!(scene.of_others.block_on(other.stat("/d/b")).unwrap_err().is_not_found());
+    assert!(scene.syncs(ROOT_INODE) && owner.write_back_use().lost == 0);
+    assert_eq!(scene.of_others.block_on(other.stat("/d/link")).unwrap(), attr, "the same id and times");
+}
+
+#[test]
+fn a_conflict_keeps_both_sides_and_fails_only_calls_on_its_files() {
+    let scene = &Scene::new();
+    let Scene { owner, other, dir, of_owner, .. } = scene;
+    let open = of_owner.block_on(owner.open("/d/a", OpenOptions::writing())).unwrap();
+    let durable = open.version().unwrap();
+    let before = async {
+        open.write_at(0, PACKED.into()).await.unwrap();
+        open.flush().await.unwrap();
+        scene.write(*dir, "new", b"my new").await;
+        scene.write(*dir, "next", b"my b").await;
+        scene.rename("next", "b").await.unwrap();
+        owner.unlink_at(*dir, name("c")).await.unwrap();
+        scene.write(*dir, "calm", PACKED).await
+    };
+    let contested = ["/d/a", "/d/new", "/d/b", "/d/c"];
+    let calm = scene.outage(before, async {
+        for path in contested {
+            let file = other.open(path, OpenOptions::writing()).await.unwrap();
+            file.write_at(0, "theirs".into()).await.unwrap();
+            file.close().await.unwrap();
+        }
+    });
+    assert_eq!(contested.map(|path| scene.read(path)), [b"theirs"; 4]);
+    assert!(["a", "new", "b"].map(|text| scene.copy_of("/d", text)) == [PACKED, b"my new", b"my b"]);
+    assert!(scene.read("/d/calm") == PACKED);
+    assert_eq!(owner.write_back_use().lost, 4);
+
+    of_owner.block_on(owner.mkdir("/unrelated", 0o755)).unwrap();
+    assert!(scene.syncs(calm));
+    // A file that lacks what was written to it must not replace a good file.
+    assert_eq!(of_owner.block_on(scene.rename("a", "e")).unwrap_err().errno(), libc::EIO);
+    for inode in [open.inode(), *dir, ROOT_INODE] {
+        assert_eq!([scene.syncs(inode), scene.syncs(inode)], [false, true]);
+    }
+    // The other write has got the version number of the owner's. A mount must not keep its pages.
+    assert!(!open.has_changed_alone(durable, of_owner.block_on(owner.stat("/d/a")).unwrap().version));
+}
+
+#[test]
+fn files_of_a_removed_directory_go_to_lost_and_found() {
+    let scene = &Scene::new();
+    let before = async {
+        scene.write(scene.dir, "new", PACKED).await;
+        scene.write(scene.dir, "a", b"mine").await;
+    };
+    scene.outage(before, async { scene.other.remove_tree("/d").await.map(drop).unwrap() });
+    let found = format!("/lost+found/{}", scene.owner.cred().uid);
+    assert!(["new", "a"].map(|text| scene.copy_of(&found, text)) == [PACKED, b"mine"]);
+}

@@ -1,0 +1,66 @@
+//! The story of an owner that is cut off for longer than its session lives, with changes in its log.
+//!
+//! The rule: nobody else touches its files, so each change takes effect exactly once, and the owner never sees
+//! its files without them. In one round the last batch arrives and its answer is lost; in the other it is lost.
+
+use std::time::Duration;
+
+use pohmelfs::client::{Client, OpenOptions};
+use pohmelfs::net::simulated::{HostId, Network};
+use pohmelfs::runtime;
+use pohmelfs::types::ROOT_INODE;
+
+use super::cluster::meta_addresses;
+use super::owner_stories::{Held, PACKED, mkdir, name};
+use super::workload;
+
+/// Longer than a session lives.
+const OUTAGE: Duration = Duration::from_secs(14);
+
+/// Runs on the host `own`, which comes after those of all servers. Returns the rules that were broken.
+pub async fn run(network: Network, own: HostId) -> Vec<String> {
+    let owner = workload::connect("cut-off owner", &meta_addresses()).await;
+    owner.start_write_back();
+    let cut = |inward, outward| {
+        for other in 0..own {
+            network.cut(other, own, inward);
+            network.cut(own, other, outward);
+        }
+    };
+    let mut broken = Vec::new();
+    for arrives in [true, false] {
+        runtime::sleep(Duration::from_secs(2)).await;
+        let session = owner.session_id();
+        let held = Box::pin(play(&owner, arrives, &cut)).await;
+        cut(false, false);
+        println!("OUTAGE {held:?}, sessions {session:?} and {:?}", owner.session_id());
+        if matches!(held, Ok(false)) || owner.write_back_use().lost > 0 {
+            broken.push(format!("the story of an outage does not hold (the batch arrives: {arrives})"));
+        }
+    }
+    owner.close().await;
+    broken
+}
+
+async fn play(owner: &Client, arrives: bool, cut: &impl Fn(bool, bool)) -> Held {
+    let top = format!("outage-{arrives}");
+    let dir = mkdir(owner, ROOT_INODE, &top).await?;
+    let append = async |text: &'static str, bytes: &'static [u8]| {
+        owner.create_open_at(dir, name(text), OpenOptions::writing()).await?.file.append(bytes.into()).await
+    };
+    append("log", PACKED).await?;
+    owner.store_changes().await;
+    cut(true, !arrives);
+    append("log", b"one").await?;
+    runtime::sleep(Duration::from_millis(300)).await;
+    cut(true, true);
+    append("log", b"two").await?;
+    append("new", PACKED).await?;
+    runtime::sleep(OUTAGE).await;
+    cut(false, false);
+    let new = match owner.read(format!("/{top}/new")).await {
+        Err(error) if error.is_not_found() => return Ok(false),
+        other => other?,
+    };
+    Ok(new == PACKED && owner.read(format!("/{top}/log")).await? == [PACKED, b"onetwo"].concat())
+}
