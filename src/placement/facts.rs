@@ -128,7 +128,7 @@ impl Facts {
 }
 
 /// How many of `nodes` each failure domain has.
-fn by_domain<'m, 'n>(
+pub(super) fn by_domain<'m, 'n>(
     map: &'m ClusterMap,
     nodes: impl IntoIterator<Item = &'n NodeId>,
 ) -> BTreeMap<&'m DomainLabel, usize> {

@@ -8,12 +8,16 @@
 
 mod choose;
 pub mod coding;
+#[cfg(feature = "server")]
+mod exposure;
 mod facts;
 mod form;
 mod moves;
 mod older_clients;
 
 pub use choose::{Choice, Demand, choose, choose_in};
+#[cfg(feature = "server")]
+pub(crate) use exposure::{Exposure, exposure};
 pub use facts::{Facts, Size, Space, domain_count};
 pub use form::{form_groups, form_groups_in};
 pub use moves::{Plan, call_back, newcomers, plan, thin_out};

@@ -16,6 +16,7 @@ use super::operator::Operator;
 use super::orders::tell;
 use crate::client::{Client, ClientOptions};
 use crate::config::units;
+use crate::placement::{Exposure, exposure};
 use crate::types::{
     Erasure, FileKind, FilesOrder, InodeId, Layout, Policy, PolicyOf, ROOT_INODE, StorageClass,
 };
@@ -172,12 +173,19 @@ async fn run(global: &Global, client: &Client, args: &PolicyArgs) -> Result<Exit
             "existing files are converted in the background: see `pohmelfs workers`",
             args.json,
         );
-        if args.json || told.is_err() {
+        if told.is_err() || matches!(ordered, Ordered::Refused(_)) {
             return told;
         }
     }
-    let cluster = client.refresh_map().await?.layout;
-    print(&render(client.policy(attr.inode).await?, cluster, args.json))?;
+    let (map, policy) = (client.refresh_map().await?, client.policy(attr.inode).await?);
+    if !(args.json && new.is_some()) {
+        print(&render(policy, map.layout, args.json))?;
+    }
+    if let Some(Erasure::On { class, .. }) = policy.effective().erasure
+        && let Some(Exposure { what, hint }) = exposure(&map, class)
+    {
+        text::complain(&format!("warning: {what}; {hint}"));
+    }
     Ok(ExitCode::SUCCESS)
 }
 
