@@ -25,7 +25,9 @@ use super::text::{self, Out};
 use super::{Failure, Global};
 use crate::net::Channel;
 use crate::runtime;
-use crate::types::{DataNode, Level, NodeAddress, RestoreStep, Timestamp, codec, first_inode, floor_at};
+use crate::types::{
+    DataNode, Level, NodeAddress, NodeState, RestoreStep, Timestamp, codec, first_inode, floor_at,
+};
 use crate::wire::RpcError;
 use crate::wire::dump::{RestoreProgress, RestoreRefusal};
 use crate::wire::message::{MetaReply, MetaRequest, kind};
@@ -190,7 +192,10 @@ impl Cluster {
     fn look_for_conflicts(&self, data: &[DataNode], status: &ClusterStatus) -> Result<(), Failure> {
         let ids: BTreeSet<_> = status.meta.iter().map(|m| m.node).collect();
         let names: BTreeSet<&str> = status.meta.iter().map(|m| m.name.as_str()).collect();
-        match data.iter().find(|n| ids.contains(&n.node) || names.contains(n.name.as_str())) {
+        let has_name =
+            |n: &DataNode| n.state != NodeState::Removed || Level(status.level) < Level::SAFEGUARDS;
+        match data.iter().find(|n| ids.contains(&n.node) || (has_name(n) && names.contains(n.name.as_str())))
+        {
             Some(node) => Err(Failure::new(format!(
                 "data server {} (node {}) of the dump has the id or the name of a metadata server of this cluster; nothing was changed. Start \
                  the metadata servers with other ids and names, and empty directories",

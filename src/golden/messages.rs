@@ -5,7 +5,7 @@ use super::{check, covers, of, rights, upkeep};
 use crate::namespace::Command;
 use crate::types::*;
 use crate::wire::claims::ClaimsRequest;
-use crate::wire::dump::{DumpReply, DumpRequest, RestoreProgress, RestoreRefusal};
+use crate::wire::dump::{BackupRequest, DumpReply, DumpRequest, RestoreProgress, RestoreRefusal};
 use crate::wire::frame::{Flags, Header};
 use crate::wire::members::{MembersOutcome, MembersRequest, Refusal};
 use crate::wire::message::*;
@@ -127,6 +127,8 @@ fn golden_meta_messages() {
         MetaRequest::Claims(ClaimsRequest::Watch(SessionId(300))),
         MetaRequest::Claims(ClaimsRequest::Recall(claims())),
         MetaRequest::Claims(ClaimsRequest::End(claims())),
+        MetaRequest::Backup(BackupRequest::Written { dump: 3, is_durable: true }),
+        MetaRequest::Backup(BackupRequest::Ended { dump: Timestamp(5), is_complete: true }),
     ];
     for request in &requests {
         let expected = match request {

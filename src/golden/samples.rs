@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::namespace::{Command, Op};
+use crate::namespace::{BackupStep, Command, Op};
 use crate::types::*;
 use crate::wire::message::{Recall, RecordsReply, Terms};
 
@@ -338,6 +338,14 @@ pub(super) fn ops() -> Vec<Op> {
     all.extend(super::policies::steps().map(Op::Rewrite));
     all.extend(super::upkeep::steps().map(Op::Upkeep));
     all.push(Op::EndClaims(claims()));
+    let backup = [
+        BackupStep::Ran { ms: 300 },
+        BackupStep::DumpEnded { dump: Timestamp(5), is_complete: true },
+        BackupStep::ForgetRetained { until: Timestamp(5), below: SessionId(300) },
+        BackupStep::ForgetOrphans(vec![InodeId(7)]),
+        BackupStep::Rejoin(spec()),
+    ];
+    all.extend(backup.map(Op::Backup));
     all
 }
 

@@ -16,10 +16,10 @@ use super::leader::Leader;
 use super::membership::execute::Membership;
 use super::proposer::Proposer;
 use super::reader::StateReader;
-use crate::namespace::{self, BlockUse, Op, View, ViewError};
+use crate::namespace::{self, BackupStep, BlockUse, Op, View, ViewError};
 use crate::runtime;
 use crate::types::{
-    BlockId, BlockRef, ClusterId, ClusterMap, FsError, NodeId, NodeReport, NodeSpec, Unreferenced,
+    BlockId, BlockRef, ClusterId, ClusterMap, FsError, Level, NodeId, NodeReport, NodeSpec, Unreferenced,
 };
 use crate::wire::message::{BLOCKS_MAX, BlockFate, Grace, Kept, MetaReply, TROUBLES_MAX, Trouble};
 use crate::wire::upkeep::Home;
@@ -70,8 +70,7 @@ impl DataServers {
 
     /// The current grace after a restore, if any, by the clock and the configuration of this server.
     pub(super) fn grace(&self, view: &dyn View) -> Result<Option<Grace>, ViewError> {
-        let newest = namespace::lineage(view)?.pop();
-        Ok(grace::running(newest, self.reclaim_grace_ms, runtime::wall_clock()))
+        grace::current(view, self.reclaim_grace_ms)
     }
 
     /// Notes how much the data server `node` keeps for the grace after a restore, if `kept` is given. Returns
@@ -129,7 +128,10 @@ impl DataServers {
         }
         if !(unchanged && known.is_some_and(|k| k.state.takes_blocks())) {
             tracing::info!(node = %spec.name, id = %spec.node, address = %spec.address, "data server registers");
-            if let Err(e) = self.proposer.submit(Op::RegisterData(spec)).await? {
+            // If the directories of an unknown server name this cluster, the state is older than the server.
+            let rejoins = known.is_none() && cluster.is_some() && self.reader.level()? >= Level::SAFEGUARDS;
+            let op = if rejoins { Op::Backup(BackupStep::Rejoin(spec)) } else { Op::RegisterData(spec) };
+            if let Err(e) = self.proposer.submit(op).await? {
                 return Ok(MetaReply::Refused(e));
             }
         }

@@ -110,6 +110,7 @@ async fn lead(
         proposer: service.proposer.clone(),
         recalls: service.recalls.clone(),
         peers: service.peers.clone(),
+        data_servers: service.data_servers.clone(),
         recall_grant: Box::new(move |grant| recalling.claims.tell(grant)),
     };
     let rewriter = Rewriter::new(tools, service.own.clone(), upkeep.clone(), config.rewrite_after);
@@ -122,7 +123,7 @@ async fn lead(
     // If a step of the upkeep is dropped here, the next leader decides that step again.
     tokio::select! {
         () = tick_through(term, service, config, &leader, failures, stop) => {}
-        ((), ()) = futures::future::join(upkeep.run(), raising) => {}
+        ((), (), ()) = futures::future::join3(upkeep.run(), service.retention.run(), raising) => {}
     }
     *service.upkeep.write() = None;
     service.leader.send_replace(None);

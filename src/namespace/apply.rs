@@ -83,6 +83,7 @@ fn decide(txn: &mut Txn<'_>, command: &Command) -> Step<UpdateReply> {
         Op::RaiseLevel(level) => ops::level::raise(txn, at, *level),
         Op::Rights(step) => ops::rights::step(txn, at, step),
         Op::Restore(step) => restore::steps::restore(txn, at, step),
+        Op::Backup(step) => ops::backup::backup(txn, at, step),
         Op::Rewrite(step) => ops::rewrite::rewrite(txn, at, step),
         Op::Upkeep(step) => ops::upkeep::upkeep(txn, at, step),
         Op::EndClaims(claims) => ops::claim::end(txn, claims),

@@ -82,6 +82,26 @@ pub enum Op {
     Rights(RightsStep),
     /// A step of the work that compacts files and carries out their policies.
     Rewrite(RewriteStep),
+    /// A step that keeps dumps restorable, or tidies up after a restore.
+    Backup(BackupStep),
+}
+
+/// What an [`Op::Backup`] does. New variants go to the end.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum BackupStep {
+    /// The cluster has run for `ms` more milliseconds.
+    Ran { ms: u64 },
+    /// A dump was written; `dump` is the time of its newest command. It is complete if its file is durable.
+    DumpEnded { dump: Timestamp, is_complete: bool },
+    /// Like [`RewriteStep::Release`], but blocks of the sessions below `below` are forgotten, not deleted.
+    ForgetRetained { until: Timestamp, below: SessionId },
+    /// Like [`Op::FreeOrphans`], but the blocks are forgotten, not deleted.
+    ForgetOrphans(Vec<InodeId>),
+    /// Like [`Op::RegisterData`], for a server that joined after the dump was made. It may have the name of a
+    /// data server in the dump, because that server was removed meanwhile.
+    Rejoin(NodeSpec),
 }
 
 impl Op {
@@ -103,6 +123,7 @@ impl Op {
             | Self::Reclaimed(_)
             | Self::RemoveMeta(_) => Level(1),
             Self::Rewrite(_) => Level::POLICIES,
+            Self::Backup(_) => Level::SAFEGUARDS,
             Self::Restore(_) => Level(2),
             Self::Rights(_) => Level::RIGHTS,
             Self::Upkeep(_) => Level::UPKEEP,

@@ -87,6 +87,14 @@ fn samples() -> Vec<Sample> {
         next_session: SessionId(7),
         next_indexes: [(SessionId(5), 6)].into(),
     };
+    let backups = super::backups::Backups {
+        ran_ms: 300,
+        is_restored: true,
+        expired: Timestamp(2),
+        marks: vec![(Timestamp(3), 4)],
+        completed: super::backups::Completed { before: Timestamp(5), last: Timestamp(6) },
+        is_dumping: false,
+    };
     let upkeep = vec![
         of("", &golden::rights::signing()),
         of("", &super::ops::rights::Revoked { at: Timestamp(300) }),
@@ -98,6 +106,7 @@ fn samples() -> Vec<Sample> {
         of("", &super::ops::rewrite::CloneCount(300)),
         of("", &dumps),
         of("", &super::retained::RetainedAt(Timestamp(9))),
+        of("", &backups),
     ];
     [of_files_and_servers(), upkeep].concat()
 }
@@ -374,6 +383,7 @@ fn golden_keys() {
         ("dumps", keys::DUMPS.to_vec()),
         ("clone count", keys::clone_count(InodeId(4096 + 22))),
         ("time of a retained block", keys::retained_at(id)),
+        ("backups", keys::BACKUPS.to_vec()),
     ];
     golden::check("keys", keys.into_iter().chain(more).map(|(name, key)| (name.to_owned(), key)).collect());
 }

@@ -32,6 +32,7 @@
 //! 1c 01 inode%4096:2                number of clones from or into the files that share this key
 //! 1c 02 time:8 session:8 index:8    block that was rewritten, and is retained for a dump
 //! 1c 03 session:8 index:8           the time in that block's key under 1c 02
+//! 1c 04                             completed dumps, and the running time
 //! 22 session:8                      grant that has ended with its session
 //! ```
 //!
@@ -190,6 +191,7 @@ pub(super) const DUMPS: &[u8; 2] = &[REWRITES, 0];
 pub(super) const CLONE_COUNTS: &[u8; 2] = &[REWRITES, 1];
 pub(super) const RETAINED: &[u8; 2] = &[REWRITES, 2];
 pub(super) const RETAINED_AT: &[u8; 2] = &[REWRITES, 3];
+pub(super) const BACKUPS: &[u8; 2] = &[REWRITES, 4];
 
 pub(super) fn policy(dir: InodeId) -> [u8; 9] {
     one(POLICY, dir.0)

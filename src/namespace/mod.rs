@@ -7,6 +7,7 @@
 mod access;
 mod acl;
 mod apply;
+mod backups;
 mod bounds;
 mod check;
 mod command;
@@ -40,9 +41,11 @@ mod usable;
 mod view;
 
 pub use apply::apply;
+#[cfg(feature = "server")]
+pub(crate) use backups::{Backups, Completed};
 pub use bounds::{Verdict, grants_on_the_way, judge, told_by_answer, told_by_update};
 pub use check::check;
-pub use command::{Command, Op, Reply};
+pub use command::{BackupStep, Command, Op, Reply};
 pub use grants::{GrantFinder, grant_on, needed_by};
 pub use inspect::{
     BlockUse, OrphanInfo, RestoringInfo, SessionInfo, SuperblockInfo, block_refs, blocks, label, level,
@@ -63,6 +66,8 @@ pub use policies::policy_of;
 pub use query::query;
 pub use recorder::Recorder;
 pub use restore::{DumpRecord, Restored, dump_record, lineage, why_not_empty};
+#[cfg(feature = "server")]
+pub(crate) use retained::{is_only_retained, releasable};
 pub use touched::Touched;
 pub use txn::{Memo, Txn};
 pub use view::{Change, ChangeSet, View, ViewError};

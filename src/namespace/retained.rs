@@ -3,31 +3,32 @@
 //! A dump holds the extents as they were when the dump was taken. If a rewrite freed the blocks of these
 //! extents, a restore would lose bytes that nobody has overwritten. So such a block gets one more reference
 //! here, and data servers treat it like any other block.
-//! Holds: the last two dumps that were begun keep their blocks, each for [`RETAINED_MS`].
+//! Holds: a dump keeps its blocks until two later dumps are complete, or until it expires (`backups`).
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use serde::{Deserialize, Serialize};
 
-use super::records::{Block, Inode, Record, read};
+use super::backups::{Backups, Completed, expired_at};
+use super::records::{Block, Inode, Record, Superblock, read};
 use super::txn::Overlay;
 use super::view::scan;
 use super::{Txn, View, ViewError, extents, keys};
 use crate::types::{BlockId, BlockRef, RewriteStep, SessionId, Timestamp};
 
-/// How long the blocks of a dump are retained: eight days, enough for weekly dumps.
-const RETAINED_MS: u64 = 8 * 24 * 3_600_000;
+/// A dump has copied the state this long after it began, or has failed.
+const COPY_MS_MAX: u64 = 600_000;
 /// Maximum number of open sessions that [`note_dump`] records. The limit exists because each session costs
 /// `apply` up to 65 scans, in the binary search of [`next_index`]. All blocks of further open sessions count
 /// as old: a rewrite may then retain too many blocks, but never too few.
 const SESSIONS_MAX: usize = 1024;
 
-/// When the last two dumps began, and which blocks existed at the last dump. The time of the dump before the
-/// last is kept too, because the last dump may have failed.
+/// When a dump last began or ended, and which blocks existed then.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Dumps {
     pub(super) last: Timestamp,
+    /// The previous value of `last`. Only a leader of release 0.2 uses it.
     pub(super) before: Timestamp,
     /// The id of the first session that was opened after the last dump began. All blocks of a session with a
     /// lower id count as older than the dump, unless `next_indexes` lists the session.
@@ -59,18 +60,33 @@ impl Dumps {
     }
 
     /// True if a dump may refer to the block `id` of `file`. Only dumps that are still recent at `now` count.
-    pub(super) fn need(&self, file: &Inode, id: BlockId, now: Timestamp) -> bool {
+    pub(super) fn need(&self, file: &Inode, id: BlockId, now: Timestamp, backups: Option<&Backups>) -> bool {
         let is_older = id.session < self.next_session
             && self.next_indexes.get(&id.session).is_none_or(|next| id.index < *next);
         // `note_dump` records which blocks exist, but the dump copies the state a moment later. So the dump
         // may also refer to a block that was published in between. To be safe, count every block of a file
-        // that has not changed since the dump began.
+        // that has not changed since the dump began, and all blocks while the dump is known to be under way.
         let is_unchanged = file.mtime.min(file.ctime).max(file.btime) <= self.last;
-        (is_older || is_unchanged) && now < self.last.plus_millis(RETAINED_MS)
+        let is_under_way = backups.is_some_and(|b| b.is_dumping) && now < self.last.plus_millis(COPY_MS_MAX);
+        (is_older || is_unchanged || is_under_way) && self.last > expired(backups, now)
     }
 }
 
-/// Notes that a dump begins.
+/// Dumps that began at this time or earlier have expired: by the clock, which says `now`, and by the running
+/// time, if the cluster counts it.
+fn expired(backups: Option<&Backups>, now: Timestamp) -> Timestamp {
+    backups.map_or(now, |backups| backups.expired).min(expired_at(now))
+}
+
+/// Makes the cluster count its running time, if it was dumped. This needs format level 4.
+pub(super) fn begin_to_count(records: &Overlay<'_>, at: Timestamp) -> Result<(), ViewError> {
+    if records.get(keys::DUMPS)?.is_some() && records.get(keys::BACKUPS)?.is_none() {
+        records.put(keys::BACKUPS, &Backups::begin(at))?;
+    }
+    Ok(())
+}
+
+/// Notes that a dump may refer to the blocks that exist now.
 pub(super) fn note_dump(txn: &mut Txn<'_>, at: Timestamp) -> Result<(), ViewError> {
     // Note nothing in an unused cluster: it must stay empty, so that a dump can still be restored into it.
     if txn.founded()?.inode_count <= 1 {
@@ -125,6 +141,12 @@ pub(super) fn extent_count(view: &dyn View, id: BlockId) -> Result<u64, ViewErro
     Ok(refs.saturating_sub(view.get(&keys::retained_at(id))?.is_some().into()))
 }
 
+/// True if the block is retained, and no file refers to it.
+#[cfg(feature = "server")]
+pub(crate) fn is_only_retained(view: &dyn View, id: BlockId) -> Result<bool, ViewError> {
+    Ok(view.get(&keys::retained_at(id))?.is_some() && extent_count(view, id)? == 0)
+}
+
 /// The first `limit` blocks that were retained before `until`, with their keys.
 pub(super) fn oldest(
     view: &dyn View,
@@ -140,12 +162,19 @@ pub(super) fn oldest(
 }
 
 /// Releases some of the blocks that were retained before `until`. Each of them loses the reference that kept
-/// it for the dumps.
-pub(super) fn release(records: &Overlay<'_>, until: Timestamp) -> Result<(), ViewError> {
+/// it for the dumps. Blocks of the sessions below `kept_below` stay out of the reclaim queue.
+pub(super) fn release(
+    records: &Overlay<'_>,
+    until: Timestamp,
+    kept_below: SessionId,
+) -> Result<(), ViewError> {
     for (key, block) in oldest(records, until, RewriteStep::ITEMS_MAX)? {
         records.delete(&key)?;
         records.delete(&keys::retained_at(block.id))?;
         extents::count_references(records, block, 0, 1)?;
+        if block.id.session < kept_below {
+            records.delete(&keys::reclaim(block.id))?;
+        }
     }
     Ok(())
 }
@@ -163,9 +192,26 @@ pub fn retains_blocks(view: &dyn View) -> Result<bool, ViewError> {
 /// # Errors
 /// When the view cannot be read.
 pub fn release_due(view: &dyn View, now: Timestamp) -> Result<Option<RewriteStep>, ViewError> {
-    let Dumps { last, before, .. } = Dumps::read(view)?;
-    let until = [before, last].into_iter().find(|dump| now < dump.plus_millis(RETAINED_MS)).unwrap_or(now);
-    Ok((!oldest(view, until, 1)?.is_empty()).then_some(RewriteStep::Release(until)))
+    Ok(releasable(view, now, Completed::default())?.map(RewriteStep::Release))
+}
+
+/// No dump needs the blocks that were retained before the returned time; `None` if there are no such blocks.
+/// `heard` has completed dumps that the state may not know.
+pub(crate) fn releasable(
+    view: &dyn View,
+    now: Timestamp,
+    heard: Completed,
+) -> Result<Option<Timestamp>, ViewError> {
+    let Some(superblock) = read::<Superblock>(view, keys::SUPERBLOCK)? else { return Ok(None) };
+    let backups = Backups::read(view)?;
+    let expired = expired(backups.as_ref(), now);
+    let until = if Dumps::read(view)?.last <= expired {
+        // All blocks, but none that is retained for a new dump before the release is applied.
+        Timestamp(superblock.newest.0.saturating_add(1))
+    } else {
+        expired.max(heard.before).max(backups.unwrap_or_default().completed.before)
+    };
+    Ok((!oldest(view, until, 1)?.is_empty()).then_some(until))
 }
 
 #[cfg(test)]
@@ -189,7 +235,7 @@ mod tests {
         let mut txn = Txn::new(&bench.view);
         note_dump(&mut txn, at).unwrap();
         let (dumps, file) = (Dumps::read(&txn.records).unwrap(), txn.inode(inode).unwrap());
-        let need = |session| dumps.need(&file, BlockId { session: SessionId(session), index: 0 }, at);
+        let need = |session| dumps.need(&file, BlockId { session: SessionId(session), index: 0 }, at, None);
         let last_listed = SESSIONS_MAX as u64;
         assert_eq!(dumps.next_indexes.len(), SESSIONS_MAX);
         assert!(!need(last_listed), "this session is listed, and had published no block");

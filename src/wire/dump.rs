@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::types::DumpStamp;
+use crate::types::{DumpStamp, Timestamp};
 
 /// A request for a dump. All requests for one dump must go to the same server, because only that server has
 /// the copy of the state. New variants go to the end.
@@ -30,6 +30,19 @@ pub enum DumpRequest {
     /// Like `Begin`, but copies what this server has applied, without asking other servers. It is meant for a
     /// cluster that has lost its majority for good. The most recent changes may be missing.
     BeginAsIs,
+}
+
+/// Tells the cluster that a dump was written. The answer is an error unless the cluster retains the blocks of
+/// that dump. New variants go to the end.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum BackupRequest {
+    /// To the server that has the copy `dump`, before [`DumpRequest::End`]. Only a durable dump takes the
+    /// place of older ones.
+    Written { dump: u64, is_durable: bool },
+    /// From that server to the leader; `dump` is the time of the newest command in the dump.
+    Ended { dump: Timestamp, is_complete: bool },
 }
 
 /// The answers. New variants go to the end.

@@ -189,6 +189,8 @@ pub enum MetaRequest {
     Owner(super::owners::OwnerRequest),
     /// The policy of a file or directory. Answered by [`MetaReply::Policy`].
     Policy(InodeId),
+    /// A dump was written. Answered by [`MetaReply::Done`].
+    Backup(super::dump::BackupRequest),
 }
 
 /// Maximum number of troubles in one report of a data server.

@@ -103,6 +103,7 @@ impl Need {
             | MetaRequest::Fates { .. }
             | MetaRequest::Members(_)
             | MetaRequest::Dump(_)
+            | MetaRequest::Backup(_)
             | MetaRequest::Restore(_)
             | MetaRequest::Order(_)
             | MetaRequest::Rights(RightsRequest::Revoke(_) | RightsRequest::Replace(_)) => Self::Admin,
@@ -221,6 +222,7 @@ pub fn sessions_of(request: &MetaRequest) -> Vec<SessionId> {
         | MetaRequest::Fates { .. }
         | MetaRequest::Members(_)
         | MetaRequest::Dump(_)
+        | MetaRequest::Backup(_)
         | MetaRequest::Restore(_)
         | MetaRequest::Order(_)
         | MetaRequest::Register { .. }

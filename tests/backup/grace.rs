@@ -68,19 +68,28 @@ async fn after_the_restore_of_an_old_dump_a_newer_dump_can_be_restored() {
     client.close().await;
     replicas_are(&cluster, "five files", 15).await;
 
-    // The older dump is restored; one data server runs all the time.
+    // The older dump is restored; one data server is not restarted.
     for index in cluster.data_indexes().skip(1) {
         cluster.nodes[index].kill();
     }
     lose_all_metadata(&mut cluster).await;
+    // That server counts what it keeps as soon as it registers, so let it wait until the orphan is forgotten.
+    let running = cluster.data_indexes().start;
+    cluster.nodes[running].pause();
     restore(&cluster, &old);
+    until("the orphan to be forgotten", async || match cluster.cluster_status().await?.totals.inode_count {
+        3 => Ok(()),
+        count => Err(format!("{count} inodes")),
+    })
+    .await;
+    cluster.nodes[running].resume();
     cluster.start_all();
     cluster.ready().await;
     assert_files(&cluster, &["kept", "removed"]).await;
-    let grace = kept(&cluster, 6).await;
-    assert_eq!((grace.kept.bytes, grace.until - grace.restored), (6 * LEN as u64, 24 * 3600), "{grace:?}");
+    let grace = kept(&cluster, 9).await;
+    assert_eq!((grace.kept.bytes, grace.until - grace.restored), (9 * LEN as u64, 24 * 3600), "{grace:?}");
     let told = run(&cluster, &["status"]).unwrap();
-    assert!(told.contains("6 replicas") && told.contains("restore a newer one"), "{told}");
+    assert!(told.contains("9 replicas") && told.contains("restore a newer one"), "{told}");
     // The grace period does not protect a file that is written and removed after the restore. Once the blocks
     // of such a file are gone, we know that reclaim has run. The older blocks must have survived it.
     let client = cluster.client().await;
@@ -94,7 +103,7 @@ async fn after_the_restore_of_an_old_dump_a_newer_dump_can_be_restored() {
     cluster.kill_all();
     cluster.start_all();
     cluster.ready().await;
-    let again = kept(&cluster, 6).await;
+    let again = kept(&cluster, 9).await;
     assert_eq!((again.restored, again.until), (grace.restored, grace.until));
     replicas_are(&cluster, "all blocks", 15).await;
 

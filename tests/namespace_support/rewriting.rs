@@ -2,7 +2,7 @@
 //! Rewriting always comes to an end. The table in `golden_rewrites` lists which rewrites are expected.
 
 use pohmelfs::namespace::rewrite::{self, FileScan, Looked, Rewrite, SharedBlocks};
-use pohmelfs::namespace::{self, Op};
+use pohmelfs::namespace::{self, BackupStep, Op};
 use pohmelfs::types::*;
 
 use super::namespace_support::{World, check, name};
@@ -118,6 +118,18 @@ impl World {
     fn dump(&mut self) -> Vec<BlockId> {
         self.command(Op::Rewrite(RewriteStep::Order(FilesOrder::Dumping))).unwrap();
         self.block_ids()
+    }
+
+    /// Makes a dump and completes it, at the format level that records this.
+    fn complete_dump(&mut self) -> &mut Self {
+        self.command(Op::RaiseLevel(Level::SAFEGUARDS)).unwrap();
+        let dump = Timestamp(self.now);
+        self.dump();
+        // The report may arrive twice.
+        for _ in 0..2 {
+            self.command(Op::Backup(BackupStep::DumpEnded { dump, is_complete: true })).unwrap();
+        }
+        self
     }
 
     fn block_ids(&self) -> Vec<BlockId> {
@@ -336,10 +348,36 @@ fn replaced_blocks_stay_for_the_last_two_dumps_but_not_for_ever() {
     assert_eq!(world.set(dir, replicas(2)).rewrite_all(), "Class 8K 2 replicas; => 1 in 16K");
     assert!(due(&world, 7).is_none() && due(&world, 8).is_some());
     world.dump();
-    assert_eq!(due(&world, 0), None);
-    world.dump();
-    world.release();
+    world.complete_dump().dump();
+    assert_eq!(due(&world, 0), None, "only one later dump is complete");
+    world.complete_dump().release();
     assert_eq!(world.rewrite_all(), "=> 1 in 8K");
+}
+
+#[test]
+fn a_dump_expires_when_both_the_clock_and_the_running_time_say_so() {
+    const HOUR_MS: u64 = 3_600_000;
+    let (mut world, dir, file) = World::with_file();
+    let is_due = |world: &World, days: u64| {
+        rewrite::release_due(&world.view, Timestamp(world.now).plus_millis(days * 24 * HOUR_MS))
+            .unwrap()
+            .is_some()
+    };
+    world.fill(file, 1, 8 * K, 0).complete_dump().set(dir, replicas(2)).rewrite_all();
+    for _ in 0..=8 * 24 {
+        assert!(!is_due(&world, 999));
+        world.command(Op::Backup(BackupStep::Ran { ms: HOUR_MS })).unwrap();
+    }
+    assert!(!is_due(&world, 7) && is_due(&world, 8));
+}
+
+/// A dump copies the state a moment after it began, so it may refer to newer blocks.
+#[test]
+fn blocks_that_are_published_during_a_dump_are_retained() {
+    let (mut world, dir, file) = World::with_file();
+    world.complete_dump().dump();
+    world.fill(file, 1, 8 * K, 0);
+    assert_eq!(world.set(dir, replicas(2)).rewrite_all(), "Class 8K 2 replicas; => 1 in 16K");
 }
 
 /// A file that only grows keeps the blocks that it had at a dump, or at the upgrade of the format level.
@@ -367,9 +405,7 @@ fn a_partly_replaced_block_is_retained_for_a_dump_after_no_file_uses_it() {
     world.carry_out(&plans);
     assert_eq!(world.set(dir, replicas(1)).plans(9).len(), 1, "the rest of the block can be rewritten");
     assert!(world.punch(file, 0, M).block_ids().contains(&dumped[0]));
-    world.dump();
-    world.dump();
-    world.release();
+    world.complete_dump().complete_dump().release();
     assert!(!world.block_ids().contains(&dumped[0]));
 }
 
@@ -387,8 +423,7 @@ fn rewrites_among_random_commands_change_no_file() {
             world.set(dir, *dice.pick(&[Policy::default(), replicas(1), replicas(2), replicas(3)]));
         }
         if *dice.pick(&[true, false, false, false]) {
-            world.dump();
-            world.release();
+            world.complete_dump().release();
         }
         let plans = world.plans(1000);
         for _ in 0..20 {

@@ -42,6 +42,13 @@ pub(super) fn node_of(status: &ClusterStatus, word: &str) -> Result<NodeId, Fail
     if let Ok(id) = word.parse() {
         return Ok(NodeId(id));
     }
+    // After a restore, a server of the dump and the server that took over its name are both members.
+    let namesakes = status.data.iter().filter(|d| d.name == word && d.state != "removed");
+    let namesakes: Vec<String> = namesakes.map(|d| format!("{} ({})", d.node, d.state)).collect();
+    if namesakes.len() > 1 {
+        let ids = namesakes.join(" or ");
+        return Err(Failure::usage(format!("several data servers are called {word:?}: give the id, {ids}")));
+    }
     // A new server may have the same name as a removed server. Prefer the server that is not removed.
     let data = status.data.iter().filter(|d| d.name == word).min_by_key(|d| d.state == "removed");
     let meta = status.meta.iter().find(|m| m.name == word);

@@ -2,7 +2,8 @@
 //!
 //! One metadata server makes a copy of its state and sends it block by block. If that server dies, the next
 //! one is asked and the file is started again. Holds: the file gets its name only when it is complete and
-//! durable; the state hash of the file's records equals that of the server.
+//! durable; the state hash of the file's records equals that of the server. Only then does the cluster learn
+//! that the dump is complete, and may free the blocks of older dumps.
 //! Not here: the file format (`file`), and reading a dump back (`cli/restore`).
 
 pub(super) mod contents;
@@ -10,6 +11,7 @@ pub(crate) mod file;
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufWriter, Write};
+use std::os::fd::AsFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -28,9 +30,9 @@ use super::text;
 use super::{Failure, Global};
 use crate::config;
 use crate::net::Channel;
-use crate::types::{NodeAddress, codec};
+use crate::types::{Level, NodeAddress, codec};
 use crate::wire::RpcError;
-use crate::wire::dump::{DumpReply, DumpRequest};
+use crate::wire::dump::{BackupRequest, DumpReply, DumpRequest};
 use crate::wire::message::{MetaReply, MetaRequest, kind};
 
 /// Longest wait for the server to make the copy of its state. The server has to write that whole state to a
@@ -114,26 +116,7 @@ pub(super) async fn run(global: &Global, args: &DumpArgs) -> Result<ExitCode, Fa
     for (address, channel) in channels.iter().cycle().take(ROUNDS * channels.len()) {
         // After a signal, dropping `target` removes the incomplete file.
         match unless_interrupted(attempt(channel, args.as_it_is, &mut target)).await? {
-            Ok(contents) => {
-                let path = args.file.display().to_string();
-                if target.temporary.is_none() {
-                    // The dump goes to standard output, so the summary goes to standard error.
-                    let line = if args.json { contents.json().to_string() + "\n" } else { contents.words() };
-                    io::stderr().write_all(line.as_bytes())?;
-                    return Ok(ExitCode::SUCCESS);
-                }
-                target.keep()?;
-                if args.json {
-                    let mut value = contents.json();
-                    value["file"] = json!(path);
-                    let mut out = text::Out::new();
-                    out.json(&value)?;
-                    out.end()?;
-                } else {
-                    contents.show(false)?;
-                }
-                return Ok(ExitCode::SUCCESS);
-            }
+            Ok((contents, unprotected)) => return report(args, &contents, unprotected.as_deref()),
             Err(Failed::Here(reason)) if target.may_begin_anew() => last = format!("{address}: {reason}"),
             Err(Failed::Here(reason)) => {
                 return Err(Failure::new(format!(
@@ -147,6 +130,34 @@ pub(super) async fn run(global: &Global, args: &DumpArgs) -> Result<ExitCode, Fa
         "no metadata server could send a complete dump; nothing was written. Last error: {last}. If a majority of the \
          servers is lost for good, `--from SERVER --as-it-is` dumps the state of one that is left"
     )))
+}
+
+/// Says what a complete dump contains. `unprotected` is the reason if the cluster may not retain its blocks.
+fn report(args: &DumpArgs, contents: &Contents, unprotected: Option<&str>) -> Result<ExitCode, Failure> {
+    let mut value = contents.json();
+    value["protected"] = json!(unprotected.is_none());
+    // If the dump goes to standard output, the summary goes to standard error.
+    match (args.file == Path::new("-"), args.json) {
+        (true, true) => {
+            writeln!(io::stderr(), "{value}")?;
+            return Ok(ExitCode::SUCCESS);
+        }
+        (true, false) => io::stderr().write_all(contents.words().as_bytes())?,
+        (false, true) => {
+            value["file"] = json!(args.file.display().to_string());
+            let mut out = text::Out::new();
+            out.json(&value)?;
+            out.end()?;
+        }
+        (false, false) => contents.show(false)?,
+    }
+    if let Some(reason) = unprotected {
+        text::complain(&format!(
+            "warning: the dump is complete, but its blocks are not protected for certain: {reason}. If the \
+             cluster goes on, it may free blocks that this dump needs: keep the older dumps, and dump again"
+        ));
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 /// The destination of a dump.
@@ -166,6 +177,13 @@ impl<'a> Target<'a> {
         let name = name.ok_or_else(|| {
             Failure::usage(format!("{} is not a file name: name the file to write", file.display()))
         })?;
+        // The final rename would put the dump in the place of a device or a pipe.
+        if file.exists() && !file.is_file() {
+            return Err(Failure::usage(format!(
+                "{} is not a regular file: name a file, or `-` for standard output",
+                file.display()
+            )));
+        }
         let mut temporary = name.to_owned();
         temporary.push(format!(".{}.tmp", std::process::id()));
         Ok(Self { file, temporary: Some(file.with_file_name(temporary)), begun: false })
@@ -186,16 +204,21 @@ impl<'a> Target<'a> {
         Ok(Output::File(file.map_err(named)?))
     }
 
-    /// Renames the temporary file to its final name, durably.
-    fn keep(mut self) -> Result<(), Failure> {
-        let Some(temporary) = &self.temporary else { return Ok(()) };
+    /// Gives the dump its final name, durably. Returns false if the dump went into a pipe or a device: then
+    /// nobody here knows whether it is stored.
+    fn keep(&mut self) -> Result<bool, Failure> {
         let failed = |e: io::Error| Failure::new(format!("{}: {e}", self.file.display()));
+        let Some(temporary) = &self.temporary else {
+            let out = File::from(io::stdout().as_fd().try_clone_to_owned().map_err(failed)?);
+            let is_file = out.metadata().map_err(failed)?.is_file();
+            return if is_file { out.sync_all().map(|()| true).map_err(failed) } else { Ok(false) };
+        };
         std::fs::rename(temporary, self.file).map_err(failed)?;
         let parent = self.file.parent().filter(|parent| !parent.as_os_str().is_empty());
         let parent = File::open(parent.unwrap_or(Path::new("."))).and_then(|dir| dir.sync_all());
         parent.map_err(failed)?;
         self.temporary = None;
-        Ok(())
+        Ok(true)
     }
 }
 
@@ -235,8 +258,13 @@ impl Write for Output {
     }
 }
 
-/// Fetches the state from one server, and writes the dump.
-async fn attempt(channel: &Channel, as_it_is: bool, target: &mut Target<'_>) -> Result<Contents, Failed> {
+/// Fetches the state from one server, and writes the dump. Also returns the reason if the cluster may not
+/// retain the blocks of the dump.
+async fn attempt(
+    channel: &Channel,
+    as_it_is: bool,
+    target: &mut Target<'_>,
+) -> Result<(Contents, Option<String>), Failed> {
     let begin = if as_it_is { DumpRequest::BeginAsIs } else { DumpRequest::Begin };
     let begun = super::progress::waiting("the server copies its state", ask(channel, begin, COPY_TIMEOUT));
     let (dump, stamp, block_count) = match begun.await? {
@@ -249,10 +277,28 @@ async fn attempt(channel: &Channel, as_it_is: bool, target: &mut Target<'_>) -> 
         other => return Err(unexpected(&other)),
     };
     let header = Header { stamp, program: env!("CARGO_PKG_VERSION").to_owned() };
-    let written = copy(channel, dump, block_count, header, target.open()?).await;
+    let writing = async {
+        let contents = copy(channel, dump, block_count, header, target.open()?).await?;
+        let is_durable = target.keep().map_err(Failed::Everywhere)?;
+        if as_it_is {
+            return Ok((contents, Some("with --as-it-is, no leader hears of the dump".into())));
+        }
+        Ok((contents, confirm(channel, BackupRequest::Written { dump, is_durable }).await.err()))
+    };
+    let written = writing.await;
     // If this request is lost, the server drops its copy of the state without being asked.
     drop(ask(channel, DumpRequest::End { dump }, BLOCK_TIMEOUT).await);
     written
+}
+
+/// Tells the cluster that the dump is written. Fails unless the cluster confirms that it retains the blocks.
+async fn confirm(channel: &Channel, written: BackupRequest) -> Result<(), String> {
+    let meta = codec::encode(&MetaRequest::Backup(written)).map_err(|e| e.to_string())?;
+    let Err(error) = channel.call(kind::META, meta, Bytes::new(), BLOCK_TIMEOUT).await else { return Ok(()) };
+    if channel.peer_program().is_some_and(|program| !program.levels.has(Level::SAFEGUARDS)) {
+        return Err("the server runs an older release, which does not confirm dumps".into());
+    }
+    Err(format!("the cluster has not confirmed the dump ({error})"))
 }
 
 async fn copy(

@@ -16,7 +16,7 @@ use super::super::linearizer::Linearizer;
 use super::super::state::{Frozen, State};
 use crate::namespace;
 use crate::runtime::{self, Instant, StopSignal};
-use crate::types::{DUMP_BLOCK_LEN_MAX, DumpStamp};
+use crate::types::{DUMP_BLOCK_LEN_MAX, DumpStamp, Timestamp};
 use crate::wire::RpcError;
 use crate::wire::dump::{DUMP_IDLE_SECS, DumpReply, DumpRequest};
 
@@ -37,6 +37,8 @@ pub(in crate::meta) struct Dumps {
 struct Open {
     frozen: Arc<Frozen>,
     asked: Instant,
+    /// The time of the newest command in the copy; `None` if the cluster does not retain its blocks.
+    protected: Option<Timestamp>,
 }
 
 impl Dumps {
@@ -66,10 +68,19 @@ impl Dumps {
         Some(open.frozen.clone())
     }
 
-    /// Answers one request about a dump.
+    /// The time of the newest command in the copy `dump`. Fails unless the cluster retains its blocks.
+    pub(in crate::meta) fn protected(&self, dump: u64) -> Result<Timestamp, RpcError> {
+        let refused = |reason: &str| RpcError::Refused { reason: reason.into() };
+        let open = self.open.lock();
+        let open = open.get(&dump).ok_or_else(|| refused("the server no longer knows the dump"))?;
+        open.protected.ok_or_else(|| refused("no leader could record that the dump began"))
+    }
+
+    /// Answers one request about a dump. `is_protected`: the cluster retains the blocks of a copy made now.
     pub(in crate::meta) async fn answer(
         &self,
         request: DumpRequest,
+        is_protected: bool,
         deadline: Instant,
     ) -> Result<DumpReply, RpcError> {
         match request {
@@ -103,7 +114,8 @@ impl Dumps {
                 // The number has 53 random bits, so a restarted server does not reuse the number of an
                 // earlier dump.
                 let dump = runtime::random_u64() >> 11;
-                let open = Open { frozen: Arc::new(frozen), asked: runtime::now() };
+                let protected = is_protected.then_some(superblock.newest);
+                let open = Open { frozen: Arc::new(frozen), asked: runtime::now(), protected };
                 self.open.lock().insert(dump, open);
                 tracing::info!(dump, index = %stamp.index, records = stamp.tally.records, "a dump begins");
                 Ok(DumpReply::Begun { dump, stamp, block_count })

@@ -18,10 +18,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::namespace::{self, Op, View, ViewError};
+use crate::namespace::{self, BackupStep, Op, View, ViewError};
 use crate::placement;
 use crate::runtime::Instant;
-use crate::types::{BlockId, ClusterMap, InodeId, NodeId, NodeReport, SessionId};
+use crate::types::{BlockId, ClusterMap, InodeId, Level, NodeId, NodeReport, SessionId};
 use crate::wire::message::{Kept, Trouble};
 
 use nodes::NodeTable;
@@ -169,8 +169,8 @@ impl Leader {
     }
 
     /// The commands to propose now: expired sessions, states and figures of data servers, new groups, orphans
-    /// to free, and reclaimed blocks. During the grace after a restore, older orphans are not freed: those
-    /// that lost their last name before session `kept_below` began.
+    /// to free, and reclaimed blocks. During the grace after a restore, older orphans keep their blocks:
+    /// those that lost their last name before session `kept_below` began.
     ///
     /// # Errors
     /// The namespace cannot be read.
@@ -208,6 +208,10 @@ impl Leader {
         let free = tables.orphans.observe(&page, PAGE, &alive, kept_below);
         if !free.is_empty() {
             ops.push(Op::FreeOrphans(free));
+        }
+        let restored = orphans::restored(&page, kept_below);
+        if !restored.is_empty() && namespace::level(view)?.0 >= Level::SAFEGUARDS {
+            ops.push(Op::Backup(BackupStep::ForgetOrphans(restored)));
         }
 
         let after = tables.reclaim.cursor();

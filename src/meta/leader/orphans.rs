@@ -20,6 +20,12 @@ const QUESTIONS_MAX: usize = 1024;
 /// Maximum number of orphans that one command frees. A small file is freed whole, a large one in steps.
 const FREED_MAX: usize = 256;
 
+/// Some orphans of `page` that lost their last dentry before session `kept_below` began. They come from a
+/// restored dump, so no session holds them.
+pub(super) fn restored(page: &[OrphanInfo], kept_below: SessionId) -> Vec<InodeId> {
+    page.iter().filter(|o| o.sessions_below < kept_below).take(FREED_MAX).map(|o| o.inode).collect()
+}
+
 /// What the leader waits for before it frees an orphan.
 struct Waiting {
     /// The only session that may hold the inode, if the inode was made without a dentry. If the namespace
@@ -64,7 +70,7 @@ impl OrphanTable {
         }
         let mut free = Vec::new();
         for orphan in page {
-            if orphan.sessions_below < kept_below && !orphan.freeing {
+            if orphan.sessions_below < kept_below {
                 continue;
             }
             let known = self.waiting.get(&orphan.inode).is_some_and(|w| w.holder == orphan.holder);
@@ -222,7 +228,8 @@ mod tests {
         let begun = OrphanInfo { freeing: true, ..orphan(72, 5) };
         let page = [orphan(70, 5), orphan(71, floor.0), begun];
         let free = table.observe(&page, 8, &[], floor);
-        assert_eq!(free, [InodeId(71), InodeId(72)], "newer ones go, and so does one half freed");
+        assert_eq!(free, [InodeId(71)], "newer ones go");
+        assert_eq!(restored(&page, floor), [InodeId(70), InodeId(72)]);
         assert_eq!(table.observe(&[orphan(70, 5)], 8, &[], NOBODY), [InodeId(70)], "the grace is over");
     }
 }

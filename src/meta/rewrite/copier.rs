@@ -1,7 +1,8 @@
 //! Carries out one rewrite: copies the bytes into a new block, recalls the leases on the files, and swaps.
 //!
 //! Holds: a block is swapped in only when all servers of its group have it, so a rewrite never lowers the
-//! number of copies below the policy. Not here: the transfers (`client/blocks/copy`).
+//! number of copies below the policy. During the grace after a restore, no older block is replaced.
+//! Not here: the transfers (`client/blocks/copy`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,6 +10,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use super::super::data_servers::DataServers;
 use super::super::peers::Peers;
 use super::super::proposer::Proposer;
 use super::super::reader::StateReader;
@@ -41,6 +43,7 @@ pub(in crate::meta) struct Tools {
     pub(in crate::meta) proposer: Proposer,
     pub(in crate::meta) recalls: Arc<Recalls>,
     pub(in crate::meta) peers: Arc<Peers>,
+    pub(in crate::meta) data_servers: Arc<DataServers>,
     /// Asks the owner of a file to release it.
     pub(in crate::meta) recall_grant: Box<dyn Fn(Claim) + Send + Sync>,
 }
@@ -76,6 +79,11 @@ impl Copier<'_> {
         if orders.paused.contains(&Job::Rewrite) || state.changed().as_ref().is_none_or(|c| c.has_new_policy)
         {
             return Ok(Outcome::Outdated);
+        }
+        if self.is_in_grace(&rewrite)? {
+            return Ok(Outcome::Waits(
+                "the end of the grace after the restore (`timers.reclaim_grace_ms`)".into(),
+            ));
         }
         if let Some(needed) = self.obstacle(&rewrite, retains) {
             return Ok(Outcome::Waits(needed));
@@ -116,6 +124,15 @@ impl Copier<'_> {
         }
         tracing::debug!(block = %block.id, reason = ?rewrite.reason, ranges = rewrite.parts.len(), "rewritten");
         Ok(Outcome::Done)
+    }
+
+    /// True if `rewrite` replaces a block that a newer dump than the restored one may need.
+    fn is_in_grace(&self, rewrite: &Rewrite) -> Result<bool, RpcError> {
+        let Tools { reader, data_servers, .. } = self.tools;
+        let Some(grace) = reader.read(|view, _| data_servers.grace(view))? else { return Ok(false) };
+        let mut sources = rewrite.parts.iter().map(|part| &part.extent.source);
+        Ok(sources
+            .any(|source| matches!(source, ExtentSource::Block { block, .. } if grace.covers(block.id))))
     }
 
     /// Recalls the files of `rewrite` from their owners, which are mounts in the write-back mode. False if

@@ -205,7 +205,7 @@ impl Finder {
 
     /// Commits a step without recalling leases. So the step must not change any record that a client may use
     /// to answer queries.
-    pub(super) async fn commit(&self, step: Option<RewriteStep>) -> Result<(), RpcError> {
+    async fn commit(&self, step: Option<RewriteStep>) -> Result<(), RpcError> {
         let Some(step) = step else { return Ok(()) };
         let refused =
             |error| RpcError::Internal { reason: format!("the namespace refuses the step: {error}") };

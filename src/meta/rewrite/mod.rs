@@ -22,7 +22,7 @@ use self::finder::{Amount, Finder};
 use super::upkeep::Upkeep;
 use crate::client::{Client, ClientOptions};
 use crate::namespace;
-use crate::namespace::rewrite::{self, Changed, Rewrite};
+use crate::namespace::rewrite::{Changed, Rewrite};
 use crate::runtime::{self, Failures, Instant};
 use crate::types::{Epoch, InodeId, Job, Level, MetaNode, Policy, ROOT_INODE, StorageClass};
 use crate::wire::RpcError;
@@ -130,16 +130,14 @@ impl Rewriter {
         if self.tools.reader.level()? < Level::POLICIES {
             return Ok(false);
         }
-        let (epoch, orders, root, release) = self.tools.reader.read(|view, epoch| {
-            let release = rewrite::release_due(view, runtime::wall_clock())?;
-            Ok((epoch, namespace::orders(view)?, namespace::policy_of(view, ROOT_INODE)?, release))
+        let (epoch, orders, root) = self.tools.reader.read(|view, epoch| {
+            Ok((epoch, namespace::orders(view)?, namespace::policy_of(view, ROOT_INODE)?))
         })?;
         let has_policies = !root.is_uniform || root.own != Policy::default();
         let changed = self.tools.state.changed().as_mut().map(|changed| {
             let has_policies = has_policies || changed.has_new_policy;
             std::mem::replace(changed, Changed { has_policies, ..Changed::default() })
         });
-        self.finder.commit(release).await?;
         self.finder.search(changed.unwrap_or_default()).await?;
         let seen = std::mem::replace(&mut self.seen, (self.finder.crawl_count, epoch));
         if seen != self.seen {

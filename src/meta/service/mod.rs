@@ -8,6 +8,7 @@
 //! Not here: the steps of a query and of an update (`queries`, `updates`), namespace rules,
 //! batching (`proposer`), how the leader watches over others (`leader`, `leading`).
 
+mod dumps;
 mod queries;
 mod updates;
 
@@ -23,6 +24,7 @@ use tokio::sync::watch;
 
 use super::backup::dump::Dumps;
 use super::backup::restore::Restorer;
+use super::backup::retention::Retention;
 use super::claims::Claims;
 use super::data_servers::{DataServers, bounded};
 use super::failover::{LEADER_PATIENCE, LEADER_POLL, another_leader, while_leading};
@@ -46,17 +48,14 @@ use super::{admission, check};
 use crate::namespace::{self, View, ViewError};
 use crate::net::{Handler, PeerInfo, Proof, Reply, Request};
 use crate::runtime::{self, Instant};
-use crate::types::{
-    ClusterId, ClusterMap, Epoch, FilesOrder, InodeId, Level, LogIndex, MetaNode, NodeId, Token, codec,
-};
-use crate::wire::dump::DumpRequest;
+use crate::types::{ClusterId, ClusterMap, Epoch, InodeId, Level, LogIndex, MetaNode, NodeId, Token, codec};
+use crate::wire::dump::BackupRequest;
 use crate::wire::message::{
     BLOCKS_MAX, ChangeRequest, Introduction, KeepAlive, MetaReply, MetaRequest, PeerRequest, kind,
 };
 use crate::wire::needs::Need;
 use crate::wire::rights::detach;
 use crate::wire::status::{StatusSource, report_reply};
-use crate::wire::upkeep::{Order, Ordered};
 use crate::wire::{Applied, Program, Role, RpcError};
 
 /// A newly elected server needs a moment to take over the leader's duties. A request waits at most this long
@@ -83,6 +82,7 @@ pub struct Service {
     pub(super) data_servers: Arc<DataServers>,
     pub(super) dumps: Arc<Dumps>,
     restorer: Restorer,
+    pub(super) retention: Retention,
     guard: Guard,
     pub(super) trustee: Trustee,
     leases: Leases,
@@ -156,6 +156,7 @@ impl Service {
             claims,
             dumps: Arc::new(Dumps::new(state.clone(), linearizer.clone())),
             restorer: Restorer::new(state.clone(), reader.clone(), membership.clone(), proposer.clone()),
+            retention: Retention::new(reader.clone(), proposer.clone(), grace_ms),
             guard: Guard::new(reader.clone(), linearizer.clone(), membership.clone()),
             trustee: Trustee::new(reader.clone(), linearizer.clone(), proposer.clone()),
             own,
@@ -303,6 +304,7 @@ impl Service {
             }
             MetaRequest::Rights(ask) if !ask.changes() => self.trustee.tell(caller, &ask, deadline).await,
             MetaRequest::Dump(request) => Box::pin(self.dump(request, deadline)).await,
+            MetaRequest::Backup(request) => Box::pin(self.backup(request, deadline)).await,
             MetaRequest::Policy(inode) => self.policy(inode, deadline).await,
             MetaRequest::Update(_)
             | MetaRequest::KeepAlive(_)
@@ -342,24 +344,6 @@ impl Service {
             self.consensus.accepted().ok_or_else(|| RpcError::NotReady { reason: FORGETFUL.into() })?;
         let leader = self.consensus.leader().map(|leader| leader.node);
         Ok(MetaReply::Accepted { node: self.node, index, leader })
-    }
-
-    async fn dump(self: &Arc<Self>, request: DumpRequest, deadline: Instant) -> Result<MetaReply, RpcError> {
-        if request == DumpRequest::Begin && self.level()? >= Level::POLICIES {
-            let note = MetaRequest::Order(Order::Files(FilesOrder::Dumping));
-            // Tell the leader that a dump begins, so that rewrites retain the blocks of the dump. Dump even
-            // if that fails: a cluster that can no longer commit needs a dump most.
-            let until = deadline.min(runtime::now() + LEADER_PATIENCE);
-            let noting = Box::pin(self.through_leader(encode(&note)?.into(), note, until));
-            let noted = runtime::timeout_at(until, noting).await;
-            if !matches!(noted, Ok(Ok(MetaReply::Ordered(Ordered::Done)))) {
-                tracing::warn!(
-                    ?noted,
-                    "the leader has not recorded this dump: rewrites may free blocks that the dump needs"
-                );
-            }
-        }
-        Ok(MetaReply::Dump(self.dumps.answer(request, deadline).await?))
     }
 
     fn status(&self) -> Result<Arc<dyn StatusSource>, RpcError> {
@@ -496,6 +480,9 @@ impl Service {
             }
             MetaRequest::Restore(step) => {
                 Ok(MetaReply::Restore(self.restorer.take(step, self.pulses.is_full()).await?))
+            }
+            MetaRequest::Backup(BackupRequest::Ended { dump, is_complete }) => {
+                Box::pin(self.retention.dump_ended(dump, is_complete)).await.map(|()| MetaReply::Done)
             }
             MetaRequest::Rights(request) => self.trustee.change(&request).await,
             MetaRequest::Grace { node, kept } => self.data_servers.keeps(&leader, node, kept),

@@ -27,6 +27,9 @@ pub(crate) fn raise(txn: &mut Txn<'_>, at: Timestamp, to: Level) -> Step<UpdateR
     if from < Level::POLICIES && to >= Level::POLICIES {
         retained::note_dump(txn, at)?;
     }
+    if from < Level::SAFEGUARDS && to >= Level::SAFEGUARDS {
+        retained::begin_to_count(&txn.records, at)?;
+    }
     Ok(UpdateReply::Done)
 }
 

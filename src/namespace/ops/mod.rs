@@ -3,6 +3,7 @@
 
 pub(super) mod accessed;
 pub(super) mod acl;
+pub(super) mod backup;
 pub(super) mod claim;
 pub(super) mod clone;
 pub(super) mod found;

@@ -8,9 +8,10 @@ use super::super::records::{Healthy, Record, read};
 use super::super::txn::Step;
 use super::super::view::scan;
 use super::super::{Txn, View, ViewError, keys};
+use super::level;
 use crate::types::{
-    Capacity, DataNode, FsError, Group, GroupId, MetaNode, NodeId, NodeReport, NodeSpec, NodeState, Orders,
-    StorageClass, Timestamp, UpdateReply,
+    Capacity, DataNode, FsError, Group, GroupId, Level, MetaNode, NodeId, NodeReport, NodeSpec, NodeState,
+    Orders, StorageClass, Timestamp, UpdateReply,
 };
 
 fn all<T: Record>(view: &dyn View, range: &keys::Range) -> Result<Vec<T>, ViewError> {
@@ -103,14 +104,29 @@ pub(crate) fn remove_meta(txn: &mut Txn<'_>, node: NodeId) -> Step<UpdateReply> 
 /// Registers a data server, new or known. If it is being drained, it stays so: a restart does not change what
 /// the operator wants.
 pub(crate) fn register(txn: &mut Txn<'_>, at: Timestamp, spec: &NodeSpec) -> Step<UpdateReply> {
+    // A known server keeps its name, even if it shares the name since a `rejoin`.
+    let is_known = txn.records.get(&keys::data_node(spec.node))?.is_some();
+    if !(is_known && level::is_reached(txn, Level::SAFEGUARDS)?) {
+        require_name(txn, spec.node, &spec.name)?;
+    }
+    put_data(txn, at, spec)
+}
+
+/// Like [`register`], but another data server may have the same name.
+pub(super) fn rejoin(txn: &mut Txn<'_>, at: Timestamp, spec: &NodeSpec) -> Step<UpdateReply> {
+    if meta_nodes(&txn.records)?.iter().any(|meta| meta.name == spec.name) {
+        return Err(FsError::NodeConflict.into());
+    }
+    put_data(txn, at, spec)
+}
+
+fn put_data(txn: &mut Txn<'_>, at: Timestamp, spec: &NodeSpec) -> Step<UpdateReply> {
     let key = keys::data_node(spec.node);
     let old = read::<DataNode>(&txn.records, &key)?;
     let other = old.as_ref().is_some_and(|n| n.name != spec.name || n.state == NodeState::Removed);
     if other || txn.records.get(&keys::meta_node(spec.node))?.is_some() {
         return Err(FsError::NodeConflict.into());
     }
-    require_name(txn, spec.node, &spec.name)?;
-
     let state = match &old {
         Some(n) if n.state == NodeState::Draining => NodeState::Draining,
         _ => answering(&txn.records, spec.node)?,

@@ -1,10 +1,10 @@
 //! Free orphans that no session holds, in bounded steps.
 
-use super::super::extents::Edit;
+use super::super::extents::{self, Edit};
 use super::super::records::{Orphan, read};
 use super::super::txn::Step;
 use super::super::{Op, Txn, ViewError, keys};
-use crate::types::{InodeId, UpdateReply};
+use crate::types::{ExtentSource, InodeId, UpdateReply};
 
 /// Frees as much as one command may: the extents first, then the inode and its other records. A partly freed
 /// orphan is marked, and nobody can use it any more.
@@ -15,6 +15,24 @@ pub(crate) fn free(txn: &mut Txn<'_>, inodes: &[InodeId]) -> Step<UpdateReply> {
             break;
         }
         free_one(txn, *id, &mut budget)?;
+    }
+    Ok(UpdateReply::Done)
+}
+
+/// Like [`free`], but keeps the blocks out of the reclaim queue.
+pub(super) fn forget(txn: &mut Txn<'_>, inodes: &[InodeId]) -> Step<UpdateReply> {
+    let mut budget = Op::FREE_EXTENTS_MAX;
+    for id in inodes {
+        if budget == 0 {
+            break;
+        }
+        let (freed, _) = extents::touching(&txn.records, *id, 0, u64::MAX, budget)?;
+        free_one(txn, *id, &mut budget)?;
+        for extent in freed {
+            if let ExtentSource::Block { block, .. } = extent.source {
+                txn.records.delete(&keys::reclaim(block.id))?;
+            }
+        }
     }
     Ok(UpdateReply::Done)
 }

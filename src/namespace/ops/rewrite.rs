@@ -9,16 +9,17 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::super::backups::Backups;
 use super::super::extents::{self, Edit};
 use super::super::policies::{self, NO_DIR};
 use super::super::records::{Reclaim, Record, Slot, read};
 use super::super::routes::Routes;
 use super::super::txn::Step;
 use super::super::{Txn, View, ViewError, keys, retained};
-use super::{grant, level, nodes};
+use super::{backup, grant, level, nodes};
 use crate::types::{
     BlockRef, Cookie, Copied, Extent, ExtentSource, FileKind, FilesOrder, FsError, InodeId, Level, Policy,
-    RewriteStep, SwapPiece, Timestamp, UpdateReply,
+    RewriteStep, SessionId, SwapPiece, Timestamp, UpdateReply,
 };
 
 /// Counts the clone operations that had a file as their source or target. Several files share one counter, so
@@ -33,12 +34,12 @@ impl Record for CloneCount {
 pub(crate) fn rewrite(txn: &mut Txn<'_>, at: Timestamp, step: &RewriteStep) -> Step<UpdateReply> {
     match step {
         RewriteStep::Order(FilesOrder::Policy { dir, old, new }) => set_policy(txn, *dir, *old, *new)?,
-        RewriteStep::Order(FilesOrder::Dumping) => retained::note_dump(txn, at)?,
+        RewriteStep::Order(FilesOrder::Dumping) => backup::dump_begins(txn, at)?,
         RewriteStep::Swap { block, pieces } => swap(txn, at, *block, pieces)?,
         RewriteStep::Adopt(dentries) => {
             dentries.iter().try_for_each(|(dir, cookie)| adopt(txn, *dir, *cookie))?;
         }
-        RewriteStep::Release(until) => retained::release(&txn.records, *until)?,
+        RewriteStep::Release(until) => retained::release(&txn.records, *until, SessionId(0))?,
     }
     Ok(UpdateReply::Done)
 }
@@ -67,7 +68,7 @@ fn swap(txn: &mut Txn<'_>, at: Timestamp, named: BlockRef, pieces: &[SwapPiece])
     extents::admit(&txn.records, block.id.session, &block, named.group)?;
     let (mut runs, mut dumped) = (Vec::<(InodeId, Extent)>::new(), BTreeMap::new());
     let (mut before, mut is_void) = ((NO_DIR, 0), false);
-    let dumps = retained::Dumps::read(&txn.records)?;
+    let (dumps, backups) = (retained::Dumps::read(&txn.records)?, Backups::read(&txn.records)?);
     for &SwapPiece { inode, clone_count: counted, offset, len, was, block_offset } in pieces {
         let new = extents::checked(
             &Extent { offset, len, source: ExtentSource::Block { block, block_offset } },
@@ -82,7 +83,7 @@ fn swap(txn: &mut Txn<'_>, at: Timestamp, named: BlockRef, pieces: &[SwapPiece])
             continue;
         };
         if let ExtentSource::Block { block, .. } = old.source
-            && dumps.need(&file, block.id, at)
+            && dumps.need(&file, block.id, at, backups.as_ref())
         {
             dumped.insert(block.id, block);
         }

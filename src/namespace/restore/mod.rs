@@ -9,7 +9,8 @@
 //!               reclaim queue, revoked keys, policies, retained blocks
 //! changed       superblock (identity, counters, time), data servers (down until they register), lineage
 //! not replaced  this cluster's own metadata servers and format level
-//! dropped       sessions, grants, remembered replies, bitmaps of reclaimed blocks, locks, signing keys
+//! dropped       sessions, grants, remembered replies, bitmaps of reclaimed blocks, locks, signing keys,
+//!               the running time
 //! computed      the list of groups whose members are all up
 //! ```
 
@@ -216,7 +217,7 @@ impl Fate {
                 | keys::LOCK_COUNT,
             ) => Ok(Self::Dropped),
             Some(keys::REVOKED) => one().and_then(|_| Revoked::decode(value)).map(|_| Self::Kept),
-            _ if key == keys::HEALTHY || key == keys::SIGNING => Ok(Self::Dropped),
+            _ if key == keys::HEALTHY || key == keys::SIGNING || key == keys::BACKUPS => Ok(Self::Dropped),
             _ if key == keys::LEVEL => match level_record::decode(value)?.0 {
                 level if level > Level::NEWEST => Err(corrupt(format!(
                     "the dump has format level {level}, but this program knows levels up to {}",

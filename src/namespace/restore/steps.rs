@@ -13,14 +13,15 @@
 //!
 //! Not here: what becomes of each record (`mod.rs`).
 
-use super::super::ops::nodes;
+use super::super::backups::Backups;
+use super::super::ops::{level, nodes};
 use super::super::records::{Healthy, Restoring, Superblock, read};
 use super::super::txn::Step;
 use super::super::{Txn, keys, level_record};
 use super::{Fate, LIVES_MAX, Lineage, Restored, obstacles};
 use crate::types::{
-    DataNode, DumpStamp, FLOOR_MAX, FsError, InodeId, NodeState, RestoreStep, SessionId, StateHash, Tally,
-    Timestamp, UpdateReply, first_inode, unpack_records,
+    DataNode, DumpStamp, FLOOR_MAX, FsError, InodeId, Level, NodeState, RestoreStep, SessionId, StateHash,
+    Tally, Timestamp, UpdateReply, first_inode, unpack_records,
 };
 
 pub(crate) fn restore(txn: &mut Txn<'_>, at: Timestamp, step: &RestoreStep) -> Step<UpdateReply> {
@@ -139,9 +140,11 @@ fn end(txn: &mut Txn<'_>, at: Timestamp, dump: StateHash, floor: u64) -> Step<Up
         return Err(FsError::Invalid.into());
     }
     let theirs = restoring.superblock.ok_or(FsError::Invalid)?;
+    let has_safeguards = level::is_reached(txn, Level::SAFEGUARDS)?;
     let meta = nodes::meta_nodes(&txn.records)?;
     for data in nodes::data_nodes(&txn.records)? {
-        if meta.iter().any(|m| m.node == data.node || m.name == data.name) {
+        let has_name = !(has_safeguards && data.state == NodeState::Removed);
+        if meta.iter().any(|m| m.node == data.node || (has_name && m.name == data.name)) {
             return Err(FsError::NodeConflict.into());
         }
     }
@@ -152,6 +155,9 @@ fn end(txn: &mut Txn<'_>, at: Timestamp, dump: StateHash, floor: u64) -> Step<Up
     txn.records.put(keys::LINEAGE, &lineage)?;
     let healthy = nodes::healthy_groups(&txn.records)?;
     txn.records.put_bytes(keys::HEALTHY, Healthy::encode(&healthy))?;
+    if has_safeguards {
+        txn.records.put(keys::BACKUPS, &Backups::restored(at.max(theirs.newest)))?;
+    }
     let ours = txn.founded()?;
     *ours = Superblock {
         cluster: ours.cluster,
