@@ -147,6 +147,7 @@ impl MetaStatusSource {
         });
         let room = parts.consensus.room().unwrap_or_default();
         let leader = parts.leader.borrow().clone();
+        let retained = parts.upkeep.read().clone().and_then(|upkeep| upkeep.retained_note());
         let meta = MetaStatus {
             raft_state: word(&raft.state),
             term: raft.term,
@@ -180,7 +181,7 @@ impl MetaStatusSource {
             disk_reserve: room.reserve,
             elsewhere: parts.pulses.elsewhere(runtime::now()).into_iter().map(Into::into).collect(),
             upkeep: parts.upkeep.read().clone().and_then(|upkeep| upkeep.status()),
-            notes: layout.into_iter().collect(),
+            notes: layout.into_iter().chain(retained).collect(),
             troubles: leader.as_ref().map_or_else(Vec::new, |leader| {
                 leader.troubles().into_iter().map(|(node, what)| TroubleStatus::new(node, what)).collect()
             }),

@@ -4,11 +4,11 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::placement::domain_count;
+use crate::placement::{Exposure, domain_count, exposure};
 use crate::types::{ClusterMap, Group, Job, NodeId, StorageClass};
 use crate::wire::status::{Health, HealthReason, UpkeepStatus};
 
-/// The map without the groups of storage classes that have no blocks: if these groups lose their servers, no
+/// The map without the groups of storage classes that no file uses: if these groups lose their servers, no
 /// file is harmed.
 pub(super) fn in_use<'m>(map: &'m ClusterMap, upkeep: Option<&UpkeepStatus>) -> Cow<'m, ClusterMap> {
     let mut map = Cow::Borrowed(map);
@@ -22,8 +22,8 @@ pub(super) fn in_use<'m>(map: &'m ClusterMap, upkeep: Option<&UpkeepStatus>) -> 
     map
 }
 
-/// The reasons that upkeep adds to the health: groups that lack servers, unfinished repairs, and work that is
-/// paused or waits.
+/// The reasons that upkeep adds to the health: groups that lack servers, codes that do not survive the loss
+/// of a failure domain, unfinished repairs, and work that is paused or waits.
 pub(super) fn reasons(map: &ClusterMap, upkeep: Option<&UpkeepStatus>) -> Vec<HealthReason> {
     let reason = |health, what| HealthReason { health, what, hint: "see `pohmelfs workers`".into() };
     let replica_count = map.layout.replica_count;
@@ -54,6 +54,12 @@ pub(super) fn reasons(map: &ClusterMap, upkeep: Option<&UpkeepStatus>) -> Vec<He
                 .into(),
         });
     }
+    let exposed = map.classes().into_iter().filter_map(|class| exposure(map, class));
+    reasons.extend(exposed.map(|Exposure { what, hint }| HealthReason {
+        health: Health::Degraded,
+        what,
+        hint,
+    }));
     for work in upkeep.iter().flat_map(|upkeep| &upkeep.work) {
         let (name, left) = (&work.name, work.blocks_left);
         let repairs = name == Job::Repair.name() && (left > 0 || work.state == "running");

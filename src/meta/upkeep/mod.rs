@@ -6,25 +6,26 @@
 //! a replica (decision 0027).
 //! Not here: the choice of moves (`placement`), and copying (`data`).
 
+mod census;
 mod orders;
 mod policies;
 mod progress;
 mod table;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use self::census::Census;
 pub(super) use self::table::Patience;
 use self::table::Table;
 use super::proposer::Proposer;
 use super::reader::StateReader;
 use crate::namespace::{self, Op};
-use crate::placement::{self, Facts, Plan, Size};
-use crate::runtime::{self, Failures, Instant};
+use crate::placement::{self, Facts, Plan};
+use crate::runtime::{self, Failures};
 use crate::types::{ClusterMap, Epoch, FsError, Group, GroupId, Level, Orders, StorageClass, UpkeepStep};
 use crate::wire::RpcError;
 use crate::wire::status::{UpkeepStatus, WorkStatus};
@@ -35,33 +36,22 @@ const ROUND_PAUSE: Duration = Duration::from_millis(300);
 /// After each round comes an extra pause: the duration of the round, multiplied by this factor. The pause
 /// matters in large clusters, where a round takes long.
 const ROUND_REST: u32 = 10;
-/// Blocks that are counted in one read of the state.
-const PAGE: usize = 1024;
-/// A census stays valid for its own duration multiplied by this factor, but at least for [`CENSUS_TTL_MIN`].
-const CENSUS_REST: u32 = 50;
-const CENSUS_TTL_MIN: Duration = Duration::from_secs(1);
 /// Maximum number of groups in one command. Such a command takes a few tens of KiB.
 const GROUPS_MAX: usize = 1024;
-
-/// A census: the result of counting the sizes of all groups.
-struct Census {
-    sizes: BTreeMap<GroupId, Size>,
-    good_until: Instant,
-}
 
 /// The upkeep during one term of a leader.
 pub(super) struct Upkeep {
     reader: Arc<StateReader>,
     proposer: Proposer,
     table: Mutex<Table>,
-    census: Mutex<Option<Census>>,
+    census: Mutex<Option<Arc<Census>>>,
     /// True if an operator's order waits for a census.
     wants_census: AtomicBool,
     /// Held from reading the map until the steps that follow from it are committed.
     deciding: tokio::sync::Mutex<()>,
     /// The status of the moves, as of the last round.
     moves: Mutex<Vec<WorkStatus>>,
-    /// The storage classes that the last round found to be without blocks.
+    /// The storage classes that the last round found to be used by no file.
     unused: Mutex<Vec<StorageClass>>,
     /// The status of the rewriter.
     rewrite: Mutex<Option<WorkStatus>>,
@@ -115,18 +105,22 @@ impl Upkeep {
     pub(super) async fn order(&self, order: Order) -> Result<Ordered, RpcError> {
         let _deciding = self.deciding.lock().await;
         let (map, mut facts) = self.facts()?;
-        if matches!(order, Order::Drain(..) | Order::Policy { .. } | Order::Class(_)) {
-            let Some(sizes) = self.sizes().filter(|_| self.table.lock().knows_all(&map, runtime::now()))
-            else {
-                self.wants_census.store(true, Relaxed);
-                return Ok(Ordered::Later);
-            };
-            facts.sizes = sizes;
+        let census = self.census().filter(|_| self.table.lock().knows_all(&map, runtime::now()));
+        if let Some(census) = &census {
+            facts.sizes = census.sizes.clone();
+        } else if matches!(order, Order::Drain(..) | Order::Policy { .. } | Order::Class(_)) {
+            self.wants_census.store(true, Relaxed);
+            return Ok(Ordered::Later);
         }
-        let (groups, step) = match orders::judge(order, &map, facts) {
+        let (groups, step) = match orders::judge(order, &map, facts.clone()) {
             Ok(Some(steps)) => steps,
             Ok(None) => return Ok(Ordered::Already),
-            Err(reason) => return Ok(Ordered::Refused(reason)),
+            Err(reason) => {
+                return Ok(Ordered::Refused(match census {
+                    Some(census) => orders::explain(reason, order, &map, facts, &census),
+                    None => reason,
+                }));
+            }
         };
         if !(self.regroup(map.epoch, &groups).await? && self.commit(step).await?) {
             return Ok(Ordered::Later);
@@ -157,6 +151,16 @@ impl Upkeep {
         })
     }
 
+    /// Says how much is retained for dumps; `None` if nothing is, or while the state cannot be read.
+    pub(super) fn retained_note(&self) -> Option<String> {
+        let (census, map) = (self.census.lock().clone()?, self.reader.map().ok()?);
+        census.retained_note(&map).filter(|_| self.retains().unwrap_or(false))
+    }
+
+    fn retains(&self) -> Result<bool, RpcError> {
+        self.reader.read(|view, _| namespace::rewrite::retains_blocks(view))
+    }
+
     /// Ends the moves that are complete, and begins the next ones. Returns the time that it took to decide.
     async fn round(&self) -> Result<Duration, RpcError> {
         if self.reader.level()? < Level::UPKEEP {
@@ -176,18 +180,22 @@ impl Upkeep {
             || map.groups.keys().any(is_short)
             || self.table.lock().has_moves()
             || !facts.jobs(&map).is_empty();
-        let sizes = match self.sizes() {
-            None if self.wants_census.swap(false, Relaxed) || has_work => Some(self.count().await?),
-            sizes => sizes,
+        // The status needs a census too: for retained blocks, and to know whether files use an exposed code.
+        let is_exposed = |class| placement::exposure(&map, class).is_some();
+        let counts = has_work || self.retains()? || map.classes().into_iter().any(is_exposed);
+        let census = match self.census() {
+            None if self.wants_census.swap(false, Relaxed) || counts => Some(self.count().await?),
+            census => census,
         };
         let _deciding = self.deciding.lock().await;
         let began = runtime::now();
         let (map, mut facts) = self.facts()?;
         let knows_all = self.table.lock().knows_all(&map, began);
         let may_plan = has_work && knows_all;
-        let counted = map.classes().into_iter().filter(|class| has_work && *class != StorageClass::DEFAULT);
-        facts.sizes = sizes.unwrap_or_default();
-        *self.unused.lock() = counted.filter(|class| facts.total_len(*class) == 0).collect();
+        let counted = map.classes().into_iter().filter(|class| counts && *class != StorageClass::DEFAULT);
+        facts.sizes = census.as_ref().map(|census| census.sizes.clone()).unwrap_or_default();
+        *self.unused.lock() =
+            counted.filter(|class| census.as_ref().is_some_and(|c| !c.is_used(*class))).collect();
         let mut plan = if may_plan { placement::plan(&map, &facts) } else { Plan::default() };
         let (ended, drained) = {
             let mut table = self.table.lock();
@@ -209,8 +217,8 @@ impl Upkeep {
         // Only an empty group may lose members. The last count of blocks may be minutes old, so count again.
         let shrinks = |new: &Group| new.members.len() < map.members(new.group).count();
         if plan.moves.iter().any(shrinks) {
-            let sizes = self.count().await?;
-            plan.moves.retain(|moved| !(shrinks(moved) && sizes.contains_key(&moved.group)));
+            let census = self.count().await?;
+            plan.moves.retain(|moved| !(shrinks(moved) && census.sizes.contains_key(&moved.group)));
         }
         plan.moves.retain(|moved| !ended.iter().any(|group| group.group == moved.group));
         self.regroup(map.epoch, &[ended, plan.moves, formed].concat()).await?;
@@ -233,32 +241,16 @@ impl Upkeep {
         Ok((map, facts))
     }
 
-    /// The sizes of the groups, if they were counted lately.
-    fn sizes(&self) -> Option<BTreeMap<GroupId, Size>> {
-        let census = self.census.lock();
-        census.as_ref().filter(|census| runtime::now() < census.good_until).map(|census| census.sizes.clone())
+    /// The last census, if it was taken lately.
+    fn census(&self) -> Option<Arc<Census>> {
+        self.census.lock().clone().filter(|census| runtime::now() < census.good_until)
     }
 
-    /// Counts the blocks of all groups. The result only guides choices, so updates may go on meanwhile.
-    async fn count(&self) -> Result<BTreeMap<GroupId, Size>, RpcError> {
-        let began = runtime::now();
-        let (mut sizes, mut after) = (BTreeMap::<GroupId, Size>::new(), None);
-        loop {
-            let page = self.reader.read(|view, _| namespace::blocks(view, after, PAGE))?;
-            for block in &page {
-                let size = sizes.entry(block.group).or_default();
-                size.block_count += 1;
-                size.len += u64::from(block.stored_len());
-            }
-            if page.len() < PAGE {
-                break;
-            }
-            after = page.last().map(|block| block.id);
-            runtime::yield_now().await;
-        }
-        let good_until = runtime::now() + (began.elapsed() * CENSUS_REST).max(CENSUS_TTL_MIN);
-        *self.census.lock() = Some(Census { sizes: sizes.clone(), good_until });
-        Ok(sizes)
+    /// Takes a new census.
+    async fn count(&self) -> Result<Arc<Census>, RpcError> {
+        let census = Arc::new(Census::take(&self.reader).await?);
+        *self.census.lock() = Some(census.clone());
+        Ok(census)
     }
 
     /// Commits new members of groups. False if something else has changed the map since `epoch`.

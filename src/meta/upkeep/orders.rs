@@ -5,6 +5,7 @@
 
 use indicatif::HumanBytes;
 
+use super::census::Census;
 use crate::placement::{self, Facts};
 use crate::types::{
     ClusterMap, DataNode, Drain, Group, Layout, NodeId, NodeState, Orders, StorageClass, UpkeepStep,
@@ -61,6 +62,22 @@ pub(super) fn judge(order: Order, map: &ClusterMap, mut facts: Facts) -> Verdict
         return Err(format!("{} data servers are being drained: wait for one of them", Orders::DRAINS_MAX));
     }
     Ok((orders != facts.orders).then_some((groups, UpkeepStep::Order(orders))))
+}
+
+/// Adds to the refusal of `order` what blocks that are retained for dumps have to do with it.
+pub(super) fn explain(
+    refusal: String,
+    order: Order,
+    map: &ClusterMap,
+    facts: Facts,
+    census: &Census,
+) -> String {
+    let Some(note) = census.retained_note(map) else { return refusal };
+    match judge(order, map, Facts { sizes: census.of_files.clone(), ..facts }) {
+        Ok(_) => format!("only dumps are in the way. {note}. Until then, {refusal}"),
+        Err(without) if without != refusal => format!("{refusal}. Also, {note}"),
+        Err(_) => refusal,
+    }
 }
 
 /// The groups that `class` lacks. Only servers that send reports may join these groups. A server that sends

@@ -83,9 +83,11 @@ impl Upkeep {
             let more = used.saturating_mul((count - had).into());
             if more > free {
                 let [used, more, free] = [used, more, free].map(HumanBytes);
+                let retained =
+                    self.retained_note().map_or_else(String::new, |note| format!(". Also, {note}"));
                 return refused(format!(
                     "keeping {count} replicas of {used} needs another {more}, but the data servers have \
-                     only {free} free. Add a data server, or remove files"
+                     only {free} free. Add a data server, or remove files{retained}"
                 ));
             }
         }

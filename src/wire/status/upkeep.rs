@@ -27,8 +27,8 @@ pub struct UpkeepStatus {
     pub rate_max: u64,
     /// Ids of the data servers that are being taken out.
     pub draining: Vec<u64>,
-    /// Storage classes without blocks. The leader looks for them only while blocks move or a data server is
-    /// away.
+    /// Storage classes that no file uses. The leader looks for them only if it counts blocks anyway, such as
+    /// while blocks move or a data server is away.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unused_classes: Vec<String>,
     /// One line for each kind of work.

@@ -4,6 +4,7 @@ mod balance;
 mod classes;
 mod compaction;
 mod directories;
+mod domains;
 mod drain;
 mod older;
 mod policies;
