@@ -8,7 +8,9 @@ mod common;
 mod disaster;
 mod grace;
 mod interrupted;
+mod leftovers;
 mod refusals;
+mod retention;
 mod under_load;
 
 use std::path::Path;

@@ -1,0 +1,203 @@
+//! The last good dump stays good: neither failed dumps, rewrites nor a clock that jumps free its blocks.
+
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::process::Command;
+
+use pohmelfs::client::Place;
+
+use crate::common::{Cluster, Shape, content_of, load, until};
+use crate::{dump, lose_all_metadata, restore, run};
+
+/// Length of each file: one block, or two after [`rewrite`].
+const LEN: usize = 200_000;
+
+pub fn shape(data: usize) -> Shape {
+    Shape { meta: 1, data, meta_timers: "rewrite_ms = 1000\n".into(), ..Shape::default() }
+}
+
+pub async fn start(shape: Shape) -> Cluster {
+    let cluster = Cluster::of(shape).await;
+    cluster.at_newest_level().await;
+    cluster
+}
+
+/// Makes the directory `dir` with one file.
+pub async fn write(cluster: &Cluster, dir: &str) {
+    let client = cluster.client().await;
+    client.mkdir_all(dir, 0o755).await.unwrap();
+    load::write_file(&client, &format!("{dir}/f"), content_of(dir, LEN).into()).await.unwrap();
+    client.close().await;
+}
+
+pub async fn assert_whole(cluster: &Cluster, dir: &str) {
+    let client = cluster.client().await;
+    assert!(load::read_all(&client, &format!("{dir}/f")).await.unwrap() == content_of(dir, LEN));
+    client.close().await;
+}
+
+/// The storage class of each block of the file in `dir`.
+async fn classes(cluster: &Cluster, dir: &str) -> Vec<String> {
+    let client = cluster.client().await;
+    let (_, ranges) = client.locate(client.stat(format!("{dir}/f")).await.unwrap().inode).await.unwrap();
+    client.close().await;
+    let class = |place| if let Place::Block { block, .. } = place { Some(block.group.class()) } else { None };
+    ranges.into_iter().filter_map(|range| Some(class(range.place)?.to_string())).collect()
+}
+
+/// Sets a policy, and waits until the file in `dir` has the blocks `wanted`.
+async fn convert(cluster: &Cluster, dir: &str, policy: &[&str], wanted: &[&str]) {
+    run(cluster, &[&["policy", "set", dir], policy].concat()).unwrap();
+    until("the rewrite", async || match classes(cluster, dir).await {
+        found if found == wanted => Ok(()),
+        found => Err(format!("{found:?}")),
+    })
+    .await;
+}
+
+pub async fn rewrite(cluster: &Cluster, dir: &str) {
+    convert(cluster, dir, &["--block-size=128K"], &["default"; 2]).await;
+}
+
+/// The number of blocks that the namespace keeps.
+pub fn block_count(cluster: &Cluster) -> u64 {
+    let report: serde_json::Value =
+        serde_json::from_slice(&cluster.command(&["check", "--json"]).stdout).unwrap();
+    report["blocks"].as_u64().unwrap()
+}
+
+pub async fn recover(cluster: &mut Cluster, file: &Path) {
+    cluster.kill_all();
+    lose_all_metadata(cluster).await;
+    restore(cluster, file);
+    cluster.start_all();
+    cluster.ready().await;
+}
+
+async fn status_says(cluster: &Cluster, words: &str) {
+    until(words, async || match format!("{:?}", cluster.cluster_status().await?) {
+        status if status.contains(words) => Ok(()),
+        status => Err(status),
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_two_complete_dumps_free_the_blocks_of_an_older_one() {
+    for pretend in [None, Some("0.2.0,1-3,1-2")] {
+        let mut cluster = Cluster::prepare(shape(1)).await;
+        cluster.nodes[0].pretend = pretend.map(Into::into);
+        cluster.start_all();
+        cluster.ready().await;
+        cluster.at_newest_level().await;
+        let file = cluster.root().join("dump");
+        write(&cluster, "/a").await;
+        write(&cluster, "/b").await;
+        dump(&cluster, &file);
+        rewrite(&cluster, "/a").await;
+        for _ in 0..2 {
+            run(&cluster, &["dump", cluster.root().join("missing/dump").to_str().unwrap()]).unwrap_err();
+            // Nobody knows what the reader of a pipe does with a dump.
+            run(&cluster, &["dump", "-"]).unwrap();
+        }
+        // This rewrite takes several rounds of the leader, in which a release would happen.
+        rewrite(&cluster, "/b").await;
+        assert_eq!(block_count(&cluster), 6);
+        assert_eq!(dump(&cluster, &file)["protected"], true);
+        if pretend.is_none() {
+            cluster.nodes[0].kill();
+            cluster.nodes[0].start();
+            cluster.ready().await;
+        }
+        status_says(&cluster, "2 old blocks of rewritten files are retained for dumps").await;
+        dump(&cluster, &file);
+        until("the release", async || if block_count(&cluster) == 4 { Ok(()) } else { Err("none".into()) })
+            .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dump_that_the_leader_does_not_know_says_so() {
+    let cluster = start(shape(0)).await;
+    let (file, from) = (cluster.root().join("dump"), &cluster.nodes[0].address);
+    let output = cluster.command(&["dump", "--from", from, "--as-it-is", "--json", file.to_str().unwrap()]);
+    assert!(output.status.success() && String::from_utf8_lossy(&output.stderr).contains("not protected"));
+    assert_eq!(serde_json::from_slice::<serde_json::Value>(&output.stdout).unwrap()["protected"], false);
+    assert_eq!(cluster.command(&["dump", file.to_str().unwrap()]).stderr, b"");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn during_the_grace_only_new_blocks_are_rewritten() {
+    let mut cluster = start(shape(1)).await;
+    let file = cluster.root().join("dump");
+    write(&cluster, "/old").await;
+    dump(&cluster, &file);
+    recover(&mut cluster, &file).await;
+    run(&cluster, &["policy", "set", "/old", "--block-size=128K"]).unwrap();
+    write(&cluster, "/new").await;
+    rewrite(&cluster, "/new").await;
+    assert_eq!(classes(&cluster, "/old").await.len(), 1);
+    status_says(&cluster, "waits for the end of the grace").await;
+    cluster.nodes[0].kill();
+    cluster.reshape(|shape| shape.meta_timers += "reclaim_grace_ms = 2000\n");
+    cluster.nodes[0].start();
+    cluster.ready().await;
+    rewrite(&cluster, "/old").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_clock_that_jumps_ends_neither_a_retention_nor_a_grace() {
+    let mut cluster = Cluster::prepare(shape(1)).await;
+    let [file, library, clock] = ["dump", "clock.so", "clock"].map(|name| cluster.root().join(name));
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/siege/clock.c");
+    let built = Command::new("cc").args(["-shared", "-fPIC", source, "-ldl", "-o"]).arg(&library).status();
+    assert!(built.unwrap().success());
+    let shift = std::fs::File::create(&clock).unwrap();
+    let set_ahead = |days: i64| shift.write_all_at(&(days * 86_400_000_000_000).to_ne_bytes(), 0).unwrap();
+    set_ahead(0);
+    cluster.nodes[0].place.variables =
+        vec![("LD_PRELOAD".into(), library.into()), ("SIEGE_CLOCK".into(), clock.into())];
+    cluster.start_all();
+    cluster.ready().await;
+    cluster.at_newest_level().await;
+    write(&cluster, "/before").await;
+    write(&cluster, "/after").await;
+    dump(&cluster, &file);
+    rewrite(&cluster, "/before").await;
+    set_ahead(30);
+    rewrite(&cluster, "/after").await;
+    assert_eq!(block_count(&cluster), 6);
+
+    set_ahead(0);
+    recover(&mut cluster, &file).await;
+    cluster.kill_all();
+    set_ahead(30);
+    cluster.start_all();
+    cluster.ready().await;
+    until("the blocks of the rewrites to be kept", async || match cluster.cluster_status().await?.grace {
+        Some(grace) if grace.kept.replicas == 4 => Ok(()),
+        other => Err(format!("{other:?}")),
+    })
+    .await;
+    assert_whole(&cluster, "/before").await;
+    assert_whole(&cluster, "/after").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_drain_that_retained_blocks_prevent_says_how_to_free_them() {
+    let cluster = start(shape(4)).await;
+    let file = cluster.root().join("dump");
+    write(&cluster, "/a").await;
+    convert(&cluster, "/a", &["--erasure=3+1", "--cold-after=0"], &["3+1"]).await;
+    dump(&cluster, &file);
+    convert(&cluster, "/a", &["--erasure=off"], &["default"]).await;
+    let drain = async || run(&cluster, &["cluster", "drain", "data-4", "--no-wait"]);
+    until("the refusal to name the dumps", async || match drain().await.unwrap_err() {
+        said if said.contains("two more runs of `pohmelfs dump FILE`") => Ok(()),
+        said => Err(said),
+    })
+    .await;
+    dump(&cluster, &file);
+    dump(&cluster, &file);
+    until("the drain", drain).await;
+}
