@@ -164,3 +164,19 @@ tests:
       - expr: count(ALERTS{alertname="PohmelfsWorkStalled", alertstate="firing", work="drain"})
         eval_time: 40m
         exp_samples: [{labels: '{}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'pohmelfs_key_expiry_timestamp_seconds{job="pohmelfs", key="a", role="server"}', values: 2593800+0x40}
+    alert_rule_test: [{eval_time: 20m, alertname: PohmelfsKeyExpires, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="PohmelfsKeyExpires", alertstate="firing", key="a"})
+        eval_time: 40m
+        exp_samples: [{labels: '{}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'pohmelfs_key_expiry_timestamp_seconds{job="pohmelfs", key="a", role="server"}', values: 261000+0x40}
+    alert_rule_test: [{eval_time: 20m, alertname: PohmelfsServerKeyExpires, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="PohmelfsServerKeyExpires", alertstate="firing", key="a"})
+        eval_time: 40m
+        exp_samples: [{labels: '{}', value: 1}]

@@ -130,3 +130,17 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses or fails more than 5 % of its requests ({{ $labels.kind }})."
           description: "Look at its log; `pohmelfs top` shows whether a client floods it."
+      - alert: PohmelfsKeyExpires
+        expr: min by (job, key) (pohmelfs_key_expiry_timestamp_seconds) - time() < 30 * 86400
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The key {{ $labels.key }} expires within 30 days."
+          description: "Run `pohmelfs keys renew {{ $labels.key }}`, and copy the file to its machine."
+      - alert: PohmelfsServerKeyExpires
+        expr: min by (job, key) (pohmelfs_key_expiry_timestamp_seconds{role="server"}) - time() < 3 * 86400
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The servers with the key {{ $labels.key }} lose their connections within three days."
+          description: "Run `pohmelfs keys renew {{ $labels.key }}`, and copy the file to its machine."

@@ -5,10 +5,11 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
-use comfy_table::{CellAlignment, Table, presets};
+use comfy_table::{CellAlignment, ColumnConstraint, ContentArrangement, Table, presets};
 use serde_json::json;
 
 use super::connect::connect;
+use super::status::terminal_width;
 use super::text::{self, Out};
 use super::{Failure, Global};
 use crate::client::{Client, ClientOptions, Located, Place};
@@ -50,6 +51,11 @@ async fn show(client: &Client, args: &LocateArgs) -> Result<(), Failure> {
     }
     let mut table = Table::new();
     table.load_style(presets::NOTHING).set_header(["OFFSET", "LENGTH", "WHERE", "GROUP", "ADDRESSES"]);
+    if let Some(width) = terminal_width() {
+        // Addresses that do not fit beside each other get a line each.
+        table.set_width(width).set_content_arrangement(ContentArrangement::Dynamic);
+        table.set_constraints([ColumnConstraint::ContentWidth; 2]);
+    }
     for index in [0, 1] {
         if let Some(column) = table.column_mut(index) {
             column.set_cell_alignment(CellAlignment::Right);

@@ -20,6 +20,7 @@ mod check;
 mod cluster;
 mod connect;
 pub(crate) mod dump;
+mod fold;
 mod fs;
 mod health;
 mod help;

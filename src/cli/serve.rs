@@ -17,7 +17,7 @@ use super::roles::{self, Role};
 use super::signals::Stop;
 use super::{Failure, Global, ServeArgs, logging, runtime, text};
 use crate::config::{self, Source};
-use crate::http::{self, HttpOptions, HttpServer};
+use crate::http::{HttpOptions, HttpServer};
 #[cfg(any(debug_assertions, feature = "simulation"))]
 use crate::types::Level;
 use crate::types::{LevelRange, NodeId};
@@ -146,8 +146,7 @@ async fn run(
     let http = if options.listen.is_empty() {
         None
     } else {
-        let metrics = http::install_metrics().map_err(Failure::new)?;
-        Some(HttpServer::start(options, switch.clone(), Some(metrics)).await.map_err(Failure::new)?)
+        Some(HttpServer::start(options, switch.clone()).await.map_err(Failure::new)?)
     };
     // Dropping an unfinished start loses nothing: the server has not acknowledged anything yet.
     let role = tokio::select! {

@@ -14,6 +14,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use indicatif::HumanBytes;
 
+use super::fold::fold;
 use super::{Failure, Global, text};
 use crate::net::{Channel, ChannelOptions, Key};
 use crate::types::{NodeAddress, Timestamp, codec};
@@ -171,7 +172,11 @@ fn render(status: &ClusterStatus, width: Option<u16>) -> String {
         HumanBytes(totals.free),
         HumanBytes(totals.total)
     );
-    out
+    // A narrow terminal has no room for the column of HTTP addresses.
+    if let Some(server) = status.meta.iter().find(|m| width.is_some() && m.reachable && !m.http.is_empty()) {
+        let _ = writeln!(out, "page http://{}/", server.http);
+    }
+    fold(&out, width)
 }
 
 /// The note that is shown during the grace after a restore: which blocks are kept, until when, and what to do
@@ -221,9 +226,10 @@ pub(super) fn table(
     }
     let mut text: String = table.lines().map(|line| line.trim_end().to_owned() + "\n").collect();
     if !left_out.is_empty() {
-        text += &format!(
-            " (too narrow for {}: to see them, use a wider window or `| less -S`)\n",
-            left_out.join(", ")
+        let names = left_out.join(", ");
+        text += &fold(
+            &format!(" (too narrow for {names}: to see them, use a wider window or `| less -S`)\n"),
+            width,
         );
     }
     text

@@ -153,6 +153,7 @@ pub(super) async fn server_now(core: &Core) -> ServerStatus {
         workers: core.workers().map(super::worker::Worker::status).to_vec(),
         traffic: Some(core.server.traffic()),
         key_notes: core.server.key_notes(),
+        keys: core.server.keys_in_use(),
         meta: None,
         data: Some(data),
     }

@@ -9,7 +9,7 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::Response;
 use axum::routing::get;
-use metrics_exporter_prometheus::PrometheusHandle;
+use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::Semaphore;
 use utoipa::{OpenApi, ToSchema};
@@ -21,7 +21,6 @@ use crate::net::Key;
 use crate::runtime;
 use crate::types::Cookie;
 use crate::wire::message::Topic;
-use crate::wire::metric;
 use crate::wire::status::{
     Activity, ClusterStatus, Files, History, PathStatus, ServerStatus, StatusError, StatusSource, Usage,
 };
@@ -42,7 +41,7 @@ const TARGET_LEN_MAX: usize = 3 * PATH_LEN_MAX + 64;
 /// State shared by the handlers.
 pub(super) struct App {
     source: Arc<dyn StatusSource>,
-    metrics: Option<PrometheusHandle>,
+    answered: Mutex<metrics::Answered>,
     turns: Semaphore,
     origins: Origins,
     lists_files: bool,
@@ -50,15 +49,10 @@ pub(super) struct App {
 
 type Shared = State<Arc<App>>;
 
-pub(super) fn router(
-    source: Arc<dyn StatusSource>,
-    metrics: Option<PrometheusHandle>,
-    lists_files: bool,
-    key: Option<Key>,
-) -> Router {
+pub(super) fn router(source: Arc<dyn StatusSource>, lists_files: bool, key: Option<Key>) -> Router {
     let app = Arc::new(App {
         source,
-        metrics,
+        answered: Mutex::default(),
         turns: Semaphore::new(IN_FLIGHT_MAX),
         origins: Origins::default(),
         lists_files,
@@ -99,8 +93,7 @@ async fn bounded(State(app): Shared, request: Request, next: Next) -> Response {
     headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    let status = response.status().as_u16().to_string();
-    ::metrics::counter!(metric::HTTP_REQUESTS, "path" => path, "status" => status).increment(1);
+    *app.answered.lock().entry((path, response.status().as_u16())).or_default() += 1;
     response
 }
 
@@ -309,7 +302,7 @@ async fn prometheus(State(app): Shared) -> Response {
     // Only a metadata server adds the figures of the cluster. A data server would have to ask a metadata
     // server and wait for the answer, and would merely repeat that server's figures.
     let cluster = if server.meta.is_some() { app.source.cluster().await.ok() } else { None };
-    let body = metrics::render(app.metrics.as_ref(), &server, cluster.as_ref());
+    let body = metrics::render(&app.answered.lock(), &server, cluster.as_ref());
     text(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", body)
 }
 

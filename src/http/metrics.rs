@@ -1,40 +1,23 @@
-//! Metrics for Prometheus: those that the process recorded, and figures from its current status.
+//! Metrics for Prometheus: the figures from the current status of a server.
 
-use std::fmt::Write as _;
-use std::io;
+use std::collections::BTreeMap;
 
-use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
-
+use super::exposition::Exposition;
 use crate::wire::metric::{self, Kind};
 use crate::wire::status::{
     ClusterStatus, DataStatus, Health, MetaStatus, ServerRole, ServerStatus, UpkeepStatus,
 };
 use crate::wire::traffic::{BUCKET_MICROS, RequestKind, Traffic};
 
-/// Starts recording metrics in this process; returns the handle that reads them. Call it once, before
-/// anything is recorded.
-///
-/// # Errors
-/// When this process already records metrics.
-pub fn install() -> io::Result<PrometheusHandle> {
-    let handle = PrometheusBuilder::new().install_recorder().map_err(io::Error::other)?;
-    for m in metric::ALL {
-        match m.kind {
-            Kind::Counter => ::metrics::describe_counter!(m.name, m.help),
-            Kind::Gauge => ::metrics::describe_gauge!(m.name, m.help),
-            Kind::Histogram => ::metrics::describe_histogram!(m.name, m.help),
-        }
-    }
-    Ok(handle)
-}
+/// The number of answered HTTP requests, by route and status code.
+pub(super) type Answered = BTreeMap<(&'static str, u16), u64>;
 
-/// All recorded metrics, then the figures from the status of the server and of the cluster.
-pub(super) fn render(
-    handle: Option<&PrometheusHandle>,
-    server: &ServerStatus,
-    cluster: Option<&ClusterStatus>,
-) -> String {
-    let mut out = Out { text: handle.map(PrometheusHandle::render).unwrap_or_default(), last: "" };
+/// All metrics of a server.
+pub(super) fn render(answered: &Answered, server: &ServerStatus, cluster: Option<&ClusterStatus>) -> String {
+    let mut out = Out::default();
+    for ((path, status), count) in answered {
+        out.value(metric::HTTP_REQUESTS, &[("path", path), ("status", &status.to_string())], count);
+    }
     of_server(&mut out, server);
     if let Some(traffic) = &server.traffic {
         of_traffic(&mut out, server.role, traffic);
@@ -49,7 +32,7 @@ pub(super) fn render(
         of_members(&mut out, cluster);
         of_cluster(&mut out, cluster);
     }
-    out.text
+    out.text.into_text()
 }
 
 fn of_server(out: &mut Out, server: &ServerStatus) {
@@ -70,6 +53,9 @@ fn of_server(out: &mut Out, server: &ServerStatus) {
     )]
     out.value(metric::UPTIME, &[], server.uptime_ms as f64 / 1000.0);
     out.value(metric::RESIDENT, &[], server.resident_bytes);
+    for key in &server.keys {
+        out.value(metric::KEY_EXPIRY, &[("key", &key.name), ("role", &key.role)], key.expires);
+    }
     for worker in &server.workers {
         out.value(metric::WORKER_ERRORS, &[("worker", &worker.name)], worker.error_count);
     }
@@ -219,9 +205,10 @@ fn of_upkeep(out: &mut Out, upkeep: &UpkeepStatus) {
     out.value(metric::CLUSTER_REPLICAS, &[], upkeep.replicas);
 }
 
-/// Prometheus's text format. Each metric has one HELP and one TYPE line, before its first value.
+/// Writes the metrics that [`metric::ALL`] describes.
+#[derive(Default)]
 struct Out {
-    text: String,
+    text: Exposition,
     last: &'static str,
 }
 
@@ -238,7 +225,6 @@ impl Out {
         labels: &[(&str, &str)],
         value: impl std::fmt::Display,
     ) {
-        // Writing to a String cannot fail.
         if self.last != name {
             self.last = name;
             if let Some(m) = metric::ALL.iter().find(|m| m.name == name) {
@@ -247,15 +233,10 @@ impl Out {
                     Kind::Gauge => "gauge",
                     Kind::Histogram => "histogram",
                 };
-                let _ = writeln!(self.text, "# HELP {name} {}\n# TYPE {name} {kind}", m.help);
+                self.text.family(name, kind, m.help);
             }
         }
-        self.text.extend([name, suffix]);
-        for (i, (key, label)) in labels.iter().enumerate() {
-            let label = label.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-            let _ = write!(self.text, "{}{key}=\"{label}\"", if i == 0 { '{' } else { ',' });
-        }
-        let _ = writeln!(self.text, "{} {value}", if labels.is_empty() { "" } else { "}" });
+        self.text.sample(suffix, labels, value);
     }
 }
 
@@ -270,7 +251,11 @@ mod tests {
             |path: &str| DirectoryStatus { path: path.into(), state: "ok".into(), ..Default::default() };
         let data =
             DataStatus { directories: vec![directory("/a\"b"), directory("/c")], ..Default::default() };
-        let text = render(None, &ServerStatus { data: Some(data), ready: true, ..Default::default() }, None);
+        let text = render(
+            &Answered::new(),
+            &ServerStatus { data: Some(data), ready: true, ..Default::default() },
+            None,
+        );
         assert!(text.contains("pohmelfs_ready 1\n"), "{text}");
         assert!(text.contains("pohmelfs_data_directory_ok{directory=\"/a\\\"b\"} 1\n"), "{text}");
         let help =

@@ -8,6 +8,7 @@
 mod answer;
 mod api;
 mod docs;
+mod exposition;
 mod get;
 mod listener;
 mod login;
@@ -16,9 +17,8 @@ mod origins;
 mod page;
 
 pub use api::openapi;
+pub(crate) use exposition::Exposition;
 pub use get::{GetError, get};
-pub use metrics::install as install_metrics;
-pub use metrics_exporter_prometheus::PrometheusHandle;
 
 use std::io;
 use std::net::SocketAddr;
@@ -48,18 +48,14 @@ pub struct HttpServer {
 }
 
 impl HttpServer {
-    /// Listens and answers from `source`. Without `metrics`, `/metrics` has only the figures of the status.
+    /// Listens and answers from `source`.
     ///
     /// # Errors
     /// When it cannot listen on that address.
-    pub async fn start(
-        options: &HttpOptions,
-        source: Arc<dyn StatusSource>,
-        metrics: Option<PrometheusHandle>,
-    ) -> io::Result<Self> {
+    pub async fn start(options: &HttpOptions, source: Arc<dyn StatusSource>) -> io::Result<Self> {
         let listener = listener::Bounded::bind(&options.listen, options.key.clone()).await?;
         let address = listener.address();
-        let router = api::router(source, metrics, options.lists_files, options.key.clone())
+        let router = api::router(source, options.lists_files, options.key.clone())
             .into_make_service_with_connect_info::<listener::Privacy>();
         let tasks = Tasks::new();
         let stopping = tasks.stopping();

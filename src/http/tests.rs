@@ -138,7 +138,7 @@ fn cluster() -> ClusterStatus {
 async fn start() -> (Arc<Fake>, HttpServer, String) {
     let fake = Arc::new(Fake::default());
     let options = super::HttpOptions { listen: "127.0.0.1:0".into(), lists_files: true, key: None };
-    let server = HttpServer::start(&options, fake.clone(), None).await.unwrap();
+    let server = HttpServer::start(&options, fake.clone()).await.unwrap();
     let address = server.address().to_string();
     (fake, server, address)
 }
@@ -276,7 +276,7 @@ async fn only_get_is_accepted_and_garbage_does_no_harm() {
 async fn page_for_people() {
     let listen = std::env::var("POHMELFS_PAGE").unwrap();
     let options = super::HttpOptions { listen: listen.clone(), lists_files: false, key: None };
-    let server = HttpServer::start(&options, Arc::new(Fake::default()), None).await.unwrap();
+    let server = HttpServer::start(&options, Arc::new(Fake::default())).await.unwrap();
     tokio::signal::ctrl_c().await.unwrap();
     server.stop().await;
 }
@@ -284,7 +284,7 @@ async fn page_for_people() {
 #[tokio::test]
 async fn files_are_listed_only_if_the_configuration_allows_it() {
     let options = super::HttpOptions { listen: "127.0.0.1:0".into(), lists_files: false, key: None };
-    let server = HttpServer::start(&options, Arc::new(Fake::default()), None).await.unwrap();
+    let server = HttpServer::start(&options, Arc::new(Fake::default())).await.unwrap();
     for route in ["/files?path=/", "/usage?path=/"] {
         let (status, body) = json(&server.address().to_string(), route).await;
         assert!(status == 403 && body.to_string().contains("http_files"), "{status}: {body}");

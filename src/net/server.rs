@@ -248,6 +248,12 @@ impl Server {
         self.shared.visitors.notes(self.key(), self.local)
     }
 
+    /// The key of this server, and the keys of its callers that expire first.
+    #[cfg(feature = "server")]
+    pub(crate) fn keys_in_use(&self) -> Vec<crate::wire::status::KeyStatus> {
+        self.key().map(|key| self.shared.visitors.keys(key)).unwrap_or_default()
+    }
+
     /// The counts and rates of the requests that clients send to this server.
     #[must_use]
     pub fn traffic(&self) -> Traffic {

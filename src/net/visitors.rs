@@ -11,11 +11,13 @@ use parking_lot::Mutex;
 
 use crate::runtime::wall_clock;
 use crate::types::{ClusterId, KeyInfo, NodeId};
+#[cfg(feature = "server")]
+use crate::wire::status::KeyStatus;
 use crate::wire::{Class, Program, Role};
 
 use super::keys::Key;
 
-/// Maximum number of notes about callers in [`Visitors::notes`].
+/// Maximum number of callers, or of their keys, that a status names.
 const NAMED_MAX: usize = 10;
 
 /// How a peer has shown that it belongs to the cluster.
@@ -66,6 +68,30 @@ impl Visitors {
         }
         all.push(Arc::downgrade(&peer));
         peer
+    }
+
+    /// The key `own`, and the callers' keys that expire first. Of several files of one key, the one that expires
+    /// first counts.
+    #[cfg(feature = "server")]
+    pub(super) fn keys(&self, own: &Key) -> Vec<KeyStatus> {
+        let own = own.info();
+        let peers: Vec<_> = self.0.lock().iter().filter_map(Weak::upgrade).collect();
+        let shown = peers.iter().filter_map(|peer| match &peer.proof {
+            Proof::Key(info) => Some(info),
+            Proof::Keyless | Proof::LocalRoot => None,
+        });
+        let mut keys: Vec<_> = shown.chain([&own]).collect();
+        keys.sort_by_key(|key| key.expires);
+        let mut names = BTreeSet::new();
+        keys.retain(|key| {
+            names.insert(key.name.clone()) && (names.len() <= NAMED_MAX || key.name == own.name)
+        });
+        let status = |key: &Arc<KeyInfo>| KeyStatus {
+            name: key.name.clone(),
+            role: key.role.to_string(),
+            expires: key.expires.secs(),
+        };
+        keys.into_iter().map(status).collect()
     }
 
     /// Notes for an operator about the keys of the server that listens at `local`, and of its callers.

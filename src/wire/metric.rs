@@ -1,9 +1,8 @@
 //! The names of all metrics, each with its kind and help text. Monitoring relies on them, so they are as
 //! stable as the protocol.
 //!
-//! Any part of the program records metrics through the `metrics` crate, with these constants; `http`
-//! describes and shows them. Holds: no other name is ever recorded; the name of a counter ends in `_total`;
-//! durations are in seconds, sizes in bytes.
+//! `http` shows them. Holds: a server has no other metric; the name of a counter ends in `_total`; durations
+//! are in seconds, sizes in bytes.
 
 /// How the value of a metric changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +46,7 @@ metrics! {
     REQUEST_SECONDS = "pohmelfs_request_seconds", Histogram, "Time to answer a request of a client; label: kind (query, update, read, write).";
     REQUEST_ERRORS = "pohmelfs_request_errors_total", Counter, "Requests of clients that were refused or failed; label: kind.";
     CLIENTS = "pohmelfs_clients", Gauge, "Connected clients; those with the same name count once.";
+    KEY_EXPIRY = "pohmelfs_key_expiry_timestamp_seconds", Gauge, "When a key of the server or of a caller expires, in seconds since 1970; labels: key, role.";
     META_REQUESTS = "pohmelfs_meta_requests_total", Counter, "Requests that a metadata server answered.";
     META_LEADER = "pohmelfs_meta_is_leader", Gauge, "1 on the metadata server that leads, else 0.";
     META_TERM = "pohmelfs_meta_term", Gauge, "Raft term.";
@@ -82,7 +82,7 @@ metrics! {
     DATA_COMPARED = "pohmelfs_data_compared", Gauge, "1 if it has compared all its blocks since it was last away, else 0.";
     CLUSTER_HEALTH = "pohmelfs_cluster_health", Gauge, "0: ok, 1: degraded, 2: down.";
     CLUSTER_REASONS = "pohmelfs_cluster_health_reasons", Gauge, "Reasons that the status names; label: health.";
-    CLUSTER_HAS_LEADER = "pohmelfs_cluster_has_leader", Gauge, "1 if this server knows a leader, else 0.";
+    CLUSTER_HAS_LEADER = "pohmelfs_cluster_has_leader", Gauge, "1 if a majority runs and has a leader, else 0.";
     CLUSTER_VOTERS = "pohmelfs_cluster_voters", Gauge, "Metadata servers that count in majorities.";
     CLUSTER_SPARE_VOTERS = "pohmelfs_cluster_spare_voters", Gauge, "Voters that may still fail; below 0 there is no majority.";
     CLUSTER_CHANGING = "pohmelfs_cluster_members_changing", Gauge, "1 while the voters are being changed, else 0.";

@@ -14,12 +14,14 @@ use super::message::{Kept, Trouble};
 use super::traffic::Traffic;
 use crate::types::{ClusterId, LevelRange, NodeId, NodeState};
 
+mod key;
 mod path;
 mod reports;
 mod source;
 mod space;
 mod upkeep;
 
+pub use key::KeyStatus;
 pub use path::{AttrStatus, ExtentStatus, PathStatus, ServerAddress, kind_word, percent_encode};
 pub use reports::{
     Activity, EntryStatus, Files, History, HistoryPoint, LackingFile, ServerActivity, Share, Usage,
@@ -86,6 +88,9 @@ pub struct ServerStatus {
     /// Notes for an operator about the keys of the server and of its callers; absent if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub key_notes: Vec<String>,
+    /// The server's own key, and the keys of its callers that expire first; absent without keys.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub keys: Vec<KeyStatus>,
     /// The values that only a metadata server has.
     pub meta: Option<MetaStatus>,
     /// The values that only a data server has.

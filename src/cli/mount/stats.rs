@@ -10,6 +10,9 @@ use comfy_table::{CellAlignment, Table};
 
 use super::super::Failure;
 use super::super::text;
+use crate::cli::fold::fold;
+use crate::cli::status::terminal_width;
+use crate::http::Exposition;
 use crate::mount::status::{self, MountStatus};
 use crate::mount::table;
 
@@ -128,57 +131,37 @@ fn people(s: &MountStatus, before: Option<&MountStatus>) -> String {
     for column in table.column_iter_mut().skip(1) {
         column.set_cell_alignment(CellAlignment::Right);
     }
-    let _ = writeln!(out, "{table}");
-    out
+    format!("{}{table}\n", fold(&out, terminal_width()))
+}
+
+fn metrics_of_ops(out: &mut Exposition, s: &MountStatus) {
+    let seconds = |us: u64| format!("{}.{:06}", us / 1_000_000, us % 1_000_000);
+    let dir = ("dir", s.dir.as_str());
+    let mut counter = |name: &str, help: &str, value: &dyn Fn(&status::OpStatus) -> String| {
+        out.family(name, "counter", help);
+        s.ops.iter().for_each(|op| out.sample("", &[dir, ("op", &op.name)], value(op)));
+    };
+    counter("pohmelfs_mount_ops_total", "Answered operations.", &|op| op.count.to_string());
+    counter("pohmelfs_mount_op_errors_total", "Operations answered with an errno.", &|op| {
+        op.errors.to_string()
+    });
+    counter("pohmelfs_mount_op_seconds_total", "Time from request to answer.", &|op| seconds(op.total_us));
+    let help = "Time from request to answer; quantiles are upper bounds, to a power of two.";
+    out.family("pohmelfs_mount_op_latency_seconds", "summary", help);
+    for op in &s.ops {
+        let name = ("op", op.name.as_str());
+        out.sample("", &[dir, name, ("quantile", "0.5")], seconds(op.p50_us));
+        out.sample("", &[dir, name, ("quantile", "0.99")], seconds(op.p99_us));
+        out.sample("_sum", &[dir, name], seconds(op.total_us));
+        out.sample("_count", &[dir, name], op.count);
+    }
 }
 
 fn prometheus(s: &MountStatus) -> String {
-    let mut out = String::new();
-    let escape = |text: &str| text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-    let dir = escape(&s.dir);
-    // Writes one metric. Each row has three parts: a suffix for the metric's name, the labels besides `dir`,
-    // and the value.
-    let mut family = |name: &str, kind: &str, help: &str, rows: Vec<(&str, String, String)>| {
-        let _ = writeln!(out, "# HELP pohmelfs_mount_{name} {help}\n# TYPE pohmelfs_mount_{name} {kind}");
-        for (suffix, labels, value) in rows {
-            let _ = writeln!(out, "pohmelfs_mount_{name}{suffix}{{dir=\"{dir}\"{labels}}} {value}");
-        }
-    };
-    let op_label = |op: &status::OpStatus| format!(",op=\"{}\"", escape(&op.name));
-    let op_rows = |value: &dyn Fn(&status::OpStatus) -> String| {
-        s.ops.iter().map(|op| ("", op_label(op), value(op))).collect::<Vec<_>>()
-    };
-    family("ops_total", "counter", "Answered operations.", op_rows(&|op| op.count.to_string()));
-    family(
-        "op_errors_total",
-        "counter",
-        "Operations answered with an errno.",
-        op_rows(&|op| op.errors.to_string()),
-    );
-    let seconds = |us: u64| format!("{}.{:06}", us / 1_000_000, us % 1_000_000);
-    family(
-        "op_seconds_total",
-        "counter",
-        "Time from request to answer.",
-        op_rows(&|op| seconds(op.total_us)),
-    );
-    let latencies = s.ops.iter().flat_map(|op| {
-        let quantile = |q: &str| format!("{},quantile=\"{q}\"", op_label(op));
-        [
-            ("", quantile("0.5"), seconds(op.p50_us)),
-            ("", quantile("0.99"), seconds(op.p99_us)),
-            ("_sum", op_label(op), seconds(op.total_us)),
-            ("_count", op_label(op), op.count.to_string()),
-        ]
-    });
-    family(
-        "op_latency_seconds",
-        "summary",
-        "Time from request to answer; quantiles are upper bounds, to a power of two.",
-        latencies.collect(),
-    );
-    let transport = format!(",transport=\"{}\",version=\"{}\"", escape(&s.transport), escape(&s.version));
-    family("info", "gauge", "Transport and version.", vec![("", transport, "1".to_owned())]);
+    let mut out = Exposition::default();
+    metrics_of_ops(&mut out, s);
+    out.family("pohmelfs_mount_info", "gauge", "Transport and version.");
+    out.sample("", &[("dir", &s.dir), ("transport", &s.transport), ("version", &s.version)], 1);
     for (name, kind, help, value) in [
         ("uptime_seconds", "gauge", "Seconds since the filesystem was mounted.", s.uptime_s),
         ("in_flight", "gauge", "Requests in progress.", s.in_flight),
@@ -213,9 +196,10 @@ fn prometheus(s: &MountStatus) -> String {
     .into_iter()
     .chain(write_back_metrics(s))
     {
-        family(name, kind, help, vec![("", String::new(), value.to_string())]);
+        out.family(&format!("pohmelfs_mount_{name}"), kind, help);
+        out.sample("", &[("dir", &s.dir)], value);
     }
-    out
+    out.into_text()
 }
 
 /// Name, kind, help and value of each metric of the write-back mode.

@@ -12,14 +12,15 @@ use crate::placement;
 use crate::types::{ClusterMap, DataNode, NodeId, NodeState};
 use crate::wire::members::PROMOTE_LAG_MAX;
 use crate::wire::status::{
-    DataNodeStatus, ElsewhereStatus, GroupTotals, Health, HealthReason, MetaNodeStatus, TroubleStatus,
+    DataNodeStatus, ElsewhereStatus, GroupTotals, Health, HealthReason, MetaNodeStatus, ServerStatus,
+    TroubleStatus,
 };
 
 /// The status warns about the disk of a metadata server once the free space is below the reserve times this
 /// factor.
 const IN_GOOD_TIME: u64 = 2;
 
-/// The current problems, each with advice. `leader` is the leader that the answering server knows.
+/// The current problems, each with advice. `leader` is `None` unless a majority runs.
 pub(super) fn reasons(
     map: &ClusterMap,
     meta: &[MetaNodeStatus],
@@ -27,20 +28,45 @@ pub(super) fn reasons(
     groups: GroupTotals,
     leader: Option<NodeId>,
 ) -> Vec<HealthReason> {
-    let mut reasons = Vec::new();
-    if leader.is_none() {
-        reasons.push(HealthReason {
-            health: Health::Down,
-            what: "no metadata leader is known".into(),
-            hint: "start metadata servers until a majority runs".into(),
-        });
-    }
-    reasons.extend(meta.iter().flat_map(of_metadata_server));
+    let mut reasons = Vec::from_iter(leader.is_none().then(|| of_no_leader(meta)));
+    reasons.extend(meta.iter().flat_map(|server| of_metadata_server(server, leader.is_some())));
     reasons.extend(of_data_servers(map, data, groups));
+    // Only a leader hears data servers. Until it has heard one, nobody knows which blocks that server lacks.
+    if meta.iter().any(|server| Some(server.node) == leader && server.reachable) {
+        reasons.extend(data.iter().filter(|d| d.answers() && d.compared.is_none()).map(|server| {
+            HealthReason {
+                health: Health::Degraded,
+                what: format!("data server {} has not reported to the leader yet", server.name),
+                hint: "wait a second".into(),
+            }
+        }));
+    }
     reasons
 }
 
-fn of_metadata_server(server: &MetaNodeStatus) -> Vec<HealthReason> {
+/// True if more than half of the voters answer and may vote.
+pub(super) fn is_majority(meta: &[MetaNodeStatus]) -> bool {
+    2 * meta.iter().filter(|server| server.may_vote()).count()
+        > meta.iter().filter(|server| server.is_voter()).count()
+}
+
+fn of_no_leader(meta: &[MetaNodeStatus]) -> HealthReason {
+    let hint = if is_majority(meta) {
+        "a majority runs, and should elect a leader within seconds. If not, look at the logs of these servers, and at \
+         the network between them"
+    } else {
+        "start metadata servers until a majority runs, or repair the network between them. Do not wipe or remove a \
+         server: it may be the only one with the newest updates"
+    };
+    HealthReason { health: Health::Down, what: "no metadata leader is known".into(), hint: hint.into() }
+}
+
+/// Names the troubles that metadata servers report about themselves.
+pub(super) fn of_own_troubles(answers: &[&ServerStatus]) -> Vec<HealthReason> {
+    once_each(answers.iter().flat_map(|status| &status.troubles))
+}
+
+fn of_metadata_server(server: &MetaNodeStatus, is_led: bool) -> Vec<HealthReason> {
     let name = &server.name;
     let mut reasons = Vec::new();
     let mut add = |what, hint: &str| {
@@ -49,7 +75,11 @@ fn of_metadata_server(server: &MetaNodeStatus) -> Vec<HealthReason> {
     if !server.reachable {
         add(
             format!("metadata server {name} does not answer: {}", server.reason),
-            "start it again, or look at its log; another loss may stop writes",
+            if is_led {
+                "start it again, or look at its log; another loss may stop writes"
+            } else {
+                "start it again, or look at its log"
+            },
         );
     } else if server.is_voter() && !server.may_vote() {
         add(
@@ -60,6 +90,11 @@ fn of_metadata_server(server: &MetaNodeStatus) -> Vec<HealthReason> {
         add(
             format!("metadata server {name} lacks {lag} log entries"),
             "keep the others running until this server has caught up: if one stops, writes wait for it",
+        );
+    } else if is_led && server.is_voter() && !server.reason.is_empty() {
+        add(
+            format!("metadata server {name} is not ready: {}", server.reason),
+            "keep the others running: this server cannot take over",
         );
     }
     if let (Some(free), Some(needed)) = (server.disk_free, server.disk_needed)
@@ -184,10 +219,10 @@ fn of_data_servers(map: &ClusterMap, data: &[DataNodeStatus], groups: GroupTotal
     for server in data.iter().filter(|d| d.state == "up") {
         let what = match server.compared {
             Some(false) if server.lacking == 0 => {
-                format!("data server {} is back and checks which blocks it lacks", server.name)
+                format!("data server {} checks whether it lacks blocks", server.name)
             }
             Some(false) => format!(
-                "data server {} is back, fetches {} blocks that it lacks, and checks for more",
+                "data server {} fetches {} blocks that it lacks, and checks for more",
                 server.name, server.lacking
             ),
             Some(true) if server.lacking > 0 => {
@@ -208,13 +243,13 @@ fn of_data_servers(map: &ClusterMap, data: &[DataNodeStatus], groups: GroupTotal
             map.layout.replica_count
         );
         add(Health::Degraded, what, "start more data servers: until then only small files can be written");
+    } else if groups.whole == 0 && placement::choose(map, 0, 0, &[]).is_none() {
+        let what =
+            format!("no group has the {} data servers that the write rule asks for", map.layout.durable_min);
+        add(Health::Down, what, "start data servers: until then only small files can be written");
     } else if groups.whole == 0 {
         let what = "no group has all of its data servers".to_owned();
-        add(
-            Health::Degraded,
-            what,
-            "start the servers named above: until then new blocks get fewer replicas",
-        );
+        add(Health::Degraded, what, "start the missing servers: until then new blocks get fewer replicas");
     }
     if groups.lost > 0 {
         let what = format!("{} groups have too few running servers to be read", groups.lost);
@@ -227,10 +262,17 @@ fn of_data_servers(map: &ClusterMap, data: &[DataNodeStatus], groups: GroupTotal
 /// Names the troubles that data servers report while they are up. A trouble that several report is named
 /// once.
 pub(super) fn of_troubles(map: &ClusterMap, troubles: &[TroubleStatus]) -> Vec<HealthReason> {
+    once_each(
+        troubles
+            .iter()
+            .filter(|trouble| map.data.get(&trouble.node).is_some_and(|node| node.state.answers())),
+    )
+}
+
+fn once_each<'t>(troubles: impl Iterator<Item = &'t TroubleStatus>) -> Vec<HealthReason> {
     let mut reasons: Vec<HealthReason> = Vec::new();
-    for TroubleStatus { node, what, hint } in troubles {
-        let is_up = map.data.get(node).is_some_and(|node| node.state == NodeState::Up);
-        if is_up && !reasons.iter().any(|reason| reason.what == *what) {
+    for TroubleStatus { what, hint, .. } in troubles {
+        if !reasons.iter().any(|reason| reason.what == *what) {
             reasons.push(HealthReason { health: Health::Degraded, what: what.clone(), hint: hint.clone() });
         }
     }
@@ -376,7 +418,6 @@ mod tests {
             reasons.into_iter().map(|r| (r.health, r.what)).next()
         };
         assert_eq!(said(Some(true), 0), None);
-        assert_eq!(said(None, 0), None, "a new leader waits for heartbeats");
         for (compared, lacking, word) in [(false, 0, "checks"), (false, 7, "7 blocks"), (true, 3, "3 blocks")]
         {
             let (health, what) = said(Some(compared), lacking).unwrap();

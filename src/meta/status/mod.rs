@@ -3,12 +3,14 @@
 //! Holds: the status of the server never waits for another server; that of the cluster waits a bounded time
 //! for silent servers, and names them; the lookup of a path is linearizable.
 
+mod agreement;
 mod figures;
 mod health;
 mod history;
 mod lookup;
 mod observed;
 mod path_walk;
+mod readiness;
 mod reports;
 mod survey;
 mod upkeep;
@@ -25,13 +27,13 @@ use parking_lot::Mutex;
 use self::figures::{data_line, heard};
 use self::health::reasons;
 pub(super) use self::observed::{Counts, Observed};
+use self::readiness::{come_so_far, readiness, unheard};
 use self::reports::Reports;
-use super::admission::REMOVED;
 use super::notes;
-use super::pulse::{Called, DOUBLE, Elsewhere};
-use super::raft::{Members, RaftState};
+use super::pulse::{DOUBLE, Elsewhere};
+use super::raft::Members;
 use crate::config::MetaConfig;
-use crate::namespace::{self, RestoringInfo, SuperblockInfo, ViewError};
+use crate::namespace::{self, ViewError};
 use crate::net::Server;
 use crate::runtime::{self, Instant};
 use crate::types::{ClusterMap, Cred, Layout, NodeId, NodeState, Query, QueryReply};
@@ -61,6 +63,7 @@ pub struct MetaStatusSource {
     /// The HTTP address that each member told last.
     pages: Mutex<BTreeMap<NodeId, String>>,
     reports: Reports,
+    commits: Mutex<agreement::Commits>,
 }
 
 /// Requests per second, measured between two looks that are at least a second apart.
@@ -86,6 +89,7 @@ impl MetaStatusSource {
             listener: OnceLock::new(),
             pages: Mutex::default(),
             reports: Reports::default(),
+            commits: Mutex::default(),
         }
     }
 
@@ -117,7 +121,10 @@ impl MetaStatusSource {
 
     fn server_now(&self) -> ServerStatus {
         let parts = &self.parts;
-        let raft = parts.consensus.status();
+        let mut raft = parts.consensus.status();
+        // Raft remembers its last leader until it elects another one, which it cannot do without a majority.
+        raft.leader =
+            raft.leader.filter(|_| parts.consensus.leader().is_some() && parts.consensus.hears_leader());
         let (hash_at, hash) = parts.state.hash();
         let state = parts.state.status();
         let (superblock, sessions) = parts.state.read(|view| {
@@ -212,6 +219,7 @@ impl MetaStatusSource {
             workers: vec![WorkerStatus { name: "proposer".into(), line, error_count: 0 }],
             traffic: self.listener.get().map(Server::traffic),
             key_notes: self.listener.get().map(Server::key_notes).unwrap_or_default(),
+            keys: self.listener.get().map(Server::keys_in_use).unwrap_or_default(),
             meta: Some(meta),
             data: None,
         }
@@ -263,6 +271,9 @@ impl MetaStatusSource {
         let mut notes = notes::together(said);
         notes.extend(notes::together(self.reports.key_notes(&answers)));
         let leads = led_by(&own, &others);
+        let leader = agreement::leader(&answers);
+        let mut of_servers = agreement::of_states(&answers);
+        of_servers.extend(health::of_own_troubles(&answers));
         let mut meta = vec![meta_line(&map, parts.node, Ok(own.clone()))];
         meta.extend(others.into_iter().map(|(id, status)| meta_line(&map, id, status)));
         meta.sort_by_key(|m| m.node);
@@ -285,8 +296,11 @@ impl MetaStatusSource {
         let in_use = upkeep::in_use(&map, leads.as_ref().and_then(|leader| leader.upkeep.as_ref()));
         let groups = group_totals(&in_use);
         let own_meta = own.meta.unwrap_or_default();
-        let mut reasons = reasons(&map, &meta, &data, groups, own_meta.leader);
+        let leader = if self.has_majority(&meta).await { leader } else { None };
+        let mut reasons = reasons(&map, &meta, &data, groups, leader);
+        reasons.extend(of_servers);
         let now = runtime::now();
+        reasons.extend(self.commits.lock().look(leader.and(leads.as_ref()), now));
         reasons.extend(health::of_copies(&map, &meta, &elsewhere));
         reasons.extend(health::of_clocks(&meta, &parts.pulses.odd_clocks(now)));
         reasons.extend(health::of_disks(
@@ -305,6 +319,7 @@ impl MetaStatusSource {
             what: come_so_far(&restoring),
             hint: "wait until `pohmelfs restore` has ended, or resume it with the same file".into(),
         }));
+        reasons.sort_by_key(|reason| std::cmp::Reverse(reason.health));
         let (level_possible, level_note) = levels_of(own_meta.level, &meta);
         let grace = if superblock.is_some_and(|s| s.restoring.is_none()) { self.grace(&data) } else { None };
         ClusterStatus {
@@ -316,7 +331,7 @@ impl MetaStatusSource {
             level_possible,
             level_note,
             epoch: own_meta.epoch,
-            leader: own_meta.leader,
+            leader,
             term: own_meta.term,
             answered_by: self.name.clone(),
             meta,
@@ -336,6 +351,13 @@ impl MetaStatusSource {
             notes,
             upkeep,
         }
+    }
+
+    /// True if a majority of the voters runs. Busy servers may be late with their status, so a read decides if
+    /// too few have answered.
+    async fn has_majority(&self, meta: &[MetaNodeStatus]) -> bool {
+        health::is_majority(meta)
+            || self.parts.linearizer.linearize(runtime::now() + PEER_PATIENCE).await.is_ok()
     }
 
     /// The status of the grace after a restore: when it ends, and how much the servers in `data` keep because
@@ -375,72 +397,6 @@ impl StatusSource for MetaStatusSource {
     fn report(&self, topic: Topic) -> BoxFuture<'_, Result<String, StatusError>> {
         Box::pin(self.report_now(topic))
     }
-}
-
-/// A server is ready if it knows a leader and has applied the entries that it knows to be committed. A voter
-/// must also be able to vote. The reason: an operator who restarts or wipes servers one by one stops the next
-/// server as soon as this server is ready. If this server could not vote yet, the cluster would then lose its
-/// majority.
-fn readiness(raft: &super::raft::RaftStatus, superblock: Option<&SuperblockInfo>) -> (bool, String) {
-    let lag = raft.committed.0.saturating_sub(raft.applied.0);
-    let restoring = superblock.and_then(|s| s.restoring);
-    match () {
-        () if raft.failure.is_some() => (false, raft.failure.clone().unwrap_or_default()),
-        () if raft.state == RaftState::Removed => (false, REMOVED.into()),
-        () if raft.state == RaftState::Stranger => (
-            false,
-            format!(
-                "it is not a member of the cluster: `pohmelfs cluster add {} ADDRESS` makes it one",
-                raft.node
-            ),
-        ),
-        () if raft.state == RaftState::Blank => {
-            let reason = "its disk is empty, and it waits until all other voters have answered: start them. If one is \
-                          gone for good, take it out with `pohmelfs cluster remove` or `replace`, while a majority \
-                          runs. If all servers in its `peers` were replaced, write the current servers into \
-                          `peers`";
-            (false, reason.into())
-        }
-        () if raft.leader.is_none() => {
-            (false, "no leader is known: a majority of metadata servers must run, and reach this one at the address that `pohmelfs cluster members` shows".into())
-        }
-        () if raft.state == RaftState::Joining => {
-            (false, "it started with an empty disk and has no vote until it has caught up: leave the other servers running".into())
-        }
-        () if superblock.is_none() => {
-            (false, "the cluster is being founded, or its log has not arrived here yet".into())
-        }
-        () if restoring.is_some() => (false, restoring.map(|r| come_so_far(&r)).unwrap_or_default()),
-        // A small lag is normal: some entries are always in flight.
-        () if lag > 1000 => (false, format!("catching up: {lag} log entries are not applied yet")),
-        () => (true, String::new()),
-    }
-}
-
-/// The reason for "not ready" that a server gives when it hears from no leader.
-fn unheard(called: &Called, own: &str) -> String {
-    if called.is_double {
-        return DOUBLE.into();
-    }
-    let elsewhere: Vec<&str> = called.addresses.iter().map(|a| a.0.as_str()).filter(|a| *a != own).collect();
-    if elsewhere.is_empty() {
-        return format!(
-            "no leader speaks to this server: check that the other metadata servers reach it at {own}"
-        );
-    }
-    format!(
-        "no leader speaks to this server: the others call it at {}, but it serves at {own}. Start it there; or write the new address into `peers` of the \
-         other metadata servers, and restart them one by one",
-        elsewhere.join(", ")
-    )
-}
-
-/// A sentence for people that says how far a restore has come.
-fn come_so_far(restoring: &RestoringInfo) -> String {
-    format!(
-        "the cluster is being restored from a dump: {} of {} records have come",
-        restoring.records, restoring.dump.tally.records
-    )
 }
 
 /// The status of the leader, if it answered. If several servers say that they lead, the one with the newest
@@ -580,65 +536,8 @@ pub(super) fn word(value: &impl std::fmt::Debug) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
-    use super::super::raft::RaftStatus;
     use super::*;
-    use crate::types::{ClusterId, Epoch, InodeId, LogIndex, MetaNode, NodeAddress, SessionId, Timestamp};
-
-    /// A server is not ready while it cannot vote, even if the membership lists it as a voter. Otherwise an
-    /// operator would go on to stop the next server, and the cluster would lose its majority.
-    #[test]
-    fn a_server_without_its_vote_is_not_ready() {
-        let status = |state| RaftStatus {
-            node: NodeId(4),
-            state,
-            term: 2,
-            leader: Some(NodeId(1)),
-            last_log: LogIndex(9),
-            committed: LogIndex(9),
-            applied: LogIndex(9),
-            purged: LogIndex(0),
-            snapshot: LogIndex(0),
-            members: BTreeMap::new(),
-            voters: BTreeSet::new(),
-            matched: BTreeMap::new(),
-            log_bytes: 0,
-            failure: None,
-        };
-        let founded = SuperblockInfo {
-            cluster: ClusterId(7),
-            hash_seed: 0,
-            epoch: Epoch(1),
-            newest: Timestamp::default(),
-            next_inode: InodeId(2),
-            next_session: SessionId(1),
-            inode_count: 1,
-            used: 0,
-            restoring: None,
-        };
-        let (ready, reason) = readiness(&status(RaftState::Joining), Some(&founded));
-        assert!(!ready && reason.contains("no vote"), "{reason}");
-        for state in [RaftState::Follower, RaftState::Learner, RaftState::Leader] {
-            assert_eq!(readiness(&status(state), Some(&founded)), (true, String::new()));
-        }
-    }
-
-    /// A server gets no log entries if the other servers do not know its address. Such a server is not ready,
-    /// and its status names the address that the others use for it.
-    #[test]
-    fn a_server_that_gets_no_calls_names_the_address_that_the_others_use() {
-        let called = |at: &[&str]| {
-            let addresses = at.iter().map(|a| crate::types::NodeAddress((*a).to_owned())).collect();
-            unheard(&Called { addresses, is_double: false }, "new:1")
-        };
-        let said = called(&["old:1"]);
-        assert!(
-            said.contains("call it at old:1, but it serves at new:1") && said.contains("`peers`"),
-            "{said}"
-        );
-        assert!(called(&["new:1"]).contains("reach it at new:1"));
-    }
+    use crate::types::{MetaNode, NodeAddress};
 
     /// The status shows the HTTP address of a server that answers, even if `peers` in the configuration lacks
     /// that address.

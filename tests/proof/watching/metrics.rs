@@ -4,10 +4,12 @@
 use std::fs;
 use std::process::{Command, Stdio};
 
+use pohmelfs::types::{KeyInfo, KeyRole};
 use pohmelfs::wire::metric;
 use serde_json::{Value, json};
 
 use super::{installed, writer};
+use crate::common::keyed::{Keyed, key};
 use crate::common::{Cluster, http, until};
 
 const ALERTS: &str = include_str!("../../../monitoring/alerts.yml");
@@ -56,7 +58,7 @@ async fn metrics_show_the_state_of_the_cluster_and_cover_the_alerts_and_the_dash
         |text: &str| text.split(|c: char| c != '_' && !c.is_alphanumeric()).map(str::to_owned).collect();
     let (served, used): (Vec<String>, Vec<String>) =
         (words(&texts.concat()), words(&[ALERTS, BOARD].concat()));
-    for name in used.iter().filter(|word| word.starts_with("pohmelfs_")) {
+    for name in used.iter().filter(|word| word.starts_with("pohmelfs_") && *word != metric::KEY_EXPIRY) {
         assert!(served.contains(name), "no server has {name}");
     }
 
@@ -69,6 +71,44 @@ async fn metrics_show_the_state_of_the_cluster_and_cover_the_alerts_and_the_dash
     scrape(&address, &["cluster_health 2", "cluster_missing_replicas 1"]).await;
     cluster.meta_indexes().filter(|i| *i != leader).for_each(|i| cluster.nodes[i].kill());
     scrape(&address, &["cluster_spare_voters -1"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn metrics_tell_when_the_keys_in_use_expire() {
+    let (keyed, _admin) = Keyed::start(1, 1).await;
+    let expires = pohmelfs::runtime::wall_clock().plus_millis(86_400_000);
+    let _client = keyed.client(&KeyInfo { name: "laptop".into(), expires, ..key(KeyRole::Client) }).await;
+    let line = format!(r#"key_expiry_timestamp_seconds{{key="laptop",role="client"}} {}"#, expires.secs());
+    scrape(&keyed.cluster.meta()[0].http, &[&line]).await;
+    for node in &keyed.cluster.nodes {
+        assert!(scrape(&node.http, &[]).await.contains(r#"key_expiry_timestamp_seconds{key="server-"#));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_without_a_majority_is_down_whichever_server_is_left() {
+    let mut cluster = Cluster::start(3, 1).await;
+    for leader_is_left in [false, true] {
+        let left = if leader_is_left { cluster.leader().await } else { cluster.follower().await };
+        scrape(&cluster.nodes[left].http, &["cluster_health 0"]).await;
+        cluster.meta_indexes().filter(|i| *i != left).for_each(|i| cluster.nodes[i].kill());
+        let status = cluster.command(&["status"]);
+        let said = String::from_utf8_lossy(&status.stdout);
+        assert!(!status.status.success() && said.contains("health down  leader none"), "{said}");
+        assert!(said.contains("until a majority runs") && !said.contains("another loss"), "{said}");
+        scrape(&cluster.nodes[left].http, &["cluster_health 2", "cluster_has_leader 0", "ready 0"]).await;
+        cluster.start_all();
+        cluster.ready().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_that_cannot_keep_the_write_rule_is_down() {
+    let mut cluster = Cluster::start(1, 3).await;
+    for (killed, health) in [(1, "cluster_health 1"), (2, "cluster_health 2")] {
+        cluster.nodes[killed].kill();
+        scrape(&cluster.nodes[0].http, &[health]).await;
+    }
 }
 
 #[test]

@@ -1,0 +1,110 @@
+//! Whether the metadata servers work as one: they have a leader, it commits entries, and their states are equal.
+//!
+//! Holds: a server counts as the leader only if it does not deny that itself.
+
+use std::time::Duration;
+
+use crate::runtime::Instant;
+use crate::types::NodeId;
+use crate::wire::status::{Health, HealthReason, MetaStatus, ServerStatus};
+
+/// The cluster is down once an entry has waited this long for a majority. A busy disk may take seconds.
+const COMMIT_PATIENCE: Duration = Duration::from_secs(10);
+
+/// The leader of the newest term that any of the servers follows.
+pub(super) fn leader(answers: &[&ServerStatus]) -> Option<NodeId> {
+    let views = || answers.iter().filter_map(|status| Some((status.node, status.meta.as_ref()?)));
+    let denies = |leader, term| {
+        views().any(|(node, meta)| node == leader && meta.term >= term && meta.leader != Some(leader))
+    };
+    let named = views().filter_map(|(_, meta)| Some((meta.term, meta.leader?)));
+    named.filter(|(term, leader)| !denies(*leader, *term)).max().map(|(_, leader)| leader)
+}
+
+/// Names each pair of servers whose states differ at the same log index.
+pub(super) fn of_states(answers: &[&ServerStatus]) -> Vec<HealthReason> {
+    let states = answers.iter().filter_map(|status| Some((&status.name, status.meta.as_ref()?)));
+    let states: Vec<_> = states.filter(|(_, meta)| !meta.state_hash.is_empty()).collect();
+    let pairs = (0..states.len()).flat_map(|second| (0..second).map(move |first| (first, second)));
+    let differing =
+        pairs.map(|(first, second)| (states[first], states[second])).filter(|((_, one), (_, other))| {
+            one.state_hash_at == other.state_hash_at && one.state_hash != other.state_hash
+        });
+    let reasons = differing.map(|((one, meta), (other, _))| HealthReason {
+        health: Health::Down,
+        what: format!("metadata servers {one} and {other} have different states at log index {}", meta.state_hash_at),
+        hint: "save both states with `pohmelfs dump --from SERVER --as-it-is FILE`. Then stop the server that differs \
+               from the majority, move its directory away, and start it again"
+            .into(),
+    });
+    reasons.collect()
+}
+
+/// Notices a leader whose followers answer, but store nothing. Keeps the leader's commit index, and the time
+/// since which a later entry has been seen waiting.
+#[derive(Default)]
+pub(super) struct Commits(Option<(u64, Instant)>);
+
+impl Commits {
+    /// Notes the status of the leader. Returns a reason if the log has stood still for too long.
+    pub(super) fn look(&mut self, leader: Option<&MetaStatus>, now: Instant) -> Option<HealthReason> {
+        let before = self.0.take();
+        let committed = leader.filter(|leader| leader.committed < leader.last_log)?.committed;
+        let (_, since) =
+            self.0.insert(before.filter(|(index, _)| *index == committed).unwrap_or((committed, now)));
+        let waited = now.saturating_duration_since(*since);
+        (waited >= COMMIT_PATIENCE).then(|| HealthReason {
+            health: Health::Down,
+            what: format!(
+                "no majority of the metadata servers has stored an update for {} s",
+                waited.as_secs()
+            ),
+            hint: "look at the disks and the logs of the servers with a lag".into(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn server(node: u64, meta: MetaStatus) -> ServerStatus {
+        ServerStatus {
+            node: NodeId(node),
+            name: format!("meta-{node}"),
+            meta: Some(meta),
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn a_server_that_denies_leading_is_not_the_leader() {
+        let follows = |node, term, leader: Option<u64>| {
+            server(node, MetaStatus { term, leader: leader.map(NodeId), ..Default::default() })
+        };
+        assert_eq!(leader(&[&follows(1, 5, Some(2)), &follows(2, 5, None)]), None);
+        assert_eq!(leader(&[&follows(1, 5, None), &follows(3, 5, Some(2))]), Some(NodeId(2)));
+        assert_eq!(leader(&[&follows(1, 5, Some(1)), &follows(3, 6, Some(3))]), Some(NodeId(3)));
+    }
+
+    #[test]
+    fn states_are_compared_only_at_the_same_index() {
+        let has = |node, state_hash_at, hash: &str| {
+            server(node, MetaStatus { state_hash_at, state_hash: hash.into(), ..Default::default() })
+        };
+        assert_eq!(of_states(&[&has(1, 7, "a"), &has(2, 7, "a"), &has(3, 8, "b")]), []);
+        let said = of_states(&[&has(1, 7, "a"), &has(2, 8, "c"), &has(3, 7, "b")]);
+        assert!(matches!(&said[..], [reason] if reason.what.contains("meta-1 and meta-3")), "{said:?}");
+    }
+
+    #[test]
+    fn a_log_is_stuck_only_while_the_same_entry_waits() {
+        let (mut commits, began) = (Commits::default(), crate::runtime::now());
+        let looks = [(0, 5, 5), (1, 5, 5), (2, 5, 6), (3, 6, 9), (4, 6, 9), (5, 9, 9)];
+        let stuck = looks.map(|(step, committed, last_log)| {
+            let leader = MetaStatus { committed, last_log, ..Default::default() };
+            commits.look(Some(&leader), began + COMMIT_PATIENCE * step).is_some()
+        });
+        assert_eq!(stuck, [false, false, false, false, true, false]);
+    }
+}
