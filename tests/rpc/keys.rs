@@ -261,7 +261,9 @@ fn a_bad_key_file_is_refused_and_no_message_shows_the_private_key() {
     for (text, mode, words) in [
         (format!("\u{feff}{}", good.replace('\n', "\r\n")), 0o400, "Ok(Some(Key"),
         (format!("\u{feff}{}", good.split_once('\n').unwrap().1.trim_end()), 0o600, "Ok(Some(Key"),
-        (good.clone(), 0o640, "chmod 600"),
+        (good.clone(), 0o440, "Ok(Some(Key"),
+        (good.clone(), 0o660, "chmod 600"),
+        (good.clone(), 0o444, "chmod 600"),
         (good[..good.len() - 40].to_owned(), 0o600, "not a whole key"),
         (good.replace('\n', " "), 0o600, "not a whole key"),
         (String::new(), 0o600, "not a whole key"),

@@ -10,13 +10,14 @@ use rcgen::{
     KeyUsagePurpose, SanType, SerialNumber, SignatureAlgorithm,
 };
 
-use crate::runtime::{random_u64, random_u128};
+use crate::runtime::{random_u64, random_u128, wall_clock};
 use crate::types::{KeyInfo, KeyRole, KeySerial, Timestamp, codec};
 
 use super::certificate::{self, URI_PREFIX};
 use super::contents::SERVER_NAME;
 use super::file::KeyError;
 use super::key::Key;
+use super::page;
 
 const BEGIN: &str = "-----BEGIN ";
 /// Maximum number of host names of a server, and maximum length of one name. These limits keep a handshake
@@ -159,6 +160,18 @@ impl Authority {
             )));
         }
         let KeyInfo { name, role, serial, .. } = info;
+        let pair = KeyPair::generate_for(self.issuer.key().algorithm())?;
+        let (holder, private) = (self.certify(info, hosts, &pair)?, pair.serialize_pem());
+        let short = page::periods(info, wall_clock()).map(|period| self.certify(&period, hosts, &pair));
+        let short = page::labelled(&short.collect::<Result<String, _>>()?);
+        let (bridge, trusted) = (self.former.as_ref().map_or("", |(bridge, _)| bridge), self.certificates());
+        let head = format!("# POHMELFS {role} key {name}, serial {serial}. Keep it secret.");
+        Ok(format!("{head}\n{holder}{bridge}{trusted}{short}{private}"))
+    }
+
+    /// A certificate for `pair`, in PEM.
+    fn certify(&self, info: &KeyInfo, hosts: &[String], pair: &KeyPair) -> Result<String, KeyError> {
+        let KeyInfo { role, serial, .. } = info;
         let mut params = params(&format!("POHMELFS {role} {serial}"), info.begins, info.expires);
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -170,11 +183,7 @@ impl Authority {
         }
         let said = certificate::to_hex(&codec::encode(info).map_err(KeyError::new)?);
         params.subject_alt_names.push(SanType::URI(format!("{URI_PREFIX}{said}").try_into()?));
-        let pair = KeyPair::generate_for(self.issuer.key().algorithm())?;
-        let (holder, private) = (params.signed_by(&pair, &self.issuer)?.pem(), pair.serialize_pem());
-        let (bridge, trusted) = (self.former.as_ref().map_or("", |(bridge, _)| bridge), self.certificates());
-        let head = format!("# POHMELFS {role} key {name}, serial {serial}. Keep it secret.");
-        Ok(format!("{head}\n{holder}{bridge}{trusted}{private}"))
+        Ok(params.signed_by(pair, &self.issuer)?.pem())
     }
 }
 
@@ -200,6 +209,23 @@ fn params(name: &str, begins: Timestamp, expires: Timestamp) -> CertificateParam
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn browsers_get_a_certificate_of_at_most_825_days_on_each_day_of_a_key() {
+        let begins = wall_clock();
+        let day = |number: u64| begins.plus_millis(number * 86_400_000);
+        let info =
+            KeyInfo { begins, expires: day(1828), ..KeyInfo::new(KeySerial(1), "host", KeyRole::Server) };
+        let contents = Authority::new().unwrap().key(&info).unwrap().contents();
+        assert_eq!((contents.own.cert.len(), contents.info.expires), (1, info.expires));
+        for now in (0..1828).map(day) {
+            let shown = page::current(&contents.for_page, now).unwrap();
+            let validity = x509_parser::parse_x509_certificate(&shown).unwrap().1.validity().clone();
+            assert!(validity.not_after.timestamp() - validity.not_before.timestamp() < 825 * 86_400);
+            contents.verify(&[shown], now).unwrap();
+        }
+        assert_eq!(page::current(&contents.for_page, day(1829)), None);
+    }
 
     #[test]
     fn a_damaged_name_in_the_file_of_an_authority_is_refused() {

@@ -4,6 +4,7 @@
 //!   CERTIFICATE    of the holder
 //!   CERTIFICATE    while the authority changes: the new authority, signed by the old one
 //!   CERTIFICATE    each authority that the holder trusts, signed by itself
+//!   PAGE           a server's certificates for browsers (`page`)
 //!   PRIVATE KEY    comes last, so that a half-copied file is never taken for a whole one
 //! ```
 //!
@@ -44,6 +45,8 @@ pub(in crate::net) struct Contents {
     pub(in crate::net) serving: Arc<ServerConfig>,
     pub(super) own: Arc<CertifiedKey>,
     pub(super) authorities: Vec<CertificateDer<'static>>,
+    #[cfg(feature = "server")]
+    pub(super) for_page: Vec<CertificateDer<'static>>,
     verifier: Arc<dyn ClientCertVerifier>,
 }
 
@@ -72,6 +75,8 @@ impl Contents {
         contents.verify(&contents.own.cert, contents.info.begins).map_err(|_| {
             KeyError::new("no authority in this file has signed the key: copy the file again")
         })?;
+        #[cfg(feature = "server")]
+        let contents = Self { for_page: super::page::parse(text), ..contents };
         Ok(contents)
     }
 
@@ -93,7 +98,16 @@ impl Contents {
         calling.resumption = Resumption::disabled();
         calling.enable_sni = false;
         let serving = serving(&own, verifier.clone())?;
-        Ok(Self { info: Arc::new(info), calling: Arc::new(calling), serving, own, authorities, verifier })
+        Ok(Self {
+            info: Arc::new(info),
+            calling: Arc::new(calling),
+            serving,
+            own,
+            authorities,
+            #[cfg(feature = "server")]
+            for_page: Vec::new(),
+            verifier,
+        })
     }
 
     /// Returns the [`KeyInfo`] in the first certificate of `chain`. The chain must be valid at the time `at`,

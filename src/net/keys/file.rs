@@ -1,7 +1,7 @@
 //! Reads files that hold a secret.
 //!
-//! Holds: a file that other users may read or write is refused. A pipe or a huge file is refused too, without
-//! blocking.
+//! Holds: a file is refused if users outside its group may read it, or others than its owner may write it. A
+//! pipe or a huge file is refused too, without blocking.
 
 use std::fs::File;
 use std::io::Read;
@@ -30,7 +30,7 @@ impl KeyError {
     }
 }
 
-/// Reads a secret file: one to which only its owner has access.
+/// Reads a secret file: only its owner has access, and its group may read it, as Kubernetes mounts secrets.
 ///
 /// # Errors
 /// If the file cannot be read, is not a small regular file, or is open to other users.
@@ -49,7 +49,7 @@ fn read(path: &Path) -> std::io::Result<Vec<u8>> {
     if !found.is_file() || found.len() > LEN_MAX {
         return Err(std::io::Error::other("it is not a file that `pohmelfs keys` has made"));
     }
-    if found.mode() & 0o077 != 0 {
+    if found.mode() & 0o037 != 0 {
         let (mode, path) = (found.mode() & 0o777, path.display());
         let reason = format!("its mode {mode:o} opens it to other users: run `chmod 600 {path}`");
         return Err(std::io::Error::other(reason));

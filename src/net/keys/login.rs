@@ -94,7 +94,14 @@ impl Key {
     /// # Errors
     /// If rustls refuses the settings.
     pub async fn for_browsers(&self) -> Result<Arc<ServerConfig>, rustls::Error> {
-        serving(&self.fresh().await.own, WebPkiClientVerifier::no_client_auth())
+        let contents = self.fresh().await;
+        let mut own = (*contents.own).clone();
+        if let Some((holder, short)) =
+            own.cert.first_mut().zip(super::page::current(&contents.for_page, wall_clock()))
+        {
+            *holder = short;
+        }
+        serving(&Arc::new(own), WebPkiClientVerifier::no_client_auth())
     }
 }
 

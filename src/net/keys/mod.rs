@@ -13,6 +13,8 @@ mod file;
 mod key;
 #[cfg(feature = "server")]
 mod login;
+#[cfg(feature = "server")]
+mod page;
 
 #[cfg(feature = "server")]
 pub use authority::Authority;
