@@ -87,3 +87,19 @@ async fn a_slow_copy_shows_rate_and_time_left_in_one_line() {
     assert!(line.contains("of 1.00 GiB") && line.contains("B/s"), "{line}");
     assert!(console::measure_text_width(&line) <= 80, "{line}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_operator_needs_no_node_ids_and_only_80_columns() {
+    let cluster = Cluster::start(3, 3).await;
+    cluster.client().await.write("/f", vec![1; 100_000]).await.unwrap();
+    let page = format!("http://{}/", cluster.meta()[0].http);
+    for (command, wanted) in [("status", &page), ("locate /f", &cluster.data()[2].address)] {
+        let output = shell(&cluster, true, &format!("\"$PROGRAM\" {command}")).output().unwrap();
+        let text = String::from_utf8(output.stdout).unwrap();
+        assert!(text.contains(wanted), "{text}");
+        assert!(text.lines().all(|line| console::measure_text_width(line) <= 80), "{text}");
+    }
+    let name = &cluster.nodes[cluster.follower().await].name;
+    let output = cluster.command(&["cluster", "transfer-leader", name]);
+    assert!(output.status.success(), "{output:?}");
+}

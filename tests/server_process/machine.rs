@@ -367,3 +367,22 @@ fn the_package_is_installed_upgraded_removed_and_purged_and_the_files_stay() {
     let status = script.env("POHMELFS_BIN", env!("CARGO_BIN_EXE_pohmelfs")).status().unwrap();
     assert!(matches!(status.code(), Some(0 | SKIPPED)), "{status}");
 }
+
+#[test]
+fn config_check_loads_the_key_file() {
+    let folder = Folder::new();
+    folder.done("init --hosts a,b,c");
+    folder.done("config check a.toml");
+    folder.write("a.key", &folder.read(ADMIN));
+    folder.refused("config check a.toml", 2, "not a server's key");
+    fs::remove_file(folder.0.path().join("a.key")).unwrap();
+    folder.refused("config check a.toml", 2, "key file");
+}
+
+#[test]
+fn keys_are_made_by_the_authority_beside_the_key_of_the_caller() {
+    let folder = Folder::new();
+    folder.done("keys init --dir trial");
+    folder.refused("keys client tv", 2, "--dir");
+    assert!(folder.done("keys client tv --key trial/admin.key").contains("trial/tv.key"));
+}

@@ -93,9 +93,9 @@ Examples:
   pohmelfs cluster promote 4
   pohmelfs cluster promote 4 --wait")]
     Promote {
-        /// Node id of the learner
+        /// Node id or name of the learner
         #[arg(value_name = "NODE")]
-        node: u64,
+        node: String,
         /// Wait until the learner has caught up
         #[arg(long = "wait")]
         waits: bool,
@@ -168,11 +168,11 @@ Examples:
     #[command(after_help = "\
 Examples:
   pohmelfs cluster transfer-leader      to the voter with the longest log
-  pohmelfs cluster transfer-leader 2")]
+  pohmelfs cluster transfer-leader meta-2")]
     TransferLeader {
-        /// Node id of the new leader
+        /// Node id or name of the new leader
         #[arg(value_name = "NODE")]
-        node: Option<u64>,
+        node: Option<String>,
     },
     /// Switch to the newest format level, once all metadata servers run the new program. This cannot be
     /// undone
@@ -219,7 +219,7 @@ pub(super) async fn run(global: &Global, args: &ClusterArgs) -> Result<ExitCode,
             (outcome, if *promote { MembersRequest::Promote { node } } else { learner })
         }
         Command::Promote { node, waits, wait } => {
-            let node = NodeId(*node);
+            let node = node_of(&operator.look().await?, node)?;
             let outcome = operator.promote(node, waits.then(|| wait.timeout)).await?;
             (outcome, MembersRequest::Promote { node })
         }
@@ -248,7 +248,9 @@ pub(super) async fn run(global: &Global, args: &ClusterArgs) -> Result<ExitCode,
             return replace(printer, old, new, address, *waiting).await;
         }
         Command::TransferLeader { node } => {
-            let (request, outcome) = operator.transfer_leader(node.map(NodeId)).await?;
+            let status = operator.look().await?;
+            let node = node.as_ref().map(|node| node_of(&status, node)).transpose()?;
+            let (request, outcome) = operator.transfer_leader(node).await?;
             (outcome, request)
         }
         Command::Upgrade => {

@@ -28,9 +28,9 @@ Each key is one file, to be copied to its machine. To move a running cluster
 over: restart each server with `key_file` and `allow_keyless = true`, give all
 clients keys, then restart each server without `allow_keyless`.")]
 pub(in crate::cli) struct KeysArgs {
-    /// The directory with the authority and its keys
-    #[arg(long, global = true, env = "POHMELFS_KEYS", default_value = FOLDER)]
-    dir: PathBuf,
+    /// The directory with the authority and its keys [default: pohmelfs-keys, or else the directory of your key]
+    #[arg(long, global = true, env = "POHMELFS_KEYS")]
+    dir: Option<PathBuf>,
     #[command(subcommand)]
     command: Command,
 }
@@ -145,8 +145,20 @@ struct RenewArgs {
     drop_old_authority: bool,
 }
 
+impl KeysArgs {
+    /// The directory to work in. If the usual one has no authority, the one beside the caller's key is meant,
+    /// as after `pohmelfs try`. Only `init` is about a new cluster.
+    fn dir(&self, global: &Global) -> PathBuf {
+        let is_usual = matches!(self.command, Command::Init { .. }) || Folder::exists(Path::new(FOLDER));
+        let beside =
+            global.named_key().and_then(|key| Some(std::path::absolute(key).ok()?.parent()?.to_owned()));
+        let beside = beside.filter(|dir| !is_usual && Folder::exists(dir));
+        self.dir.clone().or(beside).unwrap_or_else(|| FOLDER.into())
+    }
+}
+
 pub(in crate::cli) async fn run(global: &Global, args: &KeysArgs) -> Result<ExitCode, Failure> {
-    let dir = &args.dir;
+    let dir = &args.dir(global);
     let report = match &args.command {
         Command::Init { hosts } => init(dir, hosts)?,
         Command::Server { name, alias, days } => {

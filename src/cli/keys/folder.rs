@@ -98,7 +98,7 @@ impl Folder {
     pub(super) fn open(path: &Path) -> Result<Self, Failure> {
         if !Self::exists(path) {
             return Err(Failure::usage(format!(
-                "{} has no {AUTHORITY}: name the directory of the keys with --dir, or begin with `pohmelfs keys init`",
+                "{} has no {AUTHORITY}: name the directory of the cluster's keys with --dir. Only a cluster that has no keys yet begins with `pohmelfs keys init`",
                 path.display()
             )));
         }

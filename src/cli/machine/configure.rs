@@ -5,10 +5,13 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
+use rustix::fs::Access;
+use rustix::io::Errno;
 use serde_json::json;
 
 use super::files;
 use super::service::FileArgs;
+use crate::cli::keys::own::of_server;
 use crate::cli::{Failure, Global, logging, text};
 use crate::config::{Detail, Machine, Plan, STATE_DIRECTORY};
 
@@ -67,6 +70,7 @@ pub(in crate::cli) fn run(global: &Global, args: &ConfigArgs) -> Result<ExitCode
         }
         Command::Check { file, source, json } => {
             let machine = files::load(file.as_ref().unwrap_or(&source.config), &source.set)?;
+            check_keys(&machine)?;
             if *json { format!("{:#}\n", json!(machine)) } else { understood(&machine) }
         }
         Command::Directories(source) => {
@@ -83,6 +87,21 @@ pub(in crate::cli) fn run(global: &Global, args: &ConfigArgs) -> Result<ExitCode
         }
     };
     text::end(text::print(&output), ExitCode::SUCCESS)
+}
+
+/// Loads the key of each server, as its start would.
+fn check_keys(machine: &Machine) -> Result<(), Failure> {
+    for server in machine.servers() {
+        // The file belongs to the user of the service, so another user learns nothing from a refusal.
+        if rustix::fs::access(&server.key_file, Access::READ_OK) == Err(Errno::ACCESS) {
+            let (file, name) = (server.key_file.display(), &server.name);
+            text::note(&format!("the key file {file} of {name} is not checked: run this as root\n"));
+        } else {
+            of_server(&server.key_file, server.allow_keyless)
+                .map_err(|why| Failure::usage(format!("{} cannot start: {why}", server.name)))?;
+        }
+    }
+    Ok(())
 }
 
 /// The text of `config check`: every key of the configuration with its value, then the verdict. The verdict
