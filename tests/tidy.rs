@@ -175,7 +175,6 @@ const LONG_FUNCTIONS: &[(&str, &str)] = &[
     // read in one piece.
     ("src/cli/check/mod.rs", "check_page"),
     ("src/data/store/open.rs", "open"),
-    ("src/meta/raft/log/mod.rs", "open_in_boot"),
     ("src/namespace/ops/rename.rs", "rename"),
     // One scenario of a test or benchmark, told from start to end.
     ("benches/view.rs", "main"),

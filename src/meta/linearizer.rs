@@ -99,6 +99,8 @@ impl Linearizer {
             Some(leader) if leader.node == self.consensus.node() => {
                 self.consensus.read_index().await.map_err(Into::into)
             }
+            // An index of a leader with another history says nothing about the state of this server.
+            Some(leader) if !self.consensus.agrees_with(leader.node) => Err(RpcError::NoLeader),
             Some(leader) => {
                 let asked = self.peers.read_index(leader.node, LEADER_PATIENCE);
                 while_leading(&self.consensus, leader, asked).await

@@ -108,6 +108,16 @@ pub trait Machine: Send + Sync + 'static {
     /// Position of the state in memory.
     fn position(&self) -> Position;
 
+    /// Hash of the state in memory. Servers compare their hashes at equal positions.
+    fn state_hash(&self) -> StateHash {
+        StateHash::default()
+    }
+
+    /// True if a snapshot was found damaged, and none has been built or installed since.
+    fn has_lost_snapshot(&self) -> bool {
+        false
+    }
+
     /// Applies entries in order and returns one list of replies for each (empty for entries without
     /// commands). When the call returns, every query sees the changes. The call reads from the disk only
     /// those records that are not in memory. It waits if too many changes have yet to be written to the

@@ -44,6 +44,7 @@ pub mod raft;
 mod reader;
 mod recalls;
 mod rewrite;
+pub(crate) mod salvage;
 mod server;
 mod service;
 pub mod state;

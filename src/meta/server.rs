@@ -16,9 +16,9 @@ use super::leader::NodeTimes;
 use super::leading::LeaderConfig;
 use super::peers::Peers as PeerChannels;
 use super::proposer::Proposer;
-use super::raft::{Consensus, Peers, RaftConfig, Timers};
+use super::raft::{Consensus, Peers, Prepared, RaftConfig, Timers};
 use super::service::{Bounds, Entrance, Service};
-use super::state::{State, StateConfig};
+use super::state::{Needed, State, StateConfig};
 use super::status::MetaStatusSource;
 use super::tasks::start_tasks;
 use super::{Machine, StoreError};
@@ -113,12 +113,11 @@ impl MetaServer {
         let channels = PeerChannels::new(node, &addresses, &hello, key.clone());
         refuse_misfits(&config, identity.cluster(), &channels).await?;
 
-        let state_config = state_config(&config, disk.clone());
-        let state = runtime::blocking("open-state", move || State::open(state_config)).await?;
+        let (log, state) = open_directory(&config, disk, identity.cluster()).await?;
 
         let peers = Peers { addresses: addresses.clone(), hello: hello.clone(), key: key.clone() };
         let machine: Arc<dyn Machine> = Arc::new(state.clone());
-        let consensus = Consensus::start(raft_config(&config, disk), machine, peers, tasks).await?;
+        let consensus = Consensus::resume(log, machine, peers, tasks).await?;
 
         let proposer = Proposer::start(consensus.clone(), state.clone(), config.address(), tasks);
         let service = Arc::new(Service::new(
@@ -212,6 +211,27 @@ impl MetaServer {
         let state = self.service.state.clone();
         runtime::blocking("close-state", move || state.shutdown()).await;
     }
+}
+
+/// Verifies the log, and then opens the state. In this order, because opening the state may remove a view
+/// that only a whole log can rebuild. `cluster` is the cluster that the directory belongs to.
+async fn open_directory(
+    config: &MetaConfig,
+    disk: Arc<dyn Disk>,
+    cluster: Option<ClusterId>,
+) -> Result<(Prepared, State), StoreError> {
+    let mut log = Prepared::read(raft_config(config, disk.clone())).await?;
+    let needed = if config.servers().iter().any(|server| server.node != config.node_id()) {
+        Needed::Nothing
+    } else if log.is_empty() && cluster.is_some() {
+        Needed::Everything
+    } else {
+        Needed::UpTo(log.purged())
+    };
+    let state_config = state_config(config, disk);
+    let state = runtime::blocking("open-state", move || State::open_with(state_config, needed)).await?;
+    log.state_is_complete = needed == Needed::Everything;
+    Ok((log, state))
 }
 
 fn state_config(config: &MetaConfig, disk: Arc<dyn Disk>) -> StateConfig {

@@ -7,6 +7,7 @@
 //! Not here: the file format (`file`), and reading a dump back (`cli/restore`).
 
 pub(super) mod contents;
+mod directory;
 pub(crate) mod file;
 
 use std::fs::{File, OpenOptions};
@@ -51,6 +52,7 @@ Examples:
   pohmelfs dump /backup/pohmelfs-$(date +%F).dump
   pohmelfs dump --from host2:7001 metadata.dump     asks this server, leader or not
   pohmelfs dump --from host2:7001 --as-it-is last.dump    when all other servers are lost for good
+  pohmelfs dump --directory /var/lib/pohmelfs/meta last.dump    from a server that does not start
   pohmelfs dump - | ssh vault 'cat > metadata.dump'
   pohmelfs dump --verify metadata.dump              reads a dump and says what it contains; needs no cluster
 
@@ -69,6 +71,10 @@ pub(super) struct DumpArgs {
     /// lost for good: the last changes before the loss may be missing
     #[arg(long, requires = "from")]
     as_it_is: bool,
+    /// Read the directory of a stopped metadata server, even a damaged one, and change nothing there. Needs
+    /// no cluster, but room for a copy of the state next to FILE
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["from", "verify"])]
+    directory: Option<PathBuf>,
     /// Read a dump, verify all its checksums, and say what it contains
     #[arg(long)]
     verify: bool,
@@ -102,6 +108,14 @@ pub(super) async fn run(global: &Global, args: &DumpArgs) -> Result<ExitCode, Fa
         }
         Contents::verify(&args.file)?.show(args.json)?;
         return Ok(ExitCode::SUCCESS);
+    }
+    if let Some(directory) = &args.directory {
+        let mut target = Target::new(&args.file)?;
+        let out = target.open()?;
+        let contents =
+            unless_interrupted(directory::dump(directory, target.temporary.as_deref(), out)).await??;
+        target.keep()?;
+        return report(args, &contents, Some("no running cluster knows of it"));
     }
     let servers = match &args.from {
         Some(address) => {

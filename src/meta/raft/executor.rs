@@ -1,5 +1,5 @@
 //! The runtime for openraft's tasks: tokio with the random numbers of `runtime`, so that a simulation
-//! decides the election timeouts.
+//! decides the election timeouts, and with more patience for the answers of peers.
 
 use std::future::Future;
 use std::time::Duration;
@@ -9,7 +9,14 @@ use openraft::{AsyncRuntime, OptionalSend};
 
 use crate::runtime::{Dice, rng};
 
-/// tokio, except for random numbers.
+/// openraft's timeouts last this many times as long as it asks for.
+///
+/// openraft gives a heartbeat only one interval to be answered, and has no setting for that. A voter with a
+/// longer round trip would never count. A longer interval would slow the tick that notices a dead leader.
+/// Elections and leases do not use `timeout`, and `network` gives the other requests deadlines of their own.
+const PATIENCE: u32 = 4;
+
+/// tokio, except for random numbers and timeouts.
 #[derive(Debug)]
 pub(super) struct Executor(TokioRuntime);
 
@@ -46,7 +53,7 @@ impl AsyncRuntime for Executor {
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout(duration, future)
+        TokioRuntime::timeout(duration.saturating_mul(PATIENCE), future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(

@@ -11,7 +11,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::messages::{
-    Probed, SnapshotBegin, SnapshotEnd, SnapshotPart, SnapshotTurn, pack, pack_append, unpack, unpack_append,
+    Compared, History, Probed, SnapshotBegin, SnapshotEnd, SnapshotPart, SnapshotTurn, pack, pack_append,
+    unpack, unpack_append,
 };
 use super::types::{Commands, LogId, RaftEntryOf, TypeConfig, Vote, read_position};
 use crate::meta::Position;
@@ -42,6 +43,8 @@ pub(crate) fn message(input: &[u8]) {
     again::<TransferLeaderRequest<TypeConfig>>(meta);
     again::<SnapshotResponse<TypeConfig>>(meta);
     again::<Probed>(meta);
+    again::<History>(meta);
+    again::<Compared>(meta);
     again::<SnapshotBegin>(meta);
     again::<SnapshotPart>(meta);
     again::<SnapshotEnd>(meta);

@@ -316,7 +316,7 @@ impl Consensus {
                 return;
             }
             *self.shared.standing.lock() = Standing::Member;
-            raft.runtime_config().elect(true);
+            self.update_elect();
             tracing::info!(index = %target, leader = %leader.node, "caught up after a start with an empty disk: this server votes again");
             return;
         }

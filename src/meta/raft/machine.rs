@@ -16,6 +16,8 @@ use openraft::{EntryPayload, OptionalSend};
 use tokio::sync::watch;
 
 use super::super::{Entry, Machine, Room, SnapshotFile, StoreError};
+use super::store::entry_id;
+use super::trail::{STEP, Trail};
 use super::transfers::Transfers;
 use super::types::{
     LogId, MembersCell, PositionWriter, Replies, SnapshotMeta, StoredMembership, TypeConfig, log_index_of,
@@ -24,9 +26,6 @@ use super::types::{
 use crate::runtime;
 use crate::types::LogIndex;
 
-/// The maximum number of entries applied in one call. The limit bounds how long the proposer of the first
-/// entry waits for the last entry.
-const BATCH_MAX: usize = 512;
 /// Pause before another attempt to build a snapshot for which the disk had no room. Another server on the
 /// same disk may be using the room to build its own snapshot.
 const FULL_PAUSE: Duration = Duration::from_secs(2);
@@ -51,6 +50,7 @@ pub(super) struct StateMachine {
     members: MembersCell,
     transfers: Transfers,
     room: watch::Receiver<Option<Room>>,
+    trail: Trail,
 }
 
 fn stop(error: StoreError) -> io::Error {
@@ -67,11 +67,21 @@ impl StateMachine {
         members: MembersCell,
         transfers: Transfers,
         room: watch::Receiver<Option<Room>>,
+        trail: Trail,
     ) -> Result<Self, StoreError> {
         let position = machine.position();
         let writer = PositionWriter::new(&position, members.clone())?;
-        applied.send_replace(position.index);
-        Ok(Self { machine, writer, applied, members, transfers, room })
+        let this = Self { machine, writer, applied, members, transfers, room, trail };
+        this.announce(position.index);
+        Ok(this)
+    }
+
+    /// Announces that the state has reached `index`, the last entry that `writer` has seen.
+    fn announce(&self, index: LogIndex) {
+        if let Some(last) = self.writer.last() {
+            self.trail.note(entry_id(last), self.machine.state_hash());
+        }
+        self.applied.send_replace(index);
     }
 
     fn apply_batch(&mut self, batch: &mut Batch) -> Result<(), StoreError> {
@@ -88,7 +98,7 @@ impl StateMachine {
                 format!("the state returned {} replies", replies.len()),
             ));
         }
-        self.applied.send_replace(index);
+        self.announce(index);
         for (responder, replies) in responders.into_iter().zip(replies) {
             if let Some(responder) = responder {
                 responder.send(Replies(replies));
@@ -108,7 +118,8 @@ struct Batch {
 
 impl Batch {
     fn is_full(&self) -> bool {
-        self.entries.len() >= BATCH_MAX || self.len >= BATCH_LEN_MAX
+        self.entries.last().is_some_and(|last| last.position.index.0.is_multiple_of(STEP))
+            || self.len >= BATCH_LEN_MAX
     }
 }
 
@@ -178,7 +189,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             )));
         }
         self.writer = writer;
-        self.applied.send_replace(installed.position.index);
+        self.announce(installed.position.index);
         tracing::info!(snapshot = %installed.id, index = %installed.position.index, "snapshot installed");
         Ok(())
     }

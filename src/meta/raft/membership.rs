@@ -20,7 +20,6 @@ use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::{BasicNode, ChangeMembers, ServerState};
 use tokio::sync::watch;
 
-use super::log::Standing;
 use super::messages::{Roster, kind, pack, unpack};
 use super::network::Lane;
 use super::types::Members;
@@ -159,15 +158,6 @@ impl Consensus {
     pub fn hears_leader(&self) -> bool {
         self.shared.heard.is_lately()
             || self.leader().is_some_and(|leader| leader.node == self.shared.config.node)
-    }
-
-    /// Sets whether this node may stand for election. A second process that runs with the id of a member must
-    /// not stand.
-    pub fn let_elect(&self, may: bool) {
-        let is_member = *self.shared.standing.lock() == Standing::Member && !self.is_removed();
-        if let Some(raft) = self.shared.raft.get() {
-            raft.runtime_config().elect(may && is_member);
-        }
     }
 
     /// True if this node has no log, and so remembers no promise.
@@ -395,10 +385,8 @@ impl Consensus {
     /// Notes that this node was removed. The node stops campaigning, and reports the removal in its status
     /// and in a log message.
     pub(super) async fn retire(&self, at: LogIndex) {
-        if let Some(raft) = self.shared.raft.get() {
-            raft.runtime_config().elect(false);
-        }
         if self.set_own_membership(OwnMembership::Removed) {
+            self.update_elect();
             self.shared.leader.send_replace(None);
             tracing::error!(
                 node = %self.shared.config.node, index = %at,

@@ -12,10 +12,10 @@ use serde::{Deserialize, Serialize};
 
 use openraft::raft::AppendEntriesRequest;
 
-use super::log::{EntryId, EntryKind, INDEX_MAX, StoredEntry};
+use super::log::{EntryId, EntryKind, INDEX_MAX, Outline, StoredEntry};
 use super::store;
 use super::types::{LogId, SnapshotMeta, TypeConfig, Vote};
-use crate::types::codec;
+use crate::types::{LogIndex, StateHash, codec};
 use crate::wire::RpcError;
 
 /// Kinds of frames, from the range of numbers that is reserved for consensus.
@@ -44,8 +44,10 @@ pub mod kind {
 
     /// Asks who the members are, as far as the receiver knows.
     pub const ROSTER: u16 = RAFT_FIRST + 9;
+    /// Asks whether the receiver has the same history as the sender.
+    pub const COMPARE: u16 = RAFT_FIRST + 10;
 
-    const _: () = assert!(ROSTER <= RAFT_LAST);
+    const _: () = assert!(COMPARE <= RAFT_LAST);
 }
 
 /// Version of these layouts.
@@ -100,6 +102,21 @@ pub(super) struct Roster {
     pub(super) addresses: BTreeMap<u64, String>,
     /// Nodes that were members and no longer are, as of the applied state.
     pub(super) removed: BTreeSet<u64>,
+}
+
+/// What a node tells of its log and its state, so that another one can compare them with its own.
+#[derive(Serialize, Deserialize)]
+pub(super) struct History {
+    pub(super) log: Outline,
+    pub(super) hashes: Vec<(LogIndex, StateHash)>,
+}
+
+/// The answer to a [`History`].
+#[derive(Serialize, Deserialize)]
+pub(super) struct Compared {
+    /// An index at which the history in the question contradicts that of the node that answers.
+    pub(super) conflict: Option<LogIndex>,
+    pub(super) history: History,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -342,6 +359,11 @@ mod tests {
         let meta = SnapshotMeta { last_log_id: prev, last_membership: stored };
         frozen(all_ref, "SNAPSHOT_END", &SnapshotEnd { vote, id: name(), meta });
         frozen(all_ref, "SNAPSHOT_END, answer", &SnapshotResponse::<TypeConfig>::new(vote));
+        let end = EntryId { term: 2, index: 6 };
+        let log = Outline { term: 3, committed: Some(end), ends: vec![(end, 0xdead_beef)] };
+        let history = History { log, hashes: vec![(LogIndex(7), StateHash(0x0102))] };
+        frozen(all_ref, "COMPARE", &history);
+        frozen(all_ref, "COMPARE, answer", &Compared { conflict: Some(LogIndex(7)), history });
         check("consensus", all);
     }
 

@@ -5,7 +5,9 @@
 //! state through [`super::Machine`]. Holds: what was acknowledged is in the fsynced log of a majority; a log
 //! index counts from 1. Not here: what a command means, who may ask, when the process gives up.
 
+mod compare;
 mod config;
+mod distance;
 mod executor;
 pub(crate) mod fuzz;
 mod join;
@@ -17,14 +19,19 @@ mod network;
 mod notices;
 mod peer;
 mod promises;
+mod quiet;
 mod read;
 mod relief;
+mod renewal;
+mod replay;
 mod room;
 mod snapshot;
+mod start;
 mod status;
 mod store;
 #[cfg(test)]
 mod tests;
+mod trail;
 mod transfers;
 mod types;
 
@@ -46,22 +53,28 @@ use crate::namespace::Reply;
 use crate::runtime::{self, Instant, Tasks};
 use crate::types::{ClusterId, LogIndex, NodeAddress, NodeId};
 use crate::wire::Applied;
+use crate::wire::message::Trouble;
 
 use super::{Machine, Room, StoreError};
+use compare::Comparisons;
+use distance::Distances;
 use log::{Log, Standing};
 use machine::StateMachine;
 use membership::{Heard, OwnMembership};
 use network::Network;
 use promises::Promises;
+use quiet::Quiet;
 use read::ReadIndexes;
 use snapshot::Receiver;
-use store::LogStore;
-use types::{Commands, MembersCell, TypeConfig, log_index, log_index_of, read_position};
+use trail::Trail;
+use types::{Commands, MembersCell, TypeConfig, log_index, log_index_of};
 
 pub use config::{Peers, RaftConfig, Timers};
 pub use log::ENTRY_LEN_MAX;
 pub use membership::Change;
 pub use messages::kind;
+pub(super) use replay::replay;
+pub(super) use start::Prepared;
 pub use status::{RaftState, RaftStatus};
 pub use types::Members;
 
@@ -173,9 +186,12 @@ struct Shared {
     place: watch::Sender<OwnMembership>,
     heard: Heard,
     promises: Promises,
-    /// When this node started. It matters because the node does not remember which leader it followed before
-    /// the start.
-    began: Instant,
+    quiet: Quiet,
+    trail: Trail,
+    comparisons: Comparisons,
+    distances: Distances,
+    /// Set while a lost snapshot cannot be replaced.
+    snapshot_trouble: Mutex<Option<Trouble>>,
     leader: watch::Sender<Option<Leader>>,
     failure: watch::Sender<Option<StoreError>>,
     /// Room on the disk, as last measured.
@@ -186,185 +202,6 @@ struct Shared {
 }
 
 impl Consensus {
-    /// Opens the log and continues where this node stopped. With an empty directory, nothing happens
-    /// before [`Consensus::bootstrap`]. The background tasks of this module run in `tasks`; openraft's own
-    /// tasks end with [`Consensus::shutdown`].
-    ///
-    /// # Errors
-    /// The log is damaged or cannot be read (the text names the file and says what to do),
-    /// or the state cannot be brought up to date from the log.
-    pub async fn start(
-        mut config: RaftConfig,
-        machine: Arc<dyn Machine>,
-        peers: Peers,
-        tasks: &Tasks,
-    ) -> Result<Self, StoreError> {
-        config.openraft()?;
-        let (disk, dir) = (config.disk.clone(), config.dir.clone());
-        let space = runtime::blocking("disk of raft log", move || {
-            disk.make_dirs(&dir)?;
-            disk.space(&dir)
-        });
-        // The log is removed by whole segments, so a segment must be small compared with the disk.
-        if let Ok(space) = space.await {
-            config.segment_len = room::segment_len(config.segment_len, space.total);
-        }
-        let (disk, dir, options) = (config.disk.clone(), config.dir.clone(), config.log_options());
-        let log = runtime::blocking("open raft log", move || Log::open(disk, &dir, options)).await?;
-        let shared = Shared {
-            network: Network::new(
-                peers,
-                config.timers.clone(),
-                log.clone(),
-                machine.clone(),
-                config.disk.clone(),
-            ),
-            receiver: Receiver::new(machine.clone(), config.disk.clone()),
-            tasks: tasks.clone(),
-            standing: Mutex::default(),
-            raft: OnceLock::new(),
-            bootstrapping: tokio::sync::Mutex::default(),
-            reads: ReadIndexes::default(),
-            applied: watch::Sender::new(LogIndex(0)),
-            members: MembersCell::default(),
-            place: watch::Sender::new(OwnMembership::Unknown),
-            heard: Heard::default(),
-            promises: Promises::default(),
-            began: runtime::now(),
-            leader: watch::Sender::new(None),
-            failure: watch::Sender::new(None),
-            room: watch::Sender::new(None),
-            disk_reserve: AtomicU64::new(0),
-            config,
-            log,
-            machine,
-        };
-        let this = Self { shared: Arc::new(shared) };
-        let hard = this.shared.log.hard();
-        let standing = match hard.standing {
-            // The server stopped after it wrote the first entry or vote, but before it
-            // wrote that it is a member.
-            Standing::Blank if hard.vote.is_some() || hard.last.is_some() => Standing::Member,
-            standing => standing,
-        };
-        if standing != Standing::Blank {
-            this.take_part(standing).await?;
-        }
-        Ok(this)
-    }
-
-    /// If the state is ahead of the log, builds a snapshot of the state, so that the log can continue after
-    /// it.
-    ///
-    /// An entry is applied when a majority has it on disk. If this server's own disk failed before writing
-    /// the entry, the entry is in the state but not in the log. Without a snapshot, one of two things goes
-    /// wrong. Either openraft treats the log as purged up to the index of the state; if a power cut then
-    /// destroys the state, nothing can rebuild it. Or the log ends with entries that only an earlier leader
-    /// had, and openraft refuses the log. Applied entries are committed, so a snapshot of them is as good as
-    /// one from the leader.
-    async fn cover_state(&self) -> Result<(), StoreError> {
-        let (machine, log) = (self.shared.machine.clone(), &self.shared.log);
-        let position = machine.position();
-        let applied = read_position(&position)?.0.map(store::entry_id);
-        let last = log.hard().last;
-        if applied <= last {
-            return Ok(());
-        }
-        let cover = move || -> Result<(), StoreError> {
-            let covered = machine.current_snapshot()?.map(|snapshot| snapshot.position.index);
-            if covered < Some(position.index) { machine.build_snapshot().map(drop) } else { Ok(()) }
-        };
-        runtime::blocking("cover state", cover).await?;
-        tracing::warn!(
-            ?applied, log_ends = ?last,
-            "the state is ahead of the raft log, because a snapshot had just arrived or the disk had failed: the log continues after a snapshot"
-        );
-        let behind = |hard: &mut log::HardState| (hard.last, hard.purged) = (applied, applied);
-        let dir = self.shared.config.dir.display();
-        log.update_durably(behind).await.map_err(|e| StoreError::new(format!("raft log {dir}"), e))
-    }
-
-    /// Forgets the log if the state ends before the log begins.
-    ///
-    /// This happens when a power cut destroys the view, the newest snapshot is damaged, and the previous
-    /// snapshot does not cover all purged entries. The entries in the log are useless without those in the
-    /// gap. So this server gets a snapshot from the leader, like a server whose disk was replaced. Unlike
-    /// such a server, it still knows how it has voted.
-    async fn forget_log(&self, standing: Standing) -> Result<Standing, StoreError> {
-        let (machine, log) = (self.shared.machine.clone(), &self.shared.log);
-        let purged = log.hard().purged;
-        let position = machine.position();
-        if read_position(&position)?.0.map(store::entry_id) >= purged {
-            return Ok(standing);
-        }
-        // The state may be behind only because it is empty. openraft then installs the newest snapshot, so
-        // check whether that snapshot reaches the log.
-        let snapshot = runtime::blocking("find snapshot", move || machine.current_snapshot()).await?;
-        let position = snapshot.map_or(position, |snapshot| snapshot.position);
-        let (applied, membership) = read_position(&position)?;
-        let applied = applied.map(store::entry_id);
-        if applied >= purged {
-            return Ok(standing);
-        }
-        let (me, dir) = (self.shared.config.node, self.shared.config.dir.display());
-        let context = format!("raft log {dir}");
-        let others = membership.voter_ids().any(|node| node != me.0)
-            || self.shared.network.configured().keys().any(|node| *node != me);
-        if !others {
-            let reason = "the newest snapshot is damaged, the log does not reach back to the previous one, and there is no other server: restore \
-                          the newest dump into a new directory";
-            return Err(StoreError::new(context, reason));
-        }
-        tracing::error!(
-            ?applied, log_begins = ?purged,
-            "the newest snapshot is damaged, and the log does not reach back to the previous one: this server gets the state from the leader"
-        );
-        let forget = |hard: &mut log::HardState| {
-            (hard.last, hard.purged, hard.committed) = (applied, applied, applied);
-            hard.standing = Standing::Joining;
-        };
-        log.update_durably(forget).await.map_err(|e| StoreError::new(context, e))?;
-        Ok(Standing::Joining)
-    }
-
-    /// Starts openraft. `standing` says whether this node may store entries and vote.
-    async fn take_part(&self, standing: Standing) -> Result<(), StoreError> {
-        let shared = &self.shared;
-        self.cover_state().await?;
-        let standing = self.forget_log(standing).await?;
-        let mut config = (*shared.config.openraft()?).clone();
-        config.enable_elect = standing == Standing::Member;
-        let raft = RaftOf::new(
-            shared.config.node.0,
-            Arc::new(config),
-            shared.network.clone(),
-            LogStore(shared.log.clone()),
-            StateMachine::new(
-                shared.machine.clone(),
-                shared.applied.clone(),
-                shared.members.clone(),
-                shared.network.transfers.clone(),
-                shared.room.subscribe(),
-            )?,
-        )
-        .await
-        .map_err(|e| StoreError::new("starting consensus", e))?;
-        let metrics = raft.metrics();
-        if shared.raft.set(raft).is_err() {
-            return Err(StoreError::new("starting consensus", "it was started twice"));
-        }
-        *shared.standing.lock() = standing;
-        shared.tasks.spawn("raft watch", self.clone().watch(metrics));
-        shared.tasks.spawn("raft place", self.clone().watch_place());
-        shared.tasks.spawn("raft disk", self.clone().watch_disk());
-        shared.tasks.spawn("raft room", self.clone().watch_room());
-        if standing == Standing::Joining {
-            shared.tasks.spawn("raft join", self.clone().catch_up());
-        }
-        tracing::info!(node = %shared.config.node, ?standing, dir = %shared.config.dir.display(), "consensus started");
-        Ok(())
-    }
-
     /// Watches openraft: passes on changes of leader, and the failure that ended openraft.
     async fn watch(self, mut metrics: MetricsWatch) {
         let stopping = self.shared.tasks.stopping();
@@ -492,10 +329,13 @@ impl Consensus {
     /// The index of the last entry in the log of this node, committed or not. Every committed entry that this
     /// node ever accepted is at or below this index. `None` after the node was removed. Also `None` if the
     /// node started with an empty disk and has not caught up: such a node cannot know what it accepted
-    /// earlier.
+    /// earlier. And `None` while it is in doubt whether the other nodes have the same history.
     #[must_use]
     pub fn accepted(&self) -> Option<LogIndex> {
-        if *self.shared.standing.lock() != Standing::Member || self.is_removed() {
+        if *self.shared.standing.lock() != Standing::Member
+            || self.is_removed()
+            || !self.shared.comparisons.are_good()
+        {
             return None;
         }
         // The newest entries may have come as a snapshot.
@@ -581,6 +421,17 @@ impl Consensus {
         let (node, log_bytes) = (self.shared.config.node, self.shared.log.len());
         let leader = self.leader().map(|leader| leader.node);
         RaftStatus { leader, ..status::status(node, standing, place, metrics, log_bytes, failure) }
+    }
+
+    /// The problems of consensus on this node that need an operator.
+    #[must_use]
+    pub fn troubles(&self) -> Vec<Trouble> {
+        let shared = &self.shared;
+        let distance = self
+            .voters()
+            .and_then(|voters| shared.distances.trouble(self.node(), &voters, &shared.config.timers));
+        let snapshot = shared.snapshot_trouble.lock().clone();
+        shared.comparisons.troubles(self.node()).into_iter().chain(distance).chain(snapshot).collect()
     }
 
     /// From now on, this node connects only to peers of this cluster.

@@ -44,7 +44,7 @@ const PIPELINE_MAX: usize = 16;
 /// Longest pause between two attempts to connect to a peer, except for snapshots. The pause is short because
 /// the next leader may need a restarted voter for its majority. That leader commits nothing until it is
 /// connected to the voter.
-const RECONNECT_MAX: Duration = Duration::from_millis(50);
+pub(super) const RECONNECT_MAX: Duration = Duration::from_millis(50);
 
 /// What a connection is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,6 +56,9 @@ pub(super) enum Lane {
     /// Snapshots.
     Bulk,
 }
+
+/// The `election_max` that each peer has named in its last answer to an append. Clones share the values.
+type ElectionTimes = Arc<Mutex<BTreeMap<u64, Duration>>>;
 
 /// Connections to the peers. Clones share them.
 #[derive(Clone)]
@@ -75,6 +78,7 @@ pub(super) struct Network {
     /// in this node's own hello, if any.
     cluster: Arc<Mutex<Option<ClusterId>>>,
     channels: Arc<Mutex<BTreeMap<(u64, Lane), Channel>>>,
+    election_times: ElectionTimes,
 }
 
 impl Network {
@@ -87,7 +91,23 @@ impl Network {
     ) -> Self {
         let cluster = Arc::new(Mutex::new(peers.hello.cluster));
         let (transfers, announced, channels) = (Transfers::default(), Arc::default(), Arc::default());
-        Self { peers: Arc::new(peers), timers, log, disk, machine, transfers, announced, cluster, channels }
+        Self {
+            peers: Arc::new(peers),
+            timers,
+            log,
+            disk,
+            machine,
+            transfers,
+            announced,
+            cluster,
+            channels,
+            election_times: Arc::default(),
+        }
+    }
+
+    /// The shortest `election_max` of this node and of the members that have acknowledged it as their leader.
+    pub(super) fn shortest_election_max(&self) -> Duration {
+        self.election_times.lock().values().copied().fold(self.timers.election_max, Duration::min)
     }
 
     /// The address of `node`: as configured, else as in the membership.
@@ -127,6 +147,7 @@ impl Network {
     /// connect for ever.
     pub(super) fn keep(&self, members: &BTreeMap<NodeId, NodeAddress>) {
         self.channels.lock().retain(|(node, _), _| members.contains_key(&NodeId(*node)));
+        self.election_times.lock().retain(|node, _| members.contains_key(&NodeId(*node)));
     }
 
     /// From now on, this node connects only to peers of this cluster.
@@ -139,7 +160,11 @@ impl Network {
     fn client(&self, target: u64, node: &BasicNode, lane: Lane) -> Client {
         let address = self.address(target, Some(&node.addr));
         Client {
-            append: self.channel(target, &address, lane),
+            append: Follower {
+                node: target,
+                channel: self.channel(target, &address, lane),
+                election_times: self.election_times.clone(),
+            },
             announced: self.announced.clone(),
             ask: self.channel(target, &address, Lane::Beat),
             bulk: self.channel(target, &address, Lane::Bulk),
@@ -165,11 +190,19 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 }
 
+/// The receiver of appends.
+#[derive(Clone)]
+struct Follower {
+    node: u64,
+    channel: Channel,
+    election_times: ElectionTimes,
+}
+
 /// The object through which openraft sends requests to one peer.
 pub(super) struct Client {
     /// See [`Network::announced`].
     announced: Arc<AtomicU64>,
-    append: Channel,
+    append: Follower,
     ask: Channel,
     bulk: Channel,
     /// The kind of frame for appends: `HEARTBEAT` if this `Client` sends only heartbeats, else `APPEND`.
@@ -192,7 +225,7 @@ fn failed(error: RpcError) -> RPCError<TypeConfig> {
 }
 
 async fn append(
-    channel: Channel,
+    follower: Follower,
     kind: u16,
     request: AppendEntriesRequest<TypeConfig>,
     deadline: Duration,
@@ -200,7 +233,11 @@ async fn append(
     let prev = request.prev_log_id;
     let last = request.entries.last().map_or(prev, |entry| Some(entry.log_id));
     let (meta, payload) = pack_append(request).map_err(failed)?;
-    let reply = channel.call(kind, meta, payload, deadline).await.map_err(failed)?;
+    let reply = follower.channel.call(kind, meta, payload, deadline).await.map_err(failed)?;
+    // Note the time before openraft counts the acknowledgement. Releases 0.1 and 0.2 name none.
+    let millis = reply.payload.first_chunk().map(|bytes| u32::from_le_bytes(*bytes));
+    let named = millis.map_or(Timers::default().election_max, |millis| Duration::from_millis(millis.into()));
+    follower.election_times.lock().insert(follower.node, named);
     let response: AppendEntriesResponse<TypeConfig> = unpack(&reply.meta).map_err(failed)?;
     if prev.is_none() && response.is_conflict() {
         return Err(failed(RpcError::Refused {
@@ -262,8 +299,8 @@ impl RaftNetworkV2<TypeConfig> for Client {
     }
 
     /// Sends a stream of appends. Ignores the timeout in `_option`: it is one heartbeat interval, far too
-    /// short for an append that waits for a disk. Heartbeats still get that timeout, because openraft
-    /// enforces it itself when it sends them.
+    /// short for an append that waits for a disk. openraft itself limits the wait for a heartbeat (see
+    /// `executor`).
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
@@ -278,17 +315,17 @@ impl RaftNetworkV2<TypeConfig> for Client {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        let (channel, kind, deadline) = (self.append.clone(), self.kind, self.timers.append);
+        let (follower, kind, deadline) = (self.append.clone(), self.kind, self.timers.append);
         let mut stuck = StuckStream { log: self.log.clone(), said_nothing: false };
         let announced = self.announced.clone();
         let answers = with_next_entries(input)
             .map(move |request| {
                 announce(&announced, &request);
                 let goes_on = stuck.check(&request);
-                let channel = channel.clone();
+                let follower = follower.clone();
                 async move {
                     goes_on.map_err(|e| RPCError::Network(NetworkError::from_string(e)))?;
-                    append(channel, kind, request, deadline).await
+                    append(follower, kind, request, deadline).await
                 }
             })
             .buffered(PIPELINE_MAX)

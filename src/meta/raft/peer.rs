@@ -2,13 +2,13 @@
 //! to openraft, and replies.
 //!
 //! `service` calls this module for each frame with a consensus message. Holds: a node that does not know yet
-//! whether it is a member answers only probes and questions about who the members are; a node that joins with
+//! whether it is a member answers only questions about itself and the members; a node that joins with
 //! an empty disk gives no vote.
 
 use bytes::Bytes;
 use openraft::RaftState;
 use openraft::errors::RaftError;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
 use tokio::sync::oneshot;
 
 use super::log::Standing;
@@ -17,6 +17,7 @@ use super::messages::{SnapshotBegin, SnapshotEnd, SnapshotTurn, kind, pack, unpa
 use super::types::{TypeConfig, Vote};
 use super::{Consensus, RaftOf};
 use crate::net::Reply;
+use crate::runtime;
 use crate::wire::RpcError;
 
 fn failed(error: impl ToString) -> RpcError {
@@ -33,7 +34,8 @@ fn reply<T: serde::Serialize>(message: &T) -> Result<Reply, RpcError> {
 
 impl Consensus {
     /// Answers one consensus message of a peer. Append messages of a connection must be passed in the order
-    /// of their arrival: whatever depends on that order is done before the first await.
+    /// of their arrival: whatever depends on that order is done before the first await. Only the first
+    /// appends of a new leader wait; if one overtakes another then, the leader sends it again.
     ///
     /// # Errors
     /// The bytes cannot be decoded, or this node is not ready or has stopped.
@@ -44,6 +46,9 @@ impl Consensus {
         if kind == kind::ROSTER {
             return reply(&self.roster().await);
         }
+        if kind == kind::COMPARE {
+            return reply(&self.compared(&unpack(&meta)?));
+        }
         let standing = *self.shared.standing.lock();
         let not_ready = |reason: &str| Err(RpcError::NotReady { reason: reason.into() });
         let Some(raft) = self.shared.raft.get().filter(|_| standing != Standing::Blank) else {
@@ -51,31 +56,35 @@ impl Consensus {
                 "its disk is empty; it is still asking the other metadata servers whether it is a member of a cluster",
             );
         };
-        if matches!(kind, kind::APPEND | kind::HEARTBEAT | kind::SNAPSHOT_PART) {
-            self.shared.heard.note();
-        }
         match kind {
-            kind::APPEND => reply(&api(raft.append_entries(unpack_append(&meta, &payload)?).await)?),
-            kind::HEARTBEAT => reply(&self.heartbeat(raft, unpack_append(&meta, &payload)?).await?),
+            kind::APPEND | kind::HEARTBEAT => self.follow(raft, kind, unpack_append(&meta, &payload)?).await,
             kind::VOTE | kind::PRE_VOTE | kind::TRANSFER if standing == Standing::Joining => {
                 not_ready("it came with an empty disk and does not vote before it has caught up")
             }
             kind::VOTE => {
                 let _vote = self.may_vote().await;
-                reply(&api(raft.vote(unpack(&meta)?).await)?)
+                reply(&api(raft.vote(self.candidacy(&meta)?).await)?)
             }
-            kind::PRE_VOTE => reply(&api(raft.pre_vote(unpack(&meta)?).await)?),
+            kind::PRE_VOTE if runtime::now() < self.shared.quiet.until() => {
+                not_ready("it has just started, and does not vote yet")
+            }
+            kind::PRE_VOTE => reply(&api(raft.pre_vote(self.candidacy(&meta)?).await)?),
             kind::TRANSFER => reply(&raft.handle_transfer_leader(unpack(&meta)?).await.map_err(failed)?),
             kind::SNAPSHOT_BEGIN => {
                 let begin: SnapshotBegin = unpack(&meta)?;
+                self.admit(begin.vote).await?;
                 match self.outvoted(raft, begin.vote).await? {
                     Some(vote) => reply(&SnapshotTurn::Outvoted(vote)),
                     None => reply(&self.shared.receiver.begin(begin).await?),
                 }
             }
-            kind::SNAPSHOT_PART => reply(&self.shared.receiver.part(unpack(&meta)?, payload).await?),
+            kind::SNAPSHOT_PART => {
+                self.shared.heard.note();
+                reply(&self.shared.receiver.part(unpack(&meta)?, payload).await?)
+            }
             kind::SNAPSHOT_END => {
                 let SnapshotEnd { vote, id, meta } = unpack(&meta)?;
+                self.admit(vote).await?;
                 let snapshot = Snapshot { meta, snapshot: self.shared.receiver.end(id).await? };
                 let path = snapshot.snapshot.path.clone();
                 let installed = raft.install_full_snapshot(vote, snapshot).await;
@@ -85,6 +94,30 @@ impl Consensus {
             }
             other => Err(RpcError::Refused { reason: format!("no consensus message has kind {other:#x}") }),
         }
+    }
+
+    /// Decodes the request of a candidate. An error if the candidate has another history.
+    fn candidacy(&self, meta: &[u8]) -> Result<VoteRequest<TypeConfig>, RpcError> {
+        let request: VoteRequest<TypeConfig> = unpack(meta)?;
+        self.shared.comparisons.check(request.vote).map(|()| request)
+    }
+
+    /// Answers an append or a heartbeat. The payload of the answer says for how many milliseconds this node
+    /// now votes for nobody else.
+    async fn follow(
+        &self,
+        raft: &RaftOf,
+        kind: u16,
+        request: AppendEntriesRequest<TypeConfig>,
+    ) -> Result<Reply, RpcError> {
+        self.admit(request.vote).await?;
+        self.shared.heard.note();
+        let response = match kind {
+            kind::HEARTBEAT => self.heartbeat(raft, request).await?,
+            _ => api(raft.append_entries(request).await)?,
+        };
+        let millis = u32::try_from(self.shared.config.timers.election_max.as_millis()).unwrap_or(u32::MAX);
+        Ok(Reply { payload: Bytes::copy_from_slice(&millis.to_le_bytes()), ..reply(&response)? })
     }
 
     /// openraft answers an append, including a heartbeat, only when everything that it accepted is on disk.

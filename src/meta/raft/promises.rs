@@ -8,7 +8,11 @@
 //!
 //! - A hand-over waits until all promises are over. Nothing more is promised in that term.
 //! - A vote of this node for another one waits as well.
-//! - A voter that was restarted has forgotten whom it followed, so it votes only after `election_max`.
+//! - A voter that was restarted has forgotten whom it followed, so it neither votes nor campaigns at first
+//!   (`quiet`).
+//!
+//! The timers of the nodes may differ. So each acknowledgement names the follower's `election_max`, and the
+//! shortest one counts.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -21,20 +25,24 @@ use super::{Consensus, Timers, leader_of};
 use crate::runtime::{self, Instant};
 use crate::types::LogIndex;
 
-impl Timers {
-    /// After the voters have acknowledged this node, they elect no other node for this long, by this node's
-    /// clock. The time is a little shorter than `election_max`, because the voters' clocks may run a little
-    /// faster.
-    fn covered(&self) -> Duration {
-        self.election_max - self.election_max / 32
-    }
+/// After voters with this `election_max` have acknowledged this node, they elect no other node for this long,
+/// by this node's clock. The time is a little shorter, because the voters' clocks may run a little faster.
+fn covered(election_max: Duration) -> Duration {
+    election_max - election_max / 32
+}
 
+/// See [`Timers::promise_max`].
+fn promise_max(election_max: Duration) -> Duration {
+    election_max * 3 / 4
+}
+
+impl Timers {
     /// Longest promise, and so the longest lease on a record. A promise must end within `covered()` after the
     /// last acknowledgement of a majority, and that acknowledgement is already a little old when the promise
     /// begins.
     #[must_use]
     pub fn promise_max(&self) -> Duration {
-        self.election_max * 3 / 4
+        promise_max(self.election_max)
     }
 
     /// Longest promise for a lease that cannot be recalled (`meta::leases`). It is short, because conflicting
@@ -107,13 +115,29 @@ impl Consensus {
     /// Longest time for which [`Consensus::leads_until`] can be true.
     #[must_use]
     pub fn promise_max(&self) -> Duration {
-        self.shared.config.timers.promise_max()
+        promise_max(self.shared.network.shortest_election_max())
     }
 
     /// Longest promise for a lease that cannot be recalled (`meta::leases`).
     #[must_use]
     pub fn unrecalled_max(&self) -> Duration {
-        self.shared.config.timers.unrecalled_max()
+        self.shared.config.timers.unrecalled_max().min(self.promise_max())
+    }
+
+    /// Facts about consensus on this node that an operator should know.
+    #[must_use]
+    pub fn notes(&self) -> Vec<String> {
+        let (own, shortest) =
+            (self.shared.config.timers.election_max, self.shared.network.shortest_election_max());
+        let leads = self.leader().is_some_and(|leader| leader.node == self.node());
+        Vec::from_iter((leads && shortest < own).then(|| {
+            format!(
+                "timers.election_ms_max is {} here, but leases are as short as with {}, because another metadata \
+                 server has that value or an older program: give all of them the same timers",
+                own.as_millis(),
+                shortest.as_millis()
+            )
+        }))
     }
 
     /// True if no other node can lead before `until`, whatever happens: this node leads, and a majority has
@@ -133,7 +157,7 @@ impl Consensus {
         let leads = leader_of(&metrics).is_some_and(|leader| leader.node == me && leader.term == term);
         let voters = || metrics.membership_config.voter_ids();
         let left = until.saturating_duration_since(runtime::now());
-        let covered = self.shared.config.timers.covered();
+        let covered = covered(self.shared.network.shortest_election_max());
         leads
             && voters().any(|voter| voter == me.0)
             && (voters().count() == 1
@@ -150,7 +174,7 @@ impl Consensus {
     /// Returns once all promises that this node made before its restart are over. The wait is needed because
     /// a node that is the only voter leads again at once, and must still keep those promises.
     pub async fn old_promises_over(&self) {
-        let until = self.shared.began + self.promise_max();
+        let until = self.shared.quiet.began + promise_max(self.shared.quiet.span);
         if runtime::now() < until {
             runtime::sleep_until(until).await;
         }
@@ -159,7 +183,7 @@ impl Consensus {
     /// Waits until this node may vote for another node. Nothing is promised until the returned [`Hold`] is
     /// dropped.
     pub(super) async fn may_vote(&self) -> Hold<'_> {
-        runtime::sleep_until(self.shared.began + self.shared.config.timers.election_max).await;
+        runtime::sleep_until(self.shared.quiet.until()).await;
         self.shared.promises.over().await
     }
 }

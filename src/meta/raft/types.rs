@@ -177,6 +177,10 @@ impl PositionWriter {
         (self.last, self.membership.clone())
     }
 
+    pub(super) fn last(&self) -> Option<LogId> {
+        self.last
+    }
+
     /// The position after `entry` is applied.
     pub(super) fn step(&mut self, entry: &RaftEntryOf) -> Result<Position, StoreError> {
         let id = entry.log_id();
@@ -231,7 +235,7 @@ fn read_record(position: &Position) -> Result<PositionRecord, StoreError> {
 
 /// What to do with a server whose files are damaged.
 pub(super) const WAY_OUT: &str = "put this server's directory aside and start it with an empty one while all other metadata servers run: it rejoins by snapshot. If there are none, or \
-     others are damaged too, keep all of them and restore the newest dump (`pohmelfs restore --help`)";
+     others are damaged too, keep all of them, save the state with `pohmelfs dump --directory`, and restore the newest dump (`pohmelfs restore --help`)";
 
 #[cfg(test)]
 mod tests {

@@ -26,6 +26,7 @@ mod page;
 mod parts;
 mod record;
 mod recover;
+mod salvage;
 mod snapshot;
 mod snapshots;
 #[cfg(test)]
@@ -46,6 +47,7 @@ pub use self::lock_watch::LockWatch;
 use self::manifest::DirLock;
 use self::memory::ReadView;
 use self::packing::Packing;
+pub(super) use self::recover::Needed;
 use self::snapshots::Snapshots;
 use super::{Entry, Machine, Position, Room, SnapshotFile, StateHash, StoreError};
 use crate::namespace::{self, ChangeSet, Command, Memo, Reply, Txn, View, ViewError};
@@ -178,13 +180,37 @@ impl State {
     /// The directory is in use by another process, or cannot be read or written, or the state has a format
     /// level that this program does not know.
     pub fn open(config: StateConfig) -> Result<Self, StoreError> {
+        Self::open_with(config, Needed::Nothing)
+    }
+
+    /// As [`State::open`], but refuses a directory that lacks what is `needed`, and removes no view from it.
+    pub(super) fn open_with(config: StateConfig, needed: Needed) -> Result<Self, StoreError> {
+        let boot = config.boot_id.clone().unwrap_or_else(|| config.disk.boot_id());
+        recover::check(&config, &boot, needed)?;
+        Self::start(config, |config, snapshots| recover::open(config, &boot, snapshots, needed))
+    }
+
+    /// Copies the newest whole state in `from` to the empty directory `config.dir`, and opens the copy.
+    /// Changes nothing in `from`. What could not be used there is added to `notes`.
+    pub(super) fn open_copy(
+        config: StateConfig,
+        from: &Path,
+        notes: &mut Vec<String>,
+    ) -> Result<Self, StoreError> {
+        Self::start(config, |config, _| salvage::copy(config, from, notes))
+    }
+
+    /// Locks the directory, gets a view from `open`, and starts the writer.
+    fn start(
+        config: StateConfig,
+        open: impl FnOnce(&StateConfig, &Snapshots) -> Result<recover::Opened, StoreError>,
+    ) -> Result<Self, StoreError> {
         let dir = &config.dir;
         let disk = &config.disk;
         disk.make_dirs(dir).map_err(|e| StoreError::new(format!("making {}", dir.display()), e))?;
         let lock = DirLock::take(&**disk, dir)?;
         let snapshots = Snapshots::open(disk.clone(), dir.join("snapshots"))?;
-        let boot = config.boot_id.clone().unwrap_or_else(|| disk.boot_id());
-        let opened = recover::open(&config, &boot, &snapshots)?;
+        let opened = open(&config, &snapshots)?;
         let core = Arc::new(Core::new(config, opened, snapshots, lock));
         let writer = match core.queue.woken() {
             Some(woken) => {
@@ -338,6 +364,14 @@ impl Machine for State {
 
     fn position(&self) -> Position {
         self.core().memory.read().stamp.position.clone()
+    }
+
+    fn state_hash(&self) -> StateHash {
+        self.hash().1
+    }
+
+    fn has_lost_snapshot(&self) -> bool {
+        self.core().snapshots.has_lost()
     }
 
     fn apply(&self, entries: &[Entry]) -> Result<Vec<Vec<Reply>>, StoreError> {

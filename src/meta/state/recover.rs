@@ -10,6 +10,9 @@
 //! otherwise: remove it, load the newest snapshot that verifies ──> or an older one ──> or start empty
 //! ```
 //!
+//! A view that no other server can replace is removed only after a snapshot was verified that reaches the
+//! log ([`Needed`]).
+//!
 //! A view can be older than the newest snapshot in two cases. First, a crash came between receiving a
 //! snapshot and loading it. Second, sled mistook a damaged part of its own log for the end of that log, and
 //! so holds a consistent but older state. Such a view is useless, because the raft log may lack the entries
@@ -22,7 +25,7 @@ use super::StateConfig;
 use super::engines::Engine;
 use super::manifest::Manifest;
 use super::record::Stamp;
-use super::snapshot::{Fault, SnapshotReader};
+use super::snapshot::{Fault, SnapshotReader, verify};
 use super::snapshots::Snapshots;
 use crate::runtime::disk::Disk;
 use crate::types::LogIndex;
@@ -44,8 +47,60 @@ pub(super) struct Opened {
     pub rebuilt: Option<String>,
 }
 
-/// Opens the state in `config.dir`, which is locked by the caller.
-pub(super) fn open(config: &StateConfig, boot: &str, snapshots: &Snapshots) -> Result<Opened, StoreError> {
+/// What a directory must hold for its server to start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::meta) enum Needed {
+    /// Other servers can send the state.
+    Nothing,
+    /// The state up to this index, after which the log begins.
+    UpTo(LogIndex),
+    /// A view that was closed in order, because there is no log.
+    Everything,
+}
+
+/// Refuses a directory that lacks what is `needed`, as far as that shows without opening the view. Changes
+/// nothing.
+pub(super) fn check(config: &StateConfig, boot: &str, needed: Needed) -> Result<(), StoreError> {
+    if needed == Needed::Nothing {
+        return Ok(());
+    }
+    let manifest = Manifest::read(&*config.disk, &config.dir);
+    let may_lack = needed == Needed::Everything && manifest.as_ref().is_some_and(|found| !found.clean);
+    let why = distrust(&*config.disk, &config.dir, manifest.as_ref(), boot);
+    let why = why.or_else(|| may_lack.then(|| "it was not closed in order".into()));
+    why.map_or(Ok(()), |why| check_rebuild(config, needed, &why))
+}
+
+/// An error unless a whole snapshot has what is `needed`. `why` says why the view is not used.
+fn check_rebuild(config: &StateConfig, needed: Needed, why: &str) -> Result<(), StoreError> {
+    let lack = match needed {
+        Needed::Nothing | Needed::UpTo(LogIndex(0)) => return Ok(()),
+        Needed::Everything => "the raft log is missing".to_owned(),
+        Needed::UpTo(index) => {
+            let mut lack = format!("no snapshot reaches log index {index}, after which the log begins");
+            let snapshots = Snapshots::at(config.disk.clone(), config.dir.join("snapshots"));
+            for path in snapshots.after(LogIndex(index.0 - 1))? {
+                let Err(fault) = verify(&*config.disk, &path) else { return Ok(()) };
+                lack = format!("{}: {fault}", path.display());
+            }
+            lack
+        }
+    };
+    let reason = format!(
+        "the view cannot be used ({why}), it cannot be rebuilt ({lack}), and `peers` names no other server. Put \
+         missing files back, or save what is left with `pohmelfs dump --directory`, and restore the newest dump \
+         into a new directory"
+    );
+    Err(StoreError::new(format!("the state in {}", config.dir.display()), reason))
+}
+
+/// Opens the state in `config.dir`. The caller has locked the directory, and has called [`check`].
+pub(super) fn open(
+    config: &StateConfig,
+    boot: &str,
+    snapshots: &Snapshots,
+    needed: Needed,
+) -> Result<Opened, StoreError> {
     let (disk, dir) = (&*config.disk, &*config.dir);
     let found = Manifest::read(disk, dir);
     let number = found.as_ref().map_or(0, |m| m.view);
@@ -68,7 +123,10 @@ pub(super) fn open(config: &StateConfig, boot: &str, snapshots: &Snapshots) -> R
                     remove_views(disk, dir, Some(number))?;
                     return Ok(Opened { engine, stamp, manifest, rebuilt: None });
                 }
-                Err(e) => e.to_string(),
+                Err(e) => {
+                    check_rebuild(config, needed, &e.to_string())?;
+                    e.to_string()
+                }
             }
         }
     };
@@ -100,8 +158,8 @@ fn keep(config: &StateConfig, number: u64, snapshots: &Snapshots) -> Result<(Eng
     let stamp = engine.verify()?;
     let behind = |newest: LogIndex| newest > stamp.position.index;
     // Give up the view for a newer snapshot only if that snapshot is undamaged. That check reads the whole
-    // snapshot, so first see whether its header claims a later index at all.
-    if snapshots.newest_header()?.is_some_and(|newest| behind(newest.position.index))
+    // snapshot, so first see whether its name claims a later index at all.
+    if !snapshots.after(stamp.position.index)?.is_empty()
         && let Some(newest) = snapshots.newest()?
         && behind(newest.position.index)
     {
@@ -157,7 +215,7 @@ pub(super) fn load(
     Ok(Ok((engine, reader.stamp)))
 }
 
-fn open_engine(config: &StateConfig, number: u64) -> Result<Engine, StoreError> {
+pub(super) fn open_engine(config: &StateConfig, number: u64) -> Result<Engine, StoreError> {
     Engine::open(config, &view_dir(&config.dir, number))
 }
 
@@ -167,7 +225,7 @@ pub(super) fn view_dir(dir: &Path, number: u64) -> PathBuf {
 }
 
 /// All view directories with their numbers.
-fn views(disk: &dyn Disk, dir: &Path) -> Result<Vec<(u64, PathBuf)>, StoreError> {
+pub(super) fn views(disk: &dyn Disk, dir: &Path) -> Result<Vec<(u64, PathBuf)>, StoreError> {
     let failed = |e: std::io::Error| StoreError::new(format!("reading {}", dir.display()), e);
     let mut views = Vec::new();
     for entry in disk.list(dir).map_err(failed)? {

@@ -7,14 +7,15 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
 use super::super::{Room, SnapshotFile, StoreError};
 use super::record::Stamp;
-use super::snapshot::{Fault, SnapshotReader, verify};
+use super::snapshot::{Fault, verify};
 use crate::runtime::disk::Disk;
+use crate::types::LogIndex;
 
 /// How many snapshots are kept.
 const KEPT: usize = 2;
@@ -38,6 +39,8 @@ pub(super) struct Snapshots {
     /// Counts the snapshots that arrive. Each gets a file of its own, because the installation of the
     /// previous snapshot may still be under way.
     incoming: AtomicU64,
+    /// True if a snapshot was put aside, and none has been added since.
+    has_lost: AtomicBool,
 }
 
 impl Snapshots {
@@ -50,7 +53,22 @@ impl Snapshots {
                 disk.unlink(&dir.join(entry.name)).map_err(failed)?;
             }
         }
-        Ok(Self { disk, dir, known: Mutex::default(), incoming: AtomicU64::new(0) })
+        Ok(Self::at(disk, dir))
+    }
+
+    /// The snapshots in `dir` as they are. The directory need not exist.
+    pub(super) fn at(disk: Arc<dyn Disk>, dir: PathBuf) -> Self {
+        Self {
+            disk,
+            dir,
+            known: Mutex::default(),
+            incoming: AtomicU64::new(0),
+            has_lost: AtomicBool::new(false),
+        }
+    }
+
+    pub(super) fn has_lost(&self) -> bool {
+        self.has_lost.load(Ordering::Relaxed)
     }
 
     /// The id of the snapshot of a state. Ids sort by log index.
@@ -117,6 +135,7 @@ impl Snapshots {
         }
         let file = self.describe(&path, stamp)?;
         *self.known.lock() = Some(file.clone());
+        self.has_lost.store(false, Ordering::Relaxed);
         for old in self.files()?.into_iter().skip(KEPT).filter(|old| *old != path) {
             self.disk.unlink(&old).map_err(|e| StoreError::new(format!("removing {}", old.display()), e))?;
         }
@@ -156,7 +175,11 @@ impl Snapshots {
     fn named(&self, suffix: &str) -> Result<Vec<PathBuf>, StoreError> {
         let failed = |e: std::io::Error| StoreError::new(format!("reading {}", self.dir.display()), e);
         let mut paths = Vec::new();
-        for entry in self.disk.list(&self.dir).map_err(failed)? {
+        let entries = match self.disk.list(&self.dir) {
+            Err(e) if e.kind() == ErrorKind::NotFound => Vec::new(),
+            listed => listed.map_err(failed)?,
+        };
+        for entry in entries {
             if entry.name.to_string_lossy().ends_with(suffix) {
                 paths.push(self.dir.join(entry.name));
             }
@@ -194,22 +217,17 @@ impl Snapshots {
         }
     }
 
-    /// The stamp of the newest snapshot with a good header. Does not read the rest.
-    pub(super) fn newest_header(&self) -> Result<Option<Stamp>, StoreError> {
-        for path in self.files()? {
-            match SnapshotReader::open(&*self.disk, &path) {
-                Ok(reader) => return Ok(Some(reader.stamp)),
-                Err(fault) => self.put_aside(&path, fault)?,
-            }
-        }
-        Ok(None)
+    /// Paths of the snapshots whose names claim a later log index than `index`, newest first.
+    pub(super) fn after(&self, index: LogIndex) -> Result<Vec<PathBuf>, StoreError> {
+        let claimed = |path: &Path| path.file_name()?.to_str()?.split_once('-')?.0.parse().ok().map(LogIndex);
+        Ok(self.files()?.into_iter().filter(|path| claimed(path) > Some(index)).collect())
     }
 
     /// Moves a damaged snapshot aside. If the fault is only an I/O error, the file stays, and the error is
     /// returned.
     pub(super) fn put_aside(&self, path: &Path, fault: Fault) -> Result<(), StoreError> {
         let Fault::Damaged(reason) = fault else { return Err(fault.into_error("reading", path)) };
-        tracing::error!(path = %path.display(), reason, "a snapshot is damaged: an older one, or one from the leader, is used instead");
+        tracing::error!(path = %path.display(), reason, "a snapshot is damaged: it is put aside and replaced");
         let failed = |e: std::io::Error| StoreError::new(format!("putting aside {}", path.display()), e);
         // Keep only the newest damaged file: one is enough for diagnosis, and recurring damage must not fill
         // the disk.
@@ -223,6 +241,7 @@ impl Snapshots {
             Err(e) if e.kind() == ErrorKind::NotFound => {}
             renamed => renamed.map_err(failed)?,
         }
+        self.has_lost.store(true, Ordering::Relaxed);
         self.known.lock().take_if(|known| known.path == path);
         self.disk.sync_parent(path).map_err(failed)
     }

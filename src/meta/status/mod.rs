@@ -188,7 +188,7 @@ impl MetaStatusSource {
             disk_reserve: room.reserve,
             elsewhere: parts.pulses.elsewhere(runtime::now()).into_iter().map(Into::into).collect(),
             upkeep: parts.upkeep.read().clone().and_then(|upkeep| upkeep.status()),
-            notes: layout.into_iter().chain(retained).collect(),
+            notes: layout.into_iter().chain(parts.consensus.notes()).chain(retained).collect(),
             troubles: leader.as_ref().map_or_else(Vec::new, |leader| {
                 leader.troubles().into_iter().map(|(node, what)| TroubleStatus::new(node, what)).collect()
             }),
@@ -212,7 +212,12 @@ impl MetaStatusSource {
             uptime_ms: u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX),
             ready,
             reason,
-            troubles: Vec::new(),
+            troubles: parts
+                .consensus
+                .troubles()
+                .into_iter()
+                .map(|t| TroubleStatus::new(parts.node, t))
+                .collect(),
             address: self.address.clone(),
             http: self.http.clone(),
             resident_bytes: runtime::resident_bytes(),

@@ -5,7 +5,7 @@ use std::path::Path;
 use bytes::Bytes;
 
 use super::record::{self, Behind, EntryId, EntryKind, HardState, RecordPosition, StoredEntry};
-use super::scan::{FIRST_SEGMENT, path, scan};
+use super::scan::{FIRST_SEGMENT, path, scan, tidy};
 use crate::runtime::disk::{Disk, MemoryDisk};
 
 /// Two boot ids: that of the boot in which the segment was written, and that of a later boot.
@@ -45,6 +45,7 @@ pub(crate) fn segment(input: &[u8]) {
     file.write_at(&out, 0).expect("it is not full");
     for boot in BOOTS {
         if let Ok(found) = scan(&disk, dir, boot) {
+            tidy(&disk, dir, &found).expect("the disk does not fail");
             let again = scan(&disk, dir, boot).expect("a log that was opened can be opened again");
             assert_eq!((&again.hard, again.first, &again.slots), (&found.hard, found.first, &found.slots));
         }

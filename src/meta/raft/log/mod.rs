@@ -10,8 +10,10 @@
 //! write, or a failed fsync, all later calls fail. Not here: what an entry means.
 
 pub(crate) mod fuzz;
+mod outline;
 mod read;
 mod record;
+mod remains;
 mod scan;
 #[cfg(test)]
 mod tests;
@@ -37,8 +39,10 @@ use record::{Behind, HEADER_LEN};
 use scan::{Segment, Slot, io_error, next};
 use writer::{Before, SegmentFolder};
 
+pub(super) use outline::Outline;
 pub(super) use read::ReadError;
 pub(super) use record::{EntryId, EntryKind, HardState, INDEX_MAX, Standing, StoredEntry, StoredVote};
+pub(super) use remains::Remains;
 
 /// Maximum number of bytes of entries that one read returns; a longer first entry is returned alone. This
 /// also limits an append message: sending 1 MiB at 1 Gbit/s takes 8 ms, well below a heartbeat interval.
@@ -74,6 +78,23 @@ enum Writer {
     Thread(std::thread::JoinHandle<()>),
     /// Used if the disk allows no threads (`Disk::has_threads`). Dropping this handle ends the task.
     Task(Task<()>),
+}
+
+impl Writer {
+    fn start(shared: &Arc<Shared>) -> io::Result<Self> {
+        Ok(match &shared.woken {
+            Some(woken) => {
+                let writer = writer::run_as_task(Arc::downgrade(shared), woken.clone());
+                Self::Task(runtime::spawn("raft-log", writer))
+            }
+            None => {
+                let shared = shared.clone();
+                let thread = std::thread::Builder::new().name("raft-log".into());
+                let thread = thread.spawn(move || writer::run(&shared));
+                Self::Thread(thread?)
+            }
+        })
+    }
 }
 
 struct Shared {
@@ -159,32 +180,73 @@ impl Shared {
     }
 }
 
-impl Log {
-    /// Opens the log in `dir` of `disk`, or creates an empty one. Verifies all records. Does blocking I/O.
-    pub(super) fn open(disk: Arc<dyn Disk>, dir: &Path, options: LogOptions) -> Result<Self, StoreError> {
+/// A log that is locked and verified, and of which nothing has been changed yet.
+pub(super) struct Verified {
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
+    boot: u128,
+    /// `None` if the directory does not exist.
+    lock: Option<Box<dyn DiskLock>>,
+    found: scan::Found,
+}
+
+impl Verified {
+    /// Reads all records of the log in `dir` of `disk`. Does blocking I/O.
+    pub(super) fn read(disk: Arc<dyn Disk>, dir: &Path) -> Result<Self, StoreError> {
         let boot = boot_of(&*disk);
-        Self::open_in_boot(disk, dir, options, boot)
+        Self::read_in_boot(disk, dir, boot)
     }
 
+    fn read_in_boot(disk: Arc<dyn Disk>, dir: &Path, boot: u128) -> Result<Self, StoreError> {
+        let (lock, found) = match disk.list(dir) {
+            Ok(_) => (Some(lock(&*disk, dir)?), scan::scan(&*disk, dir, boot)?),
+            Err(e) if e.kind() == io::ErrorKind::NotFound => (None, scan::Found::default()),
+            Err(e) => return Err(io_error("reading", dir)(e)),
+        };
+        Ok(Self { disk, dir: dir.to_owned(), boot, lock, found })
+    }
+
+    pub(super) fn hard(&self) -> &HardState {
+        &self.found.hard
+    }
+}
+
+fn lock(disk: &dyn Disk, dir: &Path) -> Result<Box<dyn DiskLock>, StoreError> {
+    disk.lock(&dir.join("lock")).map_err(|e| match e.kind() {
+        io::ErrorKind::WouldBlock => StoreError::new(
+            format!("raft log {}", dir.display()),
+            "another process has it open: stop that one first",
+        ),
+        _ => io_error("taking the lock in", dir)(e),
+    })
+}
+
+impl Log {
+    #[cfg(test)]
+    pub(super) fn open(disk: Arc<dyn Disk>, dir: &Path, options: LogOptions) -> Result<Self, StoreError> {
+        Self::resume(Verified::read(disk, dir)?, options)
+    }
+
+    #[cfg(test)]
     fn open_in_boot(
         disk: Arc<dyn Disk>,
         dir: &Path,
         options: LogOptions,
         boot: u128,
     ) -> Result<Self, StoreError> {
-        disk.make_dirs(dir).map_err(io_error("making", dir))?;
-        let lock = disk.lock(&dir.join("lock")).map_err(|e| match e.kind() {
-            io::ErrorKind::WouldBlock => StoreError::new(
-                format!("raft log {}", dir.display()),
-                "another process has it open: stop that one first",
-            ),
-            _ => io_error("taking the lock in", dir)(e),
-        })?;
+        Self::resume(Verified::read_in_boot(disk, dir, boot)?, options)
+    }
 
-        let found = scan::scan(&*disk, dir, boot)?;
-        // An earlier process may have ended after it renamed a segment and before it synced the directory. A
-        // crash could then undo the rename.
-        disk.sync_dir(dir).map_err(io_error("syncing", dir))?;
+    /// Opens a verified log for writing, or creates an empty one. Does blocking I/O.
+    pub(super) fn resume(verified: Verified, options: LogOptions) -> Result<Self, StoreError> {
+        let Verified { disk, dir, boot, lock: held, found } = verified;
+        let dir = dir.as_path();
+        disk.make_dirs(dir).map_err(io_error("making", dir))?;
+        let (lock, found) = match held {
+            Some(held) => (held, found),
+            None => (lock(&*disk, dir)?, scan::scan(&*disk, dir, boot)?),
+        };
+        scan::tidy(&*disk, dir, &found)?;
         let mut state = State {
             hard: found.hard,
             first: found.first,
@@ -208,8 +270,6 @@ impl Log {
             None => state.roll(dir),
             Some(tail) => {
                 let at = (tail.number, state.tail_len);
-                // Records that an earlier process wrote in this boot may not be on disk yet. The sync below
-                // makes them durable.
                 state.written = at;
                 state.put_state();
             }
@@ -243,18 +303,7 @@ impl Log {
             sync_delay: std::sync::atomic::AtomicU64::new(0),
             lock: Mutex::new(Some(lock)),
         });
-        let writer = match &shared.woken {
-            Some(woken) => {
-                let writer = writer::run_as_task(Arc::downgrade(&shared), woken.clone());
-                Writer::Task(runtime::spawn("raft-log", writer))
-            }
-            None => {
-                let shared = shared.clone();
-                let thread = std::thread::Builder::new().name("raft-log".into());
-                let thread = thread.spawn(move || writer::run(&shared));
-                Writer::Thread(thread.map_err(io_error("starting the writer of", dir))?)
-            }
-        };
+        let writer = Writer::start(&shared).map_err(io_error("starting the writer of", dir))?;
         Ok(Self { handle: Arc::new(Handle { shared, writer: Mutex::new(Some(writer)) }) })
     }
 
@@ -523,7 +572,13 @@ impl State {
     fn put_entry(&mut self, entry: StoredEntry) {
         let (offset, len) = self.put(|out, place, synced| record::put_entry(out, &entry, place, synced));
         let segment = self.tail().number;
-        self.slots.push_back(Slot { term: entry.id.term, segment, offset, len });
+        self.slots.push_back(Slot {
+            term: entry.id.term,
+            segment,
+            offset,
+            len,
+            crc: crc32c::crc32c(&entry.data),
+        });
         self.hard.last = Some(entry.id);
         self.cache_len += entry.record_len();
         self.cache.push_back(entry);

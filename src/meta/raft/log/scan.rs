@@ -1,9 +1,10 @@
 //! The scan that opens a log: it reads and verifies every segment, from the oldest to the newest, and returns
 //! what the log holds.
 //!
-//! Called once by [`super::Log::open`].
+//! The scan changes nothing: it only notes what a crash has left, and [`tidy`] removes that once the server
+//! is certain to start.
 //! Holds: any damage is an error that names the file. The one exception is an unfinished write at the end of
-//! the newest segment, which the scan cuts off. A bad record counts as an unfinished write if its end is
+//! the newest segment, which `tidy` cuts off. A bad record counts as an unfinished write if its end is
 //! missing or still consists of preallocated zeros. It also counts as one if the machine has rebooted since
 //! the write, and no later record shows that the bad bytes had been synced.
 //! Zeros that reach to the end of a file are preallocated space for more records (see `writer`).
@@ -55,6 +56,9 @@ pub(super) fn path(dir: &Path, number: u64) -> PathBuf {
 }
 
 const SUFFIX: &str = "raftlog";
+/// Suffix of an empty file that has the number of the newest segment. Without it, a log that has lost its
+/// newest segments would look like a whole, shorter log.
+const SUFFIX_BEGUN: &str = "begun";
 /// Suffix of a segment file while it is being created.
 pub(super) const SUFFIX_NEW: &str = "new";
 
@@ -65,6 +69,8 @@ pub(super) struct Slot {
     pub(super) segment: u64,
     pub(super) offset: u32,
     pub(super) len: u32,
+    /// The crc32c of the entry's data, by which two servers compare their entries.
+    pub(super) crc: u32,
 }
 
 /// The result of a scan: what the segment files hold.
@@ -80,6 +86,10 @@ pub(super) struct Found {
     pub(super) tail_len: u32,
     /// What follows the records of the last segment.
     pub(super) behind: Behind,
+    /// True if an unfinished write follows the records of the last segment.
+    is_torn: bool,
+    /// Files that the log does not need.
+    leftovers: Vec<PathBuf>,
 }
 
 /// The error for a damaged file of the log.
@@ -103,12 +113,14 @@ pub(super) fn next(id: Option<EntryId>) -> u64 {
 /// Reads the log in `dir` of `disk`. `boot` is the machine's current boot id. A directory without segments
 /// gives an empty log.
 pub(super) fn scan(disk: &dyn Disk, dir: &Path, boot: u128) -> Result<Found, StoreError> {
-    let mut numbers = Vec::new();
+    let (mut found, mut numbers, mut begun) = (Found::default(), Vec::new(), Vec::new());
     for item in disk.list(dir).map_err(io_error("reading", dir))? {
         let path = dir.join(&item.name);
         let Some((stem, suffix)) = item.name.to_str().and_then(|n| n.rsplit_once('.')) else { continue };
         if suffix == SUFFIX_NEW {
-            disk.unlink(&path).map_err(io_error("removing", &path))?;
+            found.leftovers.push(path);
+        } else if suffix == SUFFIX_BEGUN {
+            begun.extend(u64::from_str_radix(stem, 16));
         } else if suffix == SUFFIX {
             let number = u64::from_str_radix(stem, 16)
                 .map_err(|_| damaged(&path, 0, "its name is not a segment number"))?;
@@ -117,15 +129,17 @@ pub(super) fn scan(disk: &dyn Disk, dir: &Path, boot: u128) -> Result<Found, Sto
     }
     numbers.sort_unstable();
     // Purged segments are unlinked oldest first, but a power cut may undo some of these unlinks. So the
-    // segments before a gap in the numbers are leftovers, and are removed. If one of them was still needed,
+    // segments before a gap in the numbers are leftovers. If one of them was still needed,
     // `check_whole` reports the missing entries.
     let run = (1..numbers.len()).rev().find(|&i| numbers[i - 1] + 1 != numbers[i]).unwrap_or(0);
-    for &number in &numbers[..run] {
-        let path = path(dir, number);
-        disk.unlink(&path).map_err(io_error("removing", &path))?;
+    found.leftovers.extend(numbers[..run].iter().map(|&number| path(dir, number)));
+    for number in begun {
+        if Some(&number) > numbers.last() {
+            return Err(gone(dir, number));
+        }
+        found.leftovers.extend((Some(&number) < numbers.last()).then(|| begun_path(dir, number)));
     }
 
-    let mut found = Found::default();
     let numbers = &numbers[run..];
     for &number in numbers {
         let is_last = Some(&number) == numbers.last();
@@ -133,6 +147,60 @@ pub(super) fn scan(disk: &dyn Disk, dir: &Path, boot: u128) -> Result<Found, Sto
     }
     check_whole(dir, &found)?;
     Ok(found)
+}
+
+/// Cuts off an unfinished write, and removes the files that the log does not need.
+pub(super) fn tidy(disk: &dyn Disk, dir: &Path, found: &Found) -> Result<(), StoreError> {
+    if let Some(tail) = found.segments.back() {
+        let file = tail.file().map_err(io_error("opening", &tail.path))?;
+        if found.is_torn {
+            tracing::warn!(
+                segment = %tail.path.display(), offset = found.tail_len,
+                "the last write to the raft log did not finish: what was not synced is cut off"
+            );
+            file.set_len(found.tail_len.into()).map_err(io_error("cutting", &tail.path))?;
+        }
+        // The record that purged the leftovers must be on the disk before they are removed.
+        file.sync().map_err(io_error("syncing", &tail.path))?;
+    }
+    // An earlier process may have ended after it renamed a segment and before it synced the directory. A
+    // crash could then undo the rename.
+    disk.sync_dir(dir).map_err(io_error("syncing", dir))?;
+    for path in &found.leftovers {
+        disk.unlink(path).map_err(io_error("removing", path))?;
+    }
+    let noted = found.segments.back().map_or(Ok(()), |tail| note_begun(disk, dir, tail.number));
+    noted.map_err(io_error("writing to", dir))
+}
+
+/// Notes that segment `number` is the newest. The name of that segment must be durable.
+pub(super) fn note_begun(disk: &dyn Disk, dir: &Path, number: u64) -> std::io::Result<()> {
+    let note = begun_path(dir, number);
+    match disk.rename(&begun_path(dir, number.wrapping_sub(1)), &note) {
+        Err(e) if e.kind() == std::io::ErrorKind::NotFound => drop(disk.create(&note)?),
+        renamed => renamed?,
+    }
+    disk.sync_dir(dir)
+}
+
+fn begun_path(dir: &Path, number: u64) -> PathBuf {
+    path(dir, number).with_extension(SUFFIX_BEGUN)
+}
+
+/// The number of the segment whose existence a file of this name proves.
+pub(super) fn number_in(name: &std::ffi::OsStr) -> Option<u64> {
+    let (stem, suffix) = name.to_str()?.rsplit_once('.')?;
+    u64::from_str_radix(stem, 16).ok().filter(|_| [SUFFIX, SUFFIX_BEGUN].contains(&suffix))
+}
+
+/// The error for a log that lacks segment `number`.
+fn gone(dir: &Path, number: u64) -> StoreError {
+    StoreError::new(
+        format!("raft log {}", path(dir, number).display()),
+        format!(
+            "entries are missing: this segment file is gone. Put it back (look in lost+found), or else {WAY_OUT}"
+        ),
+    )
 }
 
 fn scan_segment(
@@ -179,18 +247,13 @@ fn scan_segment(
                     };
                     return Err(damaged(&path, at, reason));
                 }
-                tracing::warn!(
-                    segment = %path.display(), offset = at, cut = end - at,
-                    "the last write to the raft log did not finish: what was not synced is cut off"
-                );
-                file.set_len(at as u64).map_err(io_error("cutting", &path))?;
-                file.sync().map_err(io_error("syncing", &path))?;
+                found.is_torn = true;
                 (end, room) = (at, at);
                 break;
             }
         };
         let opens = at == SEGMENT_HEADER_LEN;
-        take(found, record, Slot { term: 0, segment: number, offset, len: 0 }, len, opens, is_first)
+        take(found, record, Slot { term: 0, segment: number, offset, len: 0, crc: 0 }, len, opens, is_first)
             .map_err(|reason| damaged(&path, at, &reason))?;
         at += len;
     }
@@ -247,7 +310,12 @@ fn take(
             }
             found.hard.last = Some(entry.id);
             let len = u32::try_from(len).map_err(|_| String::from("an entry is too long"))?;
-            found.slots.push_back(Slot { term: entry.id.term, len, ..slot });
+            found.slots.push_back(Slot {
+                term: entry.id.term,
+                len,
+                crc: crc32c::crc32c(&entry.data),
+                ..slot
+            });
         }
     }
     Ok(())
@@ -275,10 +343,7 @@ fn check_whole(dir: &Path, found: &Found) -> Result<(), StoreError> {
     if whole {
         return Ok(());
     }
-    Err(StoreError::new(
-        format!("raft log {}", dir.display()),
-        format!("entries {from} to {} are missing: a segment file is gone; {WAY_OUT}", found.first),
-    ))
+    Err(gone(dir, found.segments.front().map_or(FIRST_SEGMENT, |oldest| oldest.number.saturating_sub(1))))
 }
 
 /// Number of the first segment of a log.

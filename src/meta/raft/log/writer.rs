@@ -25,7 +25,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use super::record::Behind;
-use super::scan::{SUFFIX_NEW, Segment};
+use super::scan::{SUFFIX_NEW, Segment, note_begun};
 use super::{Chunk, Shared, closed};
 use crate::runtime;
 use crate::runtime::disk::{self, Disk, DiskFile};
@@ -235,6 +235,7 @@ pub(super) fn write(to: &SegmentFolder<'_>, chunk: &Chunk, before: Before) -> io
     file.sync()?;
     to.disk.rename(&making, &segment.path)?;
     to.disk.sync_dir(to.dir)?;
+    note_begun(to.disk, to.dir, segment.number)?;
     segment.file.set(file).map_err(|_| io::Error::other("a segment was made twice"))
 }
 

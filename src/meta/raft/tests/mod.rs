@@ -46,6 +46,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
             MembersCell::default(),
             Transfers::default(),
             watch::Sender::new(None).subscribe(),
+            super::trail::Trail::default(),
         )
         .unwrap();
         Ok((dir, LogStore(log), machine))

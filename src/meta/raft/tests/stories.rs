@@ -194,13 +194,14 @@ async fn a_server_that_joins_gives_no_vote() {
     cluster.until_state(1, RaftState::Joining).await;
     for _ in 0..2 {
         let refused = asks_for_vote(&cluster, 1).await;
-        assert!(matches!(refused, Err(RpcError::NotReady { .. })), "{refused:?}");
+        assert!(refused.unwrap_err().to_string().contains("before it has caught up"));
         assert_eq!(cluster.consensus(1).accepted(), None, "nor may a read rely on its log");
         cluster.kill(1);
         cluster.start(1).await;
         cluster.until_state(1, RaftState::Joining).await;
     }
-    assert!(asks_for_vote(&cluster, 2).await.is_ok(), "the others vote");
+    let refused = asks_for_vote(&cluster, 2).await.unwrap_err().to_string();
+    assert!(refused.contains("has just started"), "the others only wait for `election_max`: {refused}");
 }
 
 /// If the leader's disk is wiped, the other servers elect a new leader, and the wiped server follows that

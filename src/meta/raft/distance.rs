@@ -1,0 +1,65 @@
+//! The round trips to the other metadata servers, and whether the timers allow for them.
+//!
+//! `compare` measures them. A voter that is too far away goes unnoticed until a near one dies, so the status
+//! names it beforehand. Holds: a slow answer now and then is no trouble, because the fastest one counts.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use super::Timers;
+use crate::types::NodeId;
+use crate::wire::message::Trouble;
+
+/// Fewer answers say nothing: the first one includes the time to connect.
+const SAMPLES_MIN: usize = 3;
+/// The answers of about ten seconds are kept.
+const SAMPLES_MAX: usize = 20;
+
+/// The latest round trips to each server that answers.
+#[derive(Default)]
+pub(super) struct Distances(Mutex<BTreeMap<NodeId, VecDeque<Duration>>>);
+
+/// The longest round trip that `timers` allow for: 80 ms with the defaults, and 5 ms for the server to
+/// answer. A pre-vote and a heartbeat then have about twice the time that they need.
+fn round_trip_max(timers: &Timers) -> Duration {
+    timers.election_min.min(timers.heartbeat * 4) * 2 / 5 + Duration::from_millis(5)
+}
+
+impl Distances {
+    /// Notes how long `node` took to answer; `None` if it did not answer.
+    pub(super) fn note(&self, node: NodeId, took: Option<Duration>) {
+        let mut all = self.0.lock();
+        if let Some(took) = took {
+            let samples = all.entry(node).or_default();
+            samples.push_front(took);
+            samples.truncate(SAMPLES_MAX);
+        } else {
+            all.remove(&node);
+        }
+    }
+
+    /// Names the farthest of `voters`, if it is too far away for `timers`.
+    pub(super) fn trouble(&self, own: NodeId, voters: &BTreeSet<NodeId>, timers: &Timers) -> Option<Trouble> {
+        let all = self.0.lock();
+        let measured =
+            all.iter().filter(|(node, samples)| voters.contains(node) && samples.len() >= SAMPLES_MIN);
+        let (round_trip, node) =
+            measured.filter_map(|(node, samples)| Some((*samples.iter().min()?, node))).max()?;
+        let heartbeat = round_trip.as_millis().next_multiple_of(50);
+        (round_trip > round_trip_max(timers)).then(|| Trouble {
+            what: format!(
+                "the round trip between metadata servers {} and {} takes {} ms, too long for the timers: the \
+                 cluster may stop if it needs both for a majority", own.min(*node), own.max(*node),
+                round_trip.as_millis()
+            ),
+            hint: format!(
+                "set heartbeat_ms = {heartbeat}, election_ms_min = {} and election_ms_max = {} in the timers of \
+                 all metadata servers, and restart them one by one",
+                heartbeat * 4,
+                heartbeat * 8
+            ),
+        })
+    }
+}

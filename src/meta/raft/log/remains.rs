@@ -1,0 +1,87 @@
+//! Reads the entries that remain of a log that may be damaged, for a dump from a stopped server.
+//!
+//! Holds: no file is changed; the entries follow each other without a gap; damage before the first wanted
+//! entry costs nothing. Not here: opening a log for a server, which refuses any damage (`scan`).
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use bytes::Bytes;
+
+use super::record::{self, Record, SEGMENT_HEADER_LEN, StoredEntry};
+use super::scan::{next, number_in, path};
+use crate::runtime::disk::Disk;
+
+/// The readable entries of a log from some index on.
+pub(in super::super) struct Remains {
+    from: u64,
+    pub(in super::super) entries: Vec<StoredEntry>,
+    /// Why the log may have had further entries.
+    pub(in super::super) doubt: Option<String>,
+}
+
+impl Remains {
+    /// Reads the entries of the log in `dir` from index `from` on.
+    pub(in super::super) fn read(disk: &dyn Disk, dir: &Path, from: u64) -> Self {
+        let (names, doubt) = match disk.list(dir) {
+            Ok(names) => (names, format!("{} lacks segments", dir.display())),
+            Err(e) => (Vec::new(), format!("{}: {e}", dir.display())),
+        };
+        let mut remains = Self { from, entries: Vec::new(), doubt: Some(doubt) };
+        let numbers: BTreeSet<u64> = names.iter().filter_map(|item| number_in(&item.name)).collect();
+        for &number in &numbers {
+            if numbers.first() != Some(&number) && !numbers.contains(&(number - 1)) {
+                remains.doubt = Some(format!("{} is missing", path(dir, number - 1).display()));
+            }
+            let path = path(dir, number);
+            match disk.read(&path) {
+                Ok(bytes) => remains.read_segment(&bytes.into(), number, &path),
+                Err(e) => remains.doubt = Some(format!("{}: {e}", path.display())),
+            }
+        }
+        remains
+    }
+
+    fn read_segment(&mut self, bytes: &Bytes, number: u64, path: &Path) {
+        let Some(last) = bytes.iter().rposition(|byte| *byte != 0).filter(|at| *at >= SEGMENT_HEADER_LEN)
+        else {
+            self.doubt = Some(format!("{} has no records", path.display()));
+            return;
+        };
+        let mut at = SEGMENT_HEADER_LEN;
+        while at <= last
+            && let Ok(offset) = u32::try_from(at)
+        {
+            // The checksum of a record covers its place, so a search byte by byte finds only true records.
+            if let Ok((record, len)) = record::record(&bytes.slice(at..), number, offset) {
+                self.take(record);
+                at += len;
+            } else {
+                self.doubt.get_or_insert_with(|| format!("{} is damaged at byte {at}", path.display()));
+                at += 1;
+            }
+        }
+    }
+
+    fn take(&mut self, record: Record) {
+        // The index at which the log continues with this record, and its term at that point.
+        let (index, term) = match &record {
+            Record::State(hard) => (next(hard.last), hard.last.map_or(0, |last| last.term)),
+            Record::Entry(entry) => (entry.id.index, entry.id.term),
+        };
+        let before = usize::try_from(index.saturating_sub(self.from)).unwrap_or(usize::MAX);
+        self.entries.truncate(before);
+        // Unreadable records may have replaced the entries that were read. An equal term rules that out.
+        let continues = self.doubt.is_none() || self.entries.last().is_none_or(|last| last.id.term == term);
+        if self.entries.len() < before || !continues {
+            self.doubt.get_or_insert_with(|| "the log does not reach back to the state".into());
+            return;
+        }
+        self.doubt = None;
+        if let Record::Entry(entry) = record
+            && index >= self.from
+        {
+            self.entries.push(entry);
+        }
+    }
+}

@@ -1,0 +1,285 @@
+//! The start of consensus: verifies the log, makes log and state fit each other, and starts openraft.
+//!
+//! `meta/server` first reads a [`Prepared`], then opens the state, and then resumes. Holds: nothing on the
+//! disk changes before the log is verified. Not here: how a node with an empty log joins (`join`).
+
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::super::{Machine, StoreError};
+use super::compare::{self, Comparisons};
+use super::distance::Distances;
+use super::log::{self, Log, Standing, StoredVote, Verified};
+use super::machine::StateMachine;
+use super::membership::{Heard, OwnMembership};
+use super::network::Network;
+use super::promises::Promises;
+use super::quiet::Quiet;
+use super::read::ReadIndexes;
+use super::snapshot::Receiver;
+use super::store::{self, LogStore};
+use super::trail::Trail;
+use super::types::{MembersCell, log_index, read_position};
+use super::{Consensus, Peers, RaftConfig, RaftOf, Shared, room};
+use crate::runtime::{self, Tasks};
+use crate::types::LogIndex;
+
+/// A verified log with which consensus can start.
+pub(in crate::meta) struct Prepared {
+    config: RaftConfig,
+    log: Verified,
+    /// Set this if the log is empty and the state has every entry that this node has ever applied. The only
+    /// member of a cluster then begins a new log after its state.
+    pub(in crate::meta) state_is_complete: bool,
+}
+
+impl Prepared {
+    /// Locks and verifies the log, and changes nothing.
+    pub(in crate::meta) async fn read(config: RaftConfig) -> Result<Self, StoreError> {
+        config.openraft()?;
+        let read = move || {
+            compare::refuse_if_diverged(&config)?;
+            let log = Verified::read(config.disk.clone(), &config.dir)?;
+            Ok(Self { config, log, state_is_complete: false })
+        };
+        runtime::blocking("verify raft log", read).await
+    }
+
+    /// True if the log has neither entries nor a vote.
+    pub(in crate::meta) fn is_empty(&self) -> bool {
+        self.log.hard().vote.is_none() && self.log.hard().last.is_none()
+    }
+
+    /// The index after which the log begins.
+    pub(in crate::meta) fn purged(&self) -> LogIndex {
+        self.log.hard().purged.map_or(LogIndex(0), |id| log_index(id.index))
+    }
+
+    /// Opens the log for writing. Does blocking I/O.
+    fn open(self) -> Result<(RaftConfig, Log, Quiet), StoreError> {
+        let Self { mut config, log, .. } = self;
+        // The log is removed by whole segments, so a segment must be small compared with the disk.
+        if let Ok(space) = config.disk.make_dirs(&config.dir).and_then(|()| config.disk.space(&config.dir)) {
+            config.segment_len = room::segment_len(config.segment_len, space.total);
+        }
+        let log = Log::resume(log, config.log_options())?;
+        let quiet = Quiet::begin(&config)?;
+        Ok((config, log, quiet))
+    }
+}
+
+impl Consensus {
+    /// Opens the log and continues where this node stopped. With an empty directory, nothing happens
+    /// before [`Consensus::bootstrap`]. The background tasks of this module run in `tasks`; openraft's own
+    /// tasks end with [`Consensus::shutdown`].
+    ///
+    /// # Errors
+    /// The log is damaged or cannot be read (the text names the file and says what to do),
+    /// or the state cannot be brought up to date from the log.
+    pub async fn start(
+        config: RaftConfig,
+        machine: Arc<dyn Machine>,
+        peers: Peers,
+        tasks: &Tasks,
+    ) -> Result<Self, StoreError> {
+        Self::resume(Prepared::read(config).await?, machine, peers, tasks).await
+    }
+
+    /// As [`Consensus::start`], with a log that is verified already.
+    pub(in crate::meta) async fn resume(
+        prepared: Prepared,
+        machine: Arc<dyn Machine>,
+        peers: Peers,
+        tasks: &Tasks,
+    ) -> Result<Self, StoreError> {
+        let members = read_position(&machine.position())?.1;
+        let needs_no_log =
+            prepared.state_is_complete && members.nodes().map(|(id, _)| *id).eq([prepared.config.node.0]);
+        let (config, log, quiet) = runtime::blocking("open raft log", move || prepared.open()).await?;
+        let shared = Shared {
+            network: Network::new(
+                peers,
+                config.timers.clone(),
+                log.clone(),
+                machine.clone(),
+                config.disk.clone(),
+            ),
+            receiver: Receiver::new(machine.clone(), config.disk.clone()),
+            tasks: tasks.clone(),
+            standing: Mutex::default(),
+            raft: OnceLock::new(),
+            bootstrapping: tokio::sync::Mutex::default(),
+            reads: ReadIndexes::default(),
+            applied: watch::Sender::new(LogIndex(0)),
+            members: MembersCell::default(),
+            place: watch::Sender::new(OwnMembership::Unknown),
+            heard: Heard::default(),
+            promises: Promises::default(),
+            quiet,
+            trail: Trail::default(),
+            comparisons: Comparisons::default(),
+            distances: Distances::default(),
+            snapshot_trouble: Mutex::default(),
+            leader: watch::Sender::new(None),
+            failure: watch::Sender::new(None),
+            room: watch::Sender::new(None),
+            disk_reserve: AtomicU64::new(0),
+            config,
+            log,
+            machine,
+        };
+        let this = Self { shared: Arc::new(shared) };
+        let hard = this.shared.log.hard();
+        let standing = match hard.standing {
+            // The server stopped after it wrote the first entry or vote, but before it
+            // wrote that it is a member.
+            Standing::Blank if hard.vote.is_some() || hard.last.is_some() => Standing::Member,
+            Standing::Blank if needs_no_log => Standing::Member,
+            standing => standing,
+        };
+        if standing != Standing::Blank {
+            this.take_part(standing).await?;
+        }
+        Ok(this)
+    }
+
+    /// If the state is ahead of the log, builds a snapshot of the state, so that the log can continue after
+    /// it.
+    ///
+    /// An entry is applied when a majority has it on disk. If this server's own disk failed before writing
+    /// the entry, the entry is in the state but not in the log. Without a snapshot, one of two things goes
+    /// wrong. Either openraft treats the log as purged up to the index of the state; if a power cut then
+    /// destroys the state, nothing can rebuild it. Or the log ends with entries that only an earlier leader
+    /// had, and openraft refuses the log. Applied entries are committed, so a snapshot of them is as good as
+    /// one from the leader.
+    async fn cover_state(&self) -> Result<(), StoreError> {
+        let (machine, log) = (self.shared.machine.clone(), &self.shared.log);
+        let position = machine.position();
+        let applied = read_position(&position)?.0.map(store::entry_id);
+        let last = log.hard().last;
+        if applied <= last {
+            return Ok(());
+        }
+        let cover = move || -> Result<(), StoreError> {
+            let covered = machine.current_snapshot()?.map(|snapshot| snapshot.position.index);
+            if covered < Some(position.index) { machine.build_snapshot().map(drop) } else { Ok(()) }
+        };
+        runtime::blocking("cover state", cover).await?;
+        tracing::warn!(
+            ?applied, log_ends = ?last,
+            "the state is ahead of the raft log, because a snapshot had just arrived, the disk had failed or the log was removed: the log continues after a snapshot"
+        );
+        let (term, node) = (applied.map_or(0, |id| id.term), self.shared.config.node.0);
+        let behind = |hard: &mut log::HardState| {
+            (hard.last, hard.purged) = (applied, applied);
+            // No term that the state has seen may be used again.
+            if hard.vote.is_none_or(|vote| vote.term < term) {
+                hard.vote = Some(StoredVote { term, node, committed: false });
+            }
+        };
+        let dir = self.shared.config.dir.display();
+        log.update_durably(behind).await.map_err(|e| StoreError::new(format!("raft log {dir}"), e))
+    }
+
+    /// Forgets the log if the state ends before the log begins.
+    ///
+    /// This happens when a power cut destroys the view, the newest snapshot is damaged, and the previous
+    /// snapshot does not cover all purged entries. The entries in the log are useless without those in the
+    /// gap. So this server gets a snapshot from the leader, like a server whose disk was replaced. Unlike
+    /// such a server, it still knows how it has voted.
+    async fn forget_log(&self, standing: Standing) -> Result<Standing, StoreError> {
+        let (machine, log) = (self.shared.machine.clone(), &self.shared.log);
+        let purged = log.hard().purged;
+        let position = machine.position();
+        if read_position(&position)?.0.map(store::entry_id) >= purged {
+            return Ok(standing);
+        }
+        // The state may be behind only because it is empty. openraft then installs the newest snapshot, so
+        // check whether that snapshot reaches the log.
+        let snapshot = runtime::blocking("find snapshot", move || machine.current_snapshot()).await?;
+        let position = snapshot.map_or(position, |snapshot| snapshot.position);
+        let (applied, membership) = read_position(&position)?;
+        let applied = applied.map(store::entry_id);
+        if applied >= purged {
+            return Ok(standing);
+        }
+        let (me, dir) = (self.shared.config.node, self.shared.config.dir.display());
+        let context = format!("raft log {dir}");
+        let others = membership.voter_ids().any(|node| node != me.0)
+            || self.shared.network.configured().keys().any(|node| *node != me);
+        if !others {
+            let reason = "the newest snapshot is damaged, the log does not reach back to the previous one, and there is no other server: restore \
+                          the newest dump into a new directory";
+            return Err(StoreError::new(context, reason));
+        }
+        tracing::error!(
+            ?applied, log_begins = ?purged,
+            "the newest snapshot is damaged, and the log does not reach back to the previous one: this server gets the state from the leader"
+        );
+        let forget = |hard: &mut log::HardState| {
+            (hard.last, hard.purged, hard.committed) = (applied, applied, applied);
+            hard.standing = Standing::Joining;
+        };
+        log.update_durably(forget).await.map_err(|e| StoreError::new(context, e))?;
+        Ok(Standing::Joining)
+    }
+
+    /// Runs `work` until the server stops. `work` must lose nothing if it is dropped at any point.
+    fn until_stop<F: Future<Output = ()>>(&self, work: F) -> impl Future<Output = ()> + use<F> {
+        let stopping = self.shared.tasks.stopping();
+        async move {
+            tokio::select! {
+                biased;
+                () = stopping.stopped() => {}
+                () = work => {}
+            }
+        }
+    }
+
+    /// Starts openraft. `standing` says whether this node may store entries and vote.
+    pub(super) async fn take_part(&self, standing: Standing) -> Result<(), StoreError> {
+        let shared = &self.shared;
+        self.cover_state().await?;
+        let standing = self.forget_log(standing).await?;
+        self.renew_snapshot(false).await;
+        let mut config = (*shared.config.openraft()?).clone();
+        // `end_quiet` allows elections.
+        config.enable_elect = false;
+        let raft = RaftOf::new(
+            shared.config.node.0,
+            Arc::new(config),
+            shared.network.clone(),
+            LogStore(shared.log.clone()),
+            StateMachine::new(
+                shared.machine.clone(),
+                shared.applied.clone(),
+                shared.members.clone(),
+                shared.network.transfers.clone(),
+                shared.room.subscribe(),
+                shared.trail.clone(),
+            )?,
+        )
+        .await
+        .map_err(|e| StoreError::new("starting consensus", e))?;
+        let metrics = raft.metrics();
+        if shared.raft.set(raft).is_err() {
+            return Err(StoreError::new("starting consensus", "it was started twice"));
+        }
+        *shared.standing.lock() = standing;
+        shared.tasks.spawn("raft watch", self.clone().watch(metrics));
+        shared.tasks.spawn("raft place", self.clone().watch_place());
+        shared.tasks.spawn("raft disk", self.clone().watch_disk());
+        shared.tasks.spawn("raft room", self.clone().watch_room());
+        shared.tasks.spawn("raft quiet", self.until_stop(self.clone().end_quiet()));
+        shared.tasks.spawn("raft compare", self.until_stop(self.clone().keep_comparing()));
+        shared.tasks.spawn("raft snapshot", self.until_stop(self.clone().watch_snapshot()));
+        if standing == Standing::Joining {
+            shared.tasks.spawn("raft join", self.clone().catch_up());
+        }
+        tracing::info!(node = %shared.config.node, ?standing, dir = %shared.config.dir.display(), "consensus started");
+        Ok(())
+    }
+}
