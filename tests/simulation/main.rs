@@ -30,6 +30,7 @@ mod roll;
 mod run;
 mod seeded;
 mod shrink;
+mod timer_stories;
 
 use std::process::{Command, Output};
 use std::sync::Mutex;
