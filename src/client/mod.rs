@@ -72,6 +72,8 @@ pub use self::options::{ClientOptions, OpenOptions, Spread};
 pub use self::owner::Unstored;
 pub use self::owner::{SyncMark, WriteBackUse};
 pub use self::records::RecordUse;
+#[cfg(feature = "server")]
+pub(crate) use self::records::{kernel::Kernel, shown::SLACK};
 pub use crate::types::SYMLINKS_MAX;
 
 /// How long `close` waits for the workers to end. One of them closes the session, so this time must be longer

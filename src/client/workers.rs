@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 
 use crate::runtime::{self, Failures, StopSignal};
 use crate::types::{Cred, InodeId, Query, Update, codec};
-use crate::wire::message::{KeepAlive, MetaReply, MetaRequest, Reading, kind};
+use crate::wire::message::{BLOCKS_MAX, KeepAlive, MetaReply, MetaRequest, Reading, kind};
 
 use super::ClientError;
 use super::connection::Core;
@@ -110,7 +110,7 @@ async fn keep_alive(core: Arc<Core>, stop: StopSignal) {
 async fn keep_once(core: &Core, session: &Session, failures: &Failures) -> bool {
     let mut handles: Vec<(InodeId, bool)> = Vec::new();
     loop {
-        let request = MetaRequest::KeepAlive(KeepAlive { session: session.id(), handles });
+        let request = MetaRequest::KeepAlive(KeepAlive { session: session.id(), handles: handles.clone() });
         let sent = runtime::now();
         match core.request(&request, Patience::Short, sent + session.ttl() / KEEP_ALIVES).await {
             Ok(MetaReply::KeptAlive { ask, epoch }) => {
@@ -126,10 +126,15 @@ async fn keep_once(core: &Core, session: &Session, failures: &Failures) -> bool 
                 if epoch > core.epoch() {
                     core.map_wanted.notify_one();
                 }
-                if ask.is_empty() {
+                // Repeat which orphans are held, so that the leader goes on to ask about the others.
+                handles.retain(|(_, is_held)| *is_held);
+                if ask.is_empty() || handles.len() + ask.len() > BLOCKS_MAX {
                     return true;
                 }
-                handles = ask.into_iter().map(|inode| (inode, session.may_hold(inode))).collect();
+                let holds = |inode| {
+                    (!session.holds(inode) && core.records.kernel_holds(inode)) || session.may_hold(inode)
+                };
+                handles.extend(ask.into_iter().map(|inode| (inode, holds(inode))));
             }
             Ok(MetaReply::SessionGone) => {
                 tracing::warn!(session = session.id().0, "session has expired: its locks are gone");

@@ -25,13 +25,6 @@ const FLUSH_AGE: Duration = Duration::from_secs(5);
 /// Takes the place of `FLUSH_AGE` in the write-back mode, where nothing stays unsent for more than a second.
 const WRITE_BACK_AGE: Duration = Duration::from_millis(500);
 
-/// After a signal that does not kill the process, an operation may continue for this long. Programs get
-/// signals all the time (timers, child processes) and do not expect `mkdir` to fail because of them. The
-/// cluster needs at most 3 s (measured) to replace a leader or to go on without a data server. This time is
-/// longer, so an operation that waits for either event succeeds despite a signal. It is also short enough
-/// that a user can interrupt a program that hangs.
-const SIGNAL_GRACE: Duration = Duration::from_secs(5);
-
 /// Why mounting failed.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "each says what it is")]
@@ -259,7 +252,7 @@ impl Server {
         let fs_options = FsOptions {
             root,
             timeout: options.timeout,
-            signal_grace: SIGNAL_GRACE,
+            direct_io: options.fuse.direct_io,
             flush_age: if options.write_back == Some(true) { WRITE_BACK_AGE } else { FLUSH_AGE },
             long_cookies: options.long_cookies,
             atime: options.atime,
@@ -274,6 +267,7 @@ impl Server {
         let mount = Mount::start(Arc::new(fs.clone()), notifier, dir, fuse).await?;
         let tasks = Tasks::new();
         tasks.spawn("mount-flush", fs.clone().flush_behind(tasks.stopping()));
+        tasks.spawn("mount-kernel", fs.clone().watch_kernel(tasks.stopping()));
         tasks.spawn("mount-access-times", fs.clone().report_reads(tasks.stopping()));
         tasks.spawn("free-buffers", runtime::free_idle_buffers(tasks.stopping()));
         let root_dir = if root == ROOT_INODE { Path::new("/") } else { &options.subdir };

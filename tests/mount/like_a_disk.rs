@@ -42,20 +42,6 @@ const FAULTS: [Fault; 6] = [
     Fault::StopDataServer,
 ];
 
-/// Renames `from` to `to`. A rename can fail with ESTALE if another mount has moved the directory. Then this
-/// function calls `lstat` on both paths and tries again, as `docs/consistency.md` advises.
-fn rename(from: &Path, to: &Path) -> io::Result<()> {
-    match fs::rename(from, to) {
-        Err(error) if error.kind() == io::ErrorKind::StaleNetworkFileHandle => {
-            // These calls only make the kernel look the names up again. Errors are ignored, because a name
-            // may be missing.
-            drop([from, to].map(fs::symlink_metadata));
-            fs::rename(from, to)
-        }
-        other => other,
-    }
-}
-
 /// Makes one random call below `root`; the same seed gives the same call. Some writes leave their file open,
 /// and add it to `open`.
 fn call(root: &Path, seed: u64, open: &mut Vec<File>) -> io::Result<()> {
@@ -74,7 +60,7 @@ fn call(root: &Path, seed: u64, open: &mut Vec<File>) -> io::Result<()> {
         8 => fs::create_dir(root.join(if dice.random() { "d" } else { "e" })),
         9 => fs::remove_dir(path),
         10 => fs::remove_file(path),
-        11 | 12 => rename(&path, &other),
+        11 | 12 => fs::rename(&path, &other),
         13 => fs::hard_link(path, other),
         14 => std::os::unix::fs::symlink("no/where", path),
         15 => {
@@ -253,17 +239,4 @@ async fn two_mounts_equal_a_local_directory_while_servers_and_mounts_die() {
     println!("{changes} changes were logged, {recalls} inodes recalled");
     assert!(changes > 0 && recalls > 0);
     assert_eq!(world.cluster.check().await, Vec::<String>::new());
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_directory_moved_by_another_mount_can_be_moved_again_after_a_stat() {
-    if !possible() {
-        return;
-    }
-    let cluster = Cluster::start(1, 0).await;
-    let (a, b) = (Mount::start(&cluster, "a", WRITE_BACK).await, Mount::start(&cluster, "b", &[]).await);
-    ["x/d", "y", "z"].iter().for_each(|dir| fs::create_dir_all(a.path(dir)).unwrap());
-    fs::rename(b.path("x/d"), b.path("y/d")).unwrap();
-    rename(&a.path("y/d"), &a.path("z/d")).unwrap();
-    assert_eq!(["x/d", "y/d", "z/d"].map(|dir| b.path(dir).is_dir()), [false, false, true]);
 }

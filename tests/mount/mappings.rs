@@ -18,10 +18,10 @@ use crate::mounts::{Mount, blocking, possible};
 use crate::record_lock::{Family, Want, set, set_waiting};
 
 /// The smallest size of a memory page on any machine, in bytes.
-const PAGE: usize = 4096;
+pub const PAGE: usize = 4096;
 
 /// A shared mapping of a file, to read and write.
-struct Mapping {
+pub struct Mapping {
     at: NonNull<u8>,
     len: usize,
 }
@@ -32,7 +32,7 @@ unsafe impl Send for Mapping {}
 
 #[allow(unsafe_code, reason = "no safe call maps a file, and others change what is in it")]
 impl Mapping {
-    fn new(file: &File, len: usize) -> Self {
+    pub fn new(file: &File, len: usize) -> Self {
         let prot = libc::PROT_READ | libc::PROT_WRITE;
         // SAFETY: a new mapping at an address of the kernel's choice.
         let at =
@@ -41,17 +41,25 @@ impl Mapping {
         Self { at: NonNull::new(at.cast()).unwrap(), len }
     }
 
+    /// True if the kernel has the first page.
+    pub fn is_in_memory(&self) -> bool {
+        let mut state = 0;
+        // SAFETY: the call writes one byte for one page of the mapping.
+        assert_eq!(unsafe { libc::mincore(self.at.as_ptr().cast(), 1, &raw mut state) }, 0);
+        state & 1 != 0
+    }
+
     fn word(&self, at: usize) -> *mut u64 {
         assert!(at.is_multiple_of(8) && at + 8 <= self.len);
         self.at.as_ptr().wrapping_add(at).cast()
     }
 
-    fn get(&self, at: usize) -> u64 {
+    pub fn get(&self, at: usize) -> u64 {
         // SAFETY: an aligned word within the mapping.
         unsafe { self.word(at).read_volatile() }
     }
 
-    fn set(&self, at: usize, value: u64) {
+    pub fn set(&self, at: usize, value: u64) {
         // SAFETY: an aligned word within the mapping.
         unsafe { self.word(at).write_volatile(value) }
     }
@@ -68,7 +76,7 @@ impl Drop for Mapping {
 /// One way to bring a mapping up to date: a call on its file.
 type Way = Box<dyn Fn(&File)>;
 
-fn open(path: &Path) -> File {
+pub fn open(path: &Path) -> File {
     OpenOptions::new().read(true).write(true).open(path).unwrap()
 }
 

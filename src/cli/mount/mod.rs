@@ -36,7 +36,7 @@ In fstab, for a client that starts together with its servers:\n  \
 If root mounts a cluster on several directories, they are one filesystem, served by the program of the first mount until \
 the last one is unmounted. So programs can tell that two paths lead to the same file: otherwise `cp` or `mv` of a file onto \
 itself would destroy it. A mount is a filesystem of its own with -o separate, with other values of the shared options \
-(sync, transport, memory, timeout, writeback, long_cookies), and for users other than root; a warning says so.")]
+(sync, transport, memory, timeout, writeback, long_cookies, direct_io), and for users other than root; a warning says so.")]
 pub(crate) struct MountArgs {
     /// The directory to mount on
     #[arg(value_name = "DIR")]
@@ -48,7 +48,8 @@ pub(crate) struct MountArgs {
     /// memory=, timeout=, connect_timeout=SECONDS (longest wait for a cluster that does not answer yet;
     /// default 10), log=FILE, fsname=NAME (shown as the source), separate (a filesystem of its own),
     /// writeback (changes are durable after fsync, or else within a second), nowriteback, long_cookies,
-    /// noatime, nodiratime, key=FILE, remount, and those that only mount(8) reads
+    /// direct_io (exact reads, but no shared mappings before Linux 6.6; the default from 6.6 on),
+    /// nodirect_io, noatime, nodiratime, key=FILE, remount, and those that only mount(8) reads
     #[arg(long = "options", short = 'o', value_name = "OPTIONS")]
     options: Vec<String>,
     /// How requests come from the kernel: auto, uring, dev
@@ -122,6 +123,7 @@ pub(super) fn run(global: &Global, args: &MountArgs) -> Result<ExitCode, Failure
         // filesystem must have `sync` too. Otherwise either kind of filesystem will do, because more syncing
         // does no harm.
         (fuse.sync, "sync"),
+        (fuse.direct_io.is_some(), "direct_io"),
         (given.long_cookies, "long_cookies"),
         (given.write_back.is_some(), "writeback"),
     ];

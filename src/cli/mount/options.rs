@@ -129,6 +129,10 @@ pub(super) fn parse(list: &str, sloppy: bool) -> Result<Given, String> {
             }
             "atime" | "relatime" | "strictatime" | "noatime" => given.no_atime = name == "noatime",
             "diratime" | "nodiratime" => given.no_dir_atime = name == "nodiratime",
+            "direct_io" | "nodirect_io" if option != name => {
+                return Err(format!("-o {name} takes no value: use direct_io or nodirect_io"));
+            }
+            "direct_io" | "nodirect_io" => given.fuse.direct_io = Some(name == "direct_io"),
             "long_cookies" => given.long_cookies = true,
             "writeback" | "nowriteback" if option != name => {
                 return Err(format!("-o {name} takes no value: use writeback or nowriteback"));
@@ -144,7 +148,8 @@ pub(super) fn parse(list: &str, sloppy: bool) -> Result<Given, String> {
                 return Err(format!(
                     "unknown option -o {name}: use ro, suid, dev, noexec, sync, allow_other, separate, subdir=PATH, \
                      transport=auto|uring|dev, memory=SIZE, timeout=SECONDS, connect_timeout=SECONDS, \
-                     writeback, nowriteback, noatime, long_cookies, key=FILE, log=FILE, fsname=NAME, and those of mount(8)"
+                     writeback, nowriteback, noatime, long_cookies, direct_io, nodirect_io, \
+                     key=FILE, log=FILE, fsname=NAME, and those of mount(8)"
                 ));
             }
         }

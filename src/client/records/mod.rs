@@ -14,6 +14,7 @@
 //! Not here: the leader's side, which decides how long a lease lasts (`meta::recalls`). (Decision 0026.)
 
 mod ask;
+pub(super) mod kernel;
 mod own_updates;
 pub(super) mod shown;
 
@@ -92,6 +93,7 @@ struct State {
     late: VecDeque<(u64, Instant)>,
     /// See [`RecordUse::recalled`].
     recalled: u64,
+    kernel: Option<Arc<dyn kernel::Kernel>>,
 }
 
 /// Statistics of a client's cached records.
@@ -129,6 +131,7 @@ enum Local {
 
 impl State {
     fn forget_all(&mut self) {
+        self.give_up(None);
         self.part = Partial::default();
         (self.epoch, self.until) = (Epoch(0), None);
         self.clock += 1;
@@ -181,6 +184,7 @@ impl State {
         self.late.retain(|(_, over)| *over > now);
         for recall in &terms.recalls {
             if recall.number > self.holder.told {
+                self.give_up(Some(recall.inode));
                 self.part.forget(recall.inode);
                 self.note(recall.inode, false);
                 self.holder.told = recall.number;
@@ -341,6 +345,7 @@ impl KeptRecords {
     /// request, as if this client had no cache.
     pub(super) fn updating(self: &Arc<Self>, update: &Update) -> Option<Updating> {
         let mut state = self.state.write();
+        state.give_up_released(update);
         let is_leased = state.until.is_some_and(|until| runtime::now() < until);
         if !is_leased {
             return None;

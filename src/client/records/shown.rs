@@ -23,7 +23,8 @@ const TTL_MIN: Duration = Duration::from_millis(10);
 const TTL_MAX: Duration = Duration::from_millis(100);
 /// A kernel may keep an answer this much longer than its time to live. The reason: the kernel starts that
 /// time only when the calling thread receives the answer, and measures it in ticks of up to 10 ms.
-pub(in crate::client) const SLACK: Duration = Duration::from_millis(15);
+/// The mount itself deals with threads that wake later than this allows (`mount::fs::kernel`).
+pub(crate) const SLACK: Duration = Duration::from_millis(15);
 /// The longest time for which a kernel may really keep an answer.
 pub(in crate::client) const KEPT_MAX: Duration = TTL_MAX.saturating_add(SLACK);
 /// After this many answers in a row, the time to live rises from [`TTL_MIN`] to [`TTL_MAX`]. A recall, or a

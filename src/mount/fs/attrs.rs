@@ -7,7 +7,9 @@ use super::convert::errno;
 use super::known::Owner;
 use super::{MountFs, TTL, caller};
 use crate::client::{ClientError, File};
-use crate::types::{Access, Attr, Cred, FsError, InodeId, MODE_BITS, SetAttr, SetTime, Timestamp, XattrMode};
+use crate::types::{
+    Access, Attr, Cred, FileKind, FsError, InodeId, MODE_BITS, SetAttr, SetTime, Timestamp, XattrMode,
+};
 
 /// The attribute that holds the access list of an inode.
 pub(super) const ACCESS_LIST: &[u8] = b"system.posix_acl_access";
@@ -51,6 +53,29 @@ impl ForOwner<'_> {
 impl MountFs {
     fn attr_answer(&self, attr: &Attr) -> Answer {
         Answer::Attr { attr: self.attr_out(attr), ttl: TTL }
+    }
+
+    /// Answers the kernel's request for attributes. The kernel names an open file before it reads that file
+    /// from its cache, or seeks to the end.
+    pub(super) async fn stat(
+        &self,
+        thread: u32,
+        inode: InodeId,
+        handle: Option<u64>,
+    ) -> Result<Answer, Errno> {
+        if let Some(open) = handle.and_then(|h| self.shared.files.get(h)).filter(|open| open.is_cached) {
+            open.pages.read();
+        }
+        let answer = self.getattr(inode).await?;
+        if let Answer::Attr { attr, .. } = &answer
+            && attr.kind == FileKind::File
+            && self.shared.inodes.written(inode).is_some()
+        {
+            let pages = self.shared.inodes.pages(inode);
+            pages.growth.returned(thread);
+            pages.growth.reaches(attr.size).await;
+        }
+        Ok(answer)
     }
 
     pub(super) async fn getattr(&self, inode: InodeId) -> Result<Answer, Errno> {

@@ -9,6 +9,8 @@
 
 use std::time::Duration;
 
+use rustix::process::Signal;
+
 use super::super::fuse::Caller;
 use crate::runtime;
 use crate::types::Cred;
@@ -25,6 +27,9 @@ pub(super) const NOBODY: u32 = u32::MAX;
 
 /// `CAP_SYS_ADMIN` as a bit in `/proc/PID/status`.
 const ADMINISTERS: u64 = 1 << 21;
+
+/// `CAP_DAC_OVERRIDE` as such a bit.
+const OVERRIDES_MODES: u64 = 1 << 1;
 
 /// The rights of a caller, as far as the mount can see them.
 pub(super) fn cred(caller: &Caller) -> Cred {
@@ -43,6 +48,17 @@ pub(super) fn bare_cred(caller: &Caller) -> Cred {
 pub(super) fn maker(caller: &Caller) -> Cred {
     let Cred { uid, gid, groups } = cred(caller);
     Cred::vouched(uid, gid, groups)
+}
+
+/// Credentials for opening a file of another user, if the kernel has not checked that. Root passes only with
+/// the capability for it.
+pub(super) fn opener(caller: &Caller) -> Cred {
+    let overrides = || {
+        let all = status(caller.pid).and_then(|status| status_bits(&status, "CapEff:"));
+        all.is_some_and(|all| all & OVERRIDES_MODES != 0)
+    };
+    let uid = if caller.uid == 0 && !overrides() { NOBODY } else { caller.uid };
+    cred(&Caller { uid, ..caller.clone() })
 }
 
 /// Credentials for writing to a file with the permission bits `mode`. The credentials decide whether the file
@@ -94,7 +110,9 @@ fn groups(caller: &Caller) -> Vec<u32> {
 /// The text of `/proc/PID/status`. `None` if the process is gone or cannot be seen from here (another PID
 /// namespace).
 fn status(pid: u32) -> Option<String> {
-    if pid == 0 { None } else { std::fs::read_to_string(format!("/proc/{pid}/status")).ok() }
+    let bytes = (pid != 0).then(|| std::fs::read(format!("/proc/{pid}/status")))?.ok()?;
+    // The name of the program may be any bytes.
+    Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 fn parse_groups(status: &str) -> Option<Vec<u32>> {
@@ -102,22 +120,25 @@ fn parse_groups(status: &str) -> Option<Vec<u32>> {
     Some(line.split_ascii_whitespace().filter_map(|g| g.parse().ok()).collect())
 }
 
-/// True for a thread that is gone or has a pending SIGKILL. The kernel turns every fatal signal into SIGKILL.
+/// True for a thread that is seen to have a pending signal which will end it.
 pub(super) fn is_dying(pid: u32) -> bool {
-    if pid == 0 {
-        return false;
-    }
-    match status(pid) {
-        Some(status) => has_sigkill(&status),
-        None => true,
-    }
+    status(pid).is_some_and(|status| has_fatal_signal(&status))
 }
 
-fn has_sigkill(status: &str) -> bool {
-    const SIGKILL_BIT: u64 = 1 << 8;
-    ["SigPnd:", "ShdPnd:"]
-        .iter()
-        .any(|name| status_bits(status, name).is_some_and(|pending| pending & SIGKILL_BIT != 0))
+/// The kernel turns most fatal signals into SIGKILL at once. It does not if they dump a core, or if another
+/// signal is pending already.
+fn has_fatal_signal(status: &str) -> bool {
+    let set = |signals: &[Signal]| signals.iter().fold(0_u64, |set, signal| set | 1 << (signal.as_raw() - 1));
+    let bits = |name| status_bits(status, name).unwrap_or(0);
+    let harmless = if bits("TracerPid:") == 0 {
+        let stopping = set(&[Signal::STOP, Signal::TSTP, Signal::TTIN, Signal::TTOU]);
+        let ignored = set(&[Signal::CHILD, Signal::CONT, Signal::URG, Signal::WINCH]) | bits("SigIgn:");
+        stopping | ignored | bits("SigBlk:") | bits("SigCgt:")
+    } else {
+        // A debugger may discard any other signal.
+        !set(&[Signal::KILL])
+    };
+    (bits("SigPnd:") | bits("ShdPnd:")) & !harmless != 0
 }
 
 /// The value of a line that holds a set of bits as a hexadecimal number.
@@ -145,7 +166,7 @@ pub(super) async fn dying(pid: u32, is_over: impl Fn() -> bool) {
 pub(super) async fn dying_unheard(pid: u32) {
     loop {
         runtime::sleep(UNHEARD_PERIOD).await;
-        if status(pid).is_some_and(|status| has_sigkill(&status)) {
+        if is_dying(pid) {
             return;
         }
     }
@@ -159,8 +180,11 @@ mod tests {
     fn groups_and_signals_are_read_from_the_status() {
         let status = "Name:\tx\nGroups:\t4 24 1000 \nSigPnd:\t0000000000000100\nShdPnd:\t0000000000000000\n";
         assert_eq!(parse_groups(status), Some(vec![4, 24, 1000]));
-        assert!(has_sigkill(status));
-        assert!(!has_sigkill("SigPnd:\t0000000000004000\nShdPnd:\t0000000000000002\n"));
+        assert!(has_fatal_signal(status));
+        assert!(has_fatal_signal("ShdPnd:\t2002\nSigCgt:\t2000\n"), "Ctrl-C after a timer");
+        for spared in ["SigCgt:\t2", "SigBlk:\t2", "TracerPid:\t77"] {
+            assert!(!has_fatal_signal(&format!("SigPnd:\t10000\nShdPnd:\t2\n{spared}\n")), "{spared}");
+        }
         assert_eq!(parse_groups("Name:\tx\n"), None);
         assert_eq!(parse_groups("Groups:\t\n"), Some(vec![]));
     }

@@ -10,6 +10,7 @@ use tokio::sync::Mutex;
 
 use super::super::fuse::{Answer, Caller, DirPage, Errno, Opened};
 use super::convert::errno;
+use super::kernel::Arrival;
 use super::opening::flag;
 use super::places::{Next, Places};
 use super::{MountFs, caller};
@@ -158,6 +159,7 @@ impl MountFs {
 
     pub(super) async fn readdir(
         &self,
+        arrival: Arrival,
         handle: u64,
         offset: u64,
         room: u32,
@@ -201,7 +203,7 @@ impl MountFs {
             && page.fits(line.name.as_bytes())
         {
             let place = places.number(line.cookie.0, current.second());
-            if !self.push(&mut page, dir.inode, line, place) {
+            if !self.push(arrival, &mut page, dir.inode, line, place) {
                 break;
             }
             (*at, ahead.after) = (place, line.cookie.0);
@@ -244,18 +246,20 @@ impl MountFs {
 
     /// Adds an entry to `page`. `place` is where a reader continues after this entry. Returns false if the
     /// page has no room.
-    fn push(&self, page: &mut DirPage, dir: InodeId, line: &Line, place: u64) -> bool {
+    fn push(&self, arrival: Arrival, page: &mut DirPage, dir: InodeId, line: &Line, place: u64) -> bool {
         let name = line.name.as_bytes();
         // Leave the attributes out if other clients are changing them, or if the file is open on this mount,
         // where writes change them. The kernel then asks for the attributes later.
         let is_told = page.is_plus() && self.shared.inodes.get(line.inode).is_none();
         let told = || self.shared.client.shown_child_from_here(dir, &line.name);
-        match is_told.then(told).flatten() {
-            // The name may lead to another inode by now.
-            Some((attr, ttl)) if !ttl.is_zero() && attr.inode == line.inode => {
-                page.push_plus(&self.cached_entry(&attr, ttl), place, name)
-            }
-            _ => page.push(self.number(line.inode), place, line.kind, name),
+        // The name may lead to another inode by now.
+        let told =
+            is_told.then(told).flatten().filter(|(attr, ttl)| !ttl.is_zero() && attr.inode == line.inode);
+        match told
+            .and_then(|(attr, ttl)| self.shared.kernel.list(arrival, name, self.cached_entry(&attr, ttl)))
+        {
+            Some(entry) => page.push_plus(&entry, place, name),
+            None => page.push(self.number(line.inode), place, line.kind, name),
         }
     }
 

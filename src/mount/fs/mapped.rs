@@ -6,13 +6,13 @@
 //! program syncs the mapping. So the mount tells the kernel to drop the pages of a file:
 //!
 //! ```text
-//! a lock was granted, or fsync was called ── drop the pages if another mount has changed the file
-//! a lock for writing is given back        ── drop the pages if the lock holder may have written to them
+//! a lock is granted; fsync; another open ── drop the pages if another mount has changed the file
+//! a lock for writing is given back       ── drop the pages if the lock holder may have written to them
 //! ```
 //!
 //! Before the kernel drops a page, the kernel writes changed bytes back to the mount. The next use of the
-//! page reads it again. The kernel also drops pages without being told: at open(2), at mmap(2), and when
-//! stat(2) shows a new modification time. sendfile(2) and splice(2) send from the same pages.
+//! page reads it again. The kernel also drops pages without being told: at the first open(2), at mmap(2), and
+//! when stat(2) shows a new modification time. sendfile(2) and splice(2) send from the same pages.
 //!
 //! Holds: for a file without pages in the kernel, all this costs only the check of a flag. The kernel
 //! completes a drop only after pending reads, write-backs and truncates of that file are answered. So the
@@ -24,11 +24,14 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::super::fuse::Errno;
+use super::super::fuse::{Answer, Caller, Errno};
 use super::MountFs;
+use super::growth::Growth;
 use super::open_files::OpenFile;
+use crate::client::File;
 use crate::types::{LockOwner, Version};
 
 /// What the mount knows about the pages of one file in the kernel's cache. This value is created at the first
@@ -50,6 +53,7 @@ pub(super) struct Pages {
     pub(super) writes: Mutex<Vec<Range<u64>>>,
     /// Held while the mount stores pages that the kernel has written back.
     pub(super) storing: tokio::sync::Mutex<()>,
+    pub(super) growth: Growth,
 }
 
 impl Pages {
@@ -60,7 +64,7 @@ impl Pages {
         self.writable.fetch_or(writable, Ordering::SeqCst);
     }
 
-    /// Notes that the kernel reads a page. Called before the read is answered.
+    /// Notes that the kernel fills a page. Called before the request is answered.
     pub(super) fn read(&self) {
         self.any.store(true, Ordering::SeqCst);
     }
@@ -89,24 +93,48 @@ impl Pages {
 }
 
 impl MountFs {
+    /// Answers the request with the number `unique`, which comes from write(2).
+    pub(super) async fn write_call(
+        &self,
+        unique: u64,
+        caller: Caller,
+        handle: u64,
+        offset: u64,
+        data: Bytes,
+        flags: u32,
+    ) -> Result<Answer, Errno> {
+        let open = self.shared.files.get(handle).ok_or(Errno::BADF)?;
+        let _growing = open.pages.growth.begin(unique, caller.pid, offset.saturating_add(data.len() as u64));
+        if !open.is_cached {
+            return self.write_beside_pages(caller, handle, offset, data, flags, false).await;
+        }
+        // The kernel has put the bytes into its pages, and may keep one of them locked until the answer.
+        open.pages.read();
+        self.write(caller, handle, offset, data, flags, false).await
+    }
+
     /// Makes mappings of a file show everything that was published before this call.
     ///
     /// # Errors
     /// The kernel could not be told to drop the pages.
     pub(super) async fn refresh(&self, open: &OpenFile) -> Result<(), Errno> {
-        let pages = &open.pages;
+        self.refresh_pages(&open.file, &open.pages).await
+    }
+
+    /// As [`Self::refresh`], for a file that is being opened.
+    pub(super) async fn refresh_pages(&self, file: &File, pages: &Pages) -> Result<(), Errno> {
         if !pages.any() {
             return Ok(());
         }
         let _turn = pages.turn.lock().await;
-        let inode = open.file.inode();
+        let inode = file.inode();
         // If the cluster does not answer, drop the pages: the file may have changed.
         let now = self.shared.client.getattr(inode).await.ok().map(|attr| {
-            open.file.saw(&attr);
+            file.saw(&attr);
             attr.version
         });
         let since = *pages.since.lock();
-        let fresh = since.zip(now).is_some_and(|(since, now)| open.file.has_changed_alone(since, now));
+        let fresh = since.zip(now).is_some_and(|(since, now)| file.has_changed_alone(since, now));
         if !fresh {
             self.shared.notifier.drop_pages(self.number(inode)).await?;
         }

@@ -3,7 +3,7 @@
 //! The transport calls [`MountFs::call`]. Reading order: `caller`, `convert`, `open_files`, then one file for
 //! each family of operations: `names` (with `askers`), `attrs` (with `known`), `space`, `opening`, `data`,
 //! `dirs` (with `places`), `locks` (with `owners` and `late_unlocks`). `mapped` keeps mappings fresh;
-//! `background_flush` and `access_times` run in the background.
+//! `kernel` follows what the kernel caches; `background_flush` and `access_times` run in the background.
 //!
 //! Holds: a query about names and attributes gets the answer that the cluster would give, mostly from records
 //! that the client keeps under leases. The kernel keeps such an answer for some milliseconds. During that
@@ -20,8 +20,11 @@ mod caller;
 mod convert;
 mod data;
 mod dirs;
+mod growth;
+mod kernel;
 mod known;
 mod locks;
+mod lost_race;
 mod mapped;
 mod mapped_writes;
 mod names;
@@ -31,25 +34,29 @@ mod places;
 mod space;
 #[cfg(test)]
 mod tests;
+mod wakeup;
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 
 use crate::client::Client;
-use crate::runtime::{self, Handle};
+use crate::runtime::{self, Handle, StopSignal};
 use crate::types::{InodeId, KeyUsers, Name};
 
-use super::fuse::{Answer, Errno, Filesystem, Interrupt, LockKind, Notification, Notifier, Op, Request};
+use super::fuse::{Answer, Errno, Filesystem, Interrupt, LockKind, Negotiated, Notifier, Op, Request};
 
 use self::access_times::AccessTimes;
 pub use self::access_times::Atime;
 use self::askers::Askers;
 use self::dirs::OpenDir;
+use self::kernel::{Arrival, KernelCache};
 use self::known::Known;
 use self::locks::owners::Owners;
+use self::lost_race::Losers;
 use self::open_files::{Handles, OpenFile, OpenInodes};
 use self::space::LastSpace;
 
@@ -59,6 +66,9 @@ const TTL: Duration = Duration::ZERO;
 /// A whole operation may take the timeout of one client call plus this much. The operation has its own
 /// deadline, so that it ends in time even if it makes several calls.
 const DEADLINE_SLACK: Duration = Duration::from_secs(1);
+
+/// How long an operation may continue after the mount is gone: enough for the election of a leader.
+const UNMOUNT_GRACE: Duration = Duration::from_secs(5);
 
 /// Pause between two checks whether bytes are moving to or from data servers. The checks do not miss a
 /// transfer over a slow link, because such a transfer moves bytes all the time.
@@ -76,10 +86,9 @@ pub struct FsOptions {
     /// Timeout of an operation. If the operation moves bytes of files, the time begins anew whenever bytes
     /// move.
     pub timeout: Duration,
-    /// How long an operation may continue after a signal that does not kill its caller. This limit does not
-    /// apply to an operation that moves bytes of files: as on a local disk, such an operation goes on after
-    /// the signal, until its timeout or until the mount is gone.
-    pub signal_grace: Duration,
+    /// Whether all reads and writes bypass the kernel's cache. `None`: they do if the kernel can still map
+    /// such files shared.
+    pub direct_io: Option<bool>,
     /// Age at which written bytes are sent to the cluster.
     pub flush_age: Duration,
     /// If true, positions in a directory are numbers of 63 bits that stay valid from one open of the
@@ -112,6 +121,10 @@ struct Shared {
     owners: Owners,
     dirs: Handles<OpenDir>,
     notifier: Notifier,
+    kernel: Arc<KernelCache>,
+    /// True if files that programs may map are read and written through the kernel's cache.
+    uses_page_cache: AtomicBool,
+    losers: Losers,
     known: Known,
     askers: Askers,
     accesses: AccessTimes,
@@ -123,12 +136,17 @@ impl MountFs {
     /// with the same `notifier`. Must be called in the runtime that the client was made in.
     #[must_use]
     pub fn new(client: Client, options: FsOptions, notifier: Notifier) -> Self {
+        let kernel = Arc::new(KernelCache::new(options.root, notifier.clone()));
+        client.attach_kernel(kernel.clone());
         let shared = Shared {
             maps_users: client.key().is_some_and(|key| key.info().users != KeyUsers::Any),
             client,
             home: Handle::current(),
             options,
             notifier,
+            kernel,
+            uses_page_cache: AtomicBool::new(false),
+            losers: Losers::default(),
             known: Known::default(),
             askers: Askers::default(),
             accesses: AccessTimes::default(),
@@ -162,22 +180,33 @@ impl MountFs {
         })
     }
 
-    /// The inode that the kernel knows by `number`.
-    fn inode(&self, number: u64) -> InodeId {
-        if number == Request::ROOT { self.shared.options.root } else { InodeId(number) }
+    /// Keeps the kernel's names and attributes exact, until the stop signal.
+    pub(crate) async fn watch_kernel(self, stop: StopSignal) {
+        let Shared { kernel, client, .. } = &*self.shared;
+        // Both jobs are needless once the mount stops.
+        tokio::select! {
+            () = stop.stopped() => {}
+            () = kernel.watch_answers(|node, span| client.is_protected(self.inode(node), span)) => {}
+            () = kernel.clone().drop_removed_names() => {}
+        }
+    }
+
+    /// The inode that the kernel knows as `node`.
+    fn inode(&self, node: u64) -> InodeId {
+        if node == Request::ROOT { self.shared.options.root } else { InodeId(kernel::number_of(node)) }
     }
 
     /// The number by which the kernel knows an inode.
     fn number(&self, inode: InodeId) -> u64 {
-        if inode == self.shared.options.root { Request::ROOT } else { inode.0 }
+        self.shared.kernel.number(inode)
     }
 
-    fn dispatch(&self, request: Request) -> BoxFuture<'_, Result<Answer, Errno>> {
-        let Request { inode: number, caller, op, .. } = request;
+    fn dispatch(&self, request: Request, arrival: Arrival) -> BoxFuture<'_, Result<Answer, Errno>> {
+        let Request { inode: number, caller, op, unique } = request;
         let inode = self.inode(number);
         match op {
             Op::Lookup { name } => Box::pin(self.lookup(inode, name)),
-            Op::Getattr { .. } => Box::pin(self.getattr(inode)),
+            Op::Getattr { handle } => Box::pin(self.stat(caller.pid, inode, handle)),
             Op::Setattr(set) => Box::pin(self.setattr(caller, inode, set)),
             Op::Readlink => Box::pin(self.readlink(inode)),
             Op::Symlink { name, target } => Box::pin(self.symlink(caller, inode, name, target)),
@@ -211,7 +240,11 @@ impl MountFs {
             }
             Op::Write { handle, offset, data, flags, from_cache, kill_suid_sgid, .. } => {
                 let caller = caller::without_privileges(caller, kill_suid_sgid);
-                Box::pin(self.write_beside_pages(caller, handle, offset, data, flags, from_cache))
+                if from_cache {
+                    Box::pin(self.write_beside_pages(caller, handle, offset, data, flags, true))
+                } else {
+                    Box::pin(self.write_call(unique, caller, handle, offset, data, flags))
+                }
             }
             Op::Statfs => Box::pin(self.statfs()),
             Op::Release { handle, flock_owner, .. } => Box::pin(self.release(handle, flock_owner)),
@@ -224,7 +257,9 @@ impl MountFs {
             Op::RemoveXattr { name } => Box::pin(self.removexattr(caller, inode, name)),
             Op::Flush { handle, lock_owner } => Box::pin(self.flush(handle, lock_owner)),
             Op::Opendir { flags } => Box::pin(self.opendir(caller, inode, flags)),
-            Op::Readdir { handle, offset, room, plus } => Box::pin(self.readdir(handle, offset, room, plus)),
+            Op::Readdir { handle, offset, room, plus } => {
+                Box::pin(self.readdir(arrival, handle, offset, room, plus))
+            }
             Op::Releasedir { handle } => {
                 self.releasedir(handle);
                 Box::pin(std::future::ready(Ok(Answer::Done)))
@@ -294,9 +329,13 @@ impl MountFs {
     /// directories, if it may have cached them. The kernel also forgets them without being told. But an
     /// answer with the old attributes may still be in flight to another thread, and only this notification
     /// keeps the kernel from caching that answer.
-    fn forget_dirs(&self, dirs: Vec<u64>) {
-        let kept = dirs.into_iter().filter(|number| self.shared.client.is_shown(self.inode(*number)));
-        self.shared.notifier.send_all(kept.map(|inode| Notification::Inode { inode, pages: None }));
+    fn forget_dirs(&self, thread: u32, dirs: Vec<u64>) {
+        let Shared { askers, client, kernel, notifier, .. } = &*self.shared;
+        for dir in dirs {
+            if (askers.has_other_than(thread) && client.is_shown(self.inode(dir))) || kernel.is_untaken(dir) {
+                notifier.barrier(dir);
+            }
+        }
     }
 }
 
@@ -320,43 +359,22 @@ const fn may_be_cached(op: &Op) -> bool {
     matches!(op, Op::Lookup { .. } | Op::Getattr { .. } | Op::Readdir { plus: true, .. })
 }
 
-/// True for a request that may change something.
-fn is_change(op: &Op) -> bool {
-    match op {
-        Op::Setattr(_)
-        | Op::Symlink { .. }
-        | Op::Mknod { .. }
-        | Op::Mkdir { .. }
-        | Op::Create { .. }
-        | Op::Tmpfile { .. }
-        | Op::Write { .. }
-        | Op::Fsync { .. }
-        | Op::Flush { .. }
-        | Op::Fallocate { .. }
-        | Op::SetXattr { .. }
-        | Op::RemoveXattr { .. }
-        | Op::Link { .. }
-        | Op::Unlink { .. }
-        | Op::Rmdir { .. }
-        | Op::Rename { .. }
-        | Op::CopyFileRange { .. } => true,
-        Op::Open { flags, .. } => flags & opening::flag::TRUNCATE != 0,
-        _ => false,
-    }
-}
-
 impl MountFs {
-    /// Answers a request before its deadline, or soon after a signal to its caller.
-    async fn answer(&self, request: Request, interrupt: Interrupt) -> Result<Answer, Errno> {
+    /// Answers a request before its deadline, or soon after its caller is killed.
+    async fn answer(
+        &self,
+        request: Request,
+        arrival: Arrival,
+        interrupt: Interrupt,
+    ) -> Result<Answer, Errno> {
         let pid = request.caller.pid;
-        let is_change = is_change(&request.op);
         if let Op::SetlkWait(call) = request.op {
             return self.setlk_wait(call, pid, interrupt).await;
         }
         let moves_bytes = self.moves_bytes(&request);
         let mut out_of_time = pin!(self.out_of_time(moves_bytes));
         let acting = self.acting_for(&request);
-        let mut running = acting.as_ref().unwrap_or(self).dispatch(request);
+        let mut running = acting.as_ref().unwrap_or(self).dispatch(request, arrival);
         // A dropped operation may have an update on its way; the client makes sure that the update takes
         // effect at most once.
         tokio::select! {
@@ -366,30 +384,18 @@ impl MountFs {
             () = interrupt.interrupted() => {}
             () = caller::dying_unheard(pid) => return Err(Errno::INTR),
         }
-        // The caller got a signal. An operation that moves bytes continues until a signal kills the caller.
-        // The exception is a caller in another PID namespace (pid 0): the mount cannot see whether it is
-        // being killed.
-        if moves_bytes && pid != 0 {
-            tokio::select! {
-                biased;
-                answer = &mut running => return answer,
-                () = &mut out_of_time => return Err(Errno::TIMEDOUT),
-                () = caller::dying(pid, || interrupt.is_unmounted()) => {}
-            }
-        }
-        if caller::is_dying(pid) {
-            return Err(Errno::INTR);
-        }
-        // Do not answer a change with EINTR: programs repeat such a call, but the change may have taken
-        // effect, or may do so later.
-        let given_up = if is_change { Errno::TIMEDOUT } else { Errno::INTR };
+        // The caller got a signal. As on a local disk, the operation continues unless a signal kills the
+        // caller. In another PID namespace the mount cannot see that, so such a caller waits for the answer.
         tokio::select! {
             biased;
-            answer = &mut running => answer,
-            () = &mut out_of_time => Err(given_up),
-            () = runtime::sleep(self.shared.options.signal_grace) => Err(given_up),
-            () = caller::dying(pid, || false) => Err(Errno::INTR),
+            answer = &mut running => return answer,
+            () = &mut out_of_time => return Err(Errno::TIMEDOUT),
+            () = caller::dying(pid, || interrupt.is_unmounted()) => {}
         }
+        if !interrupt.is_unmounted() {
+            return Err(Errno::INTR);
+        }
+        runtime::timeout(UNMOUNT_GRACE, running).await.unwrap_or(Err(Errno::TIMEDOUT))
     }
 }
 
@@ -397,11 +403,33 @@ impl Filesystem for MountFs {
     async fn call(&self, request: Request, interrupt: Interrupt) -> Result<Answer, Errno> {
         let (dirs, thread) = (changed_dirs(&request), request.caller.pid);
         let _asking = may_be_cached(&request.op).then(|| self.shared.askers.begin(thread));
-        let answer = self.answer(request, interrupt).await;
-        if !dirs.is_empty() && self.shared.askers.has_other_than(thread) {
-            self.forget_dirs(dirs);
+        if let Op::Fsync { handle, .. } | Op::Flush { handle, .. } = request.op
+            && let Some(open) = self.shared.files.get(handle)
+        {
+            open.pages.growth.returned(thread);
         }
+        let call = self.shared.kernel.begin(&request);
+        call.pass_outdated().await;
+        let mut answer = self.answer(request, call.arrival, interrupt).await;
+        call.end(&mut answer);
+        self.forget_dirs(thread, dirs);
         answer
+    }
+
+    fn agreed(&self, negotiated: Negotiated) {
+        let direct_io = self.shared.options.direct_io.unwrap_or(negotiated.maps_shared());
+        self.shared.uses_page_cache.store(!direct_io, Ordering::Relaxed);
+        match (negotiated.maps_shared(), direct_io) {
+            (true, _) => {}
+            (false, true) => tracing::warn!(
+                "this kernel is older than Linux 6.6: with -o direct_io, shared mappings of files fail with ENODEV"
+            ),
+            (false, false) => tracing::warn!(
+                "this kernel is older than Linux 6.6: reads use its page cache, so that shared mappings work. \
+                 Without a lock, reads beside writes of another machine may be inexact; -o direct_io gives \
+                 exact reads and no shared mappings"
+            ),
+        }
     }
 
     fn is_brief(&self, op: &Op) -> bool {
@@ -438,9 +466,8 @@ impl Filesystem for MountFs {
         }
     }
 
-    fn forget(&self, _inode: u64, _count: u64) {
-        // Nothing to do: inode numbers are never reused, and the mount does not track which inodes the kernel
-        // knows.
+    fn forget(&self, inode: u64, count: u64) {
+        self.shared.kernel.forget(inode, count);
     }
 }
 

@@ -73,6 +73,8 @@ pub(super) struct OpenFile {
     pub(super) readable: bool,
     /// Opened for writing.
     pub(super) writable: bool,
+    /// Reads and writes go through the kernel's cache.
+    pub(super) is_cached: bool,
     /// The kernel's numbers of owners that took record locks through this opener and have not closed the file
     /// since.
     pub(super) lockers: Mutex<BTreeSet<u64>>,

@@ -4,6 +4,7 @@
 //! request at all.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -40,16 +41,8 @@ pub(super) mod flag {
     pub(in super::super) const UNBUFFERED: u32 = APPEND | DATA_SYNC | DIRECT;
 }
 
-/// All reads and writes bypass the kernel's cache and come to the mount. A read from the cache could stop
-/// early, at an outdated size of the file (decision 0008). Mappings still work.
-const FLAGS: OpenFlags = OpenFlags {
-    direct_io: true,
-    keep_cache: false,
-    cache_dir: false,
-    nonseekable: false,
-    no_flush: false,
-    parallel_direct_writes: true,
-};
+/// How often a create begins anew because the file that it found is gone already.
+const CREATE_REPEATS_MAX: usize = 8;
 
 fn is_readable(flags: u32) -> bool {
     flags & flag::ACCESS_MODE != flag::WRITE_ONLY
@@ -96,6 +89,12 @@ impl Opening<'_> {
         let (owed, endings) = self.fs.shared.inodes.unlocks(file.inode());
         let pages = self.fs.shared.inodes.pages(file.inode());
         pages.opened(file.version(), is_readable(flags) && is_writable(flags));
+        pages.growth.opened(is_readable(flags));
+        // Reads and writes bypass the kernel's cache, because a cached read could stop at an outdated size
+        // (decision 0008). But before Linux 6.6, only cached files can be mapped shared. An append bypasses
+        // the cache even there: the kernel would split it at the end of a page.
+        let may_be_mapped = is_readable(flags) && flags & (flag::APPEND | flag::DIRECT) == 0;
+        let is_cached = may_be_mapped && shared.uses_page_cache.load(Ordering::Relaxed);
         let open = OpenFile {
             told: file.told(),
             reader: Reader::new(file.clone()),
@@ -103,13 +102,16 @@ impl Opening<'_> {
             cred,
             readable: is_readable(flags),
             writable: is_writable(flags),
+            is_cached,
             lockers: Mutex::default(),
             locked: Mutex::default(),
             owed,
             endings,
             pages,
         };
-        Opened { handle: self.fs.shared.files.insert(open), flags: FLAGS }
+        let flags =
+            OpenFlags { direct_io: !is_cached, parallel_direct_writes: !is_cached, ..OpenFlags::default() };
+        Opened { handle: self.fs.shared.files.insert(open), flags }
     }
 
     /// Truncates a file in which extents cover `used` bytes.
@@ -144,14 +146,24 @@ impl MountFs {
         if flags & flag::TRUNCATE != 0 {
             opening.truncate(&cred, used).await?;
         }
-        Ok(Answer::Open(opening.finish(cred, flags)))
+        // Pages from before the first open have an unknown version. The kernel has dropped them by the time
+        // it fills a new one. If the refresh fails, the kernel drops the pages itself.
+        let pages = self.shared.inodes.pages(inode);
+        let is_fresh = pages.any()
+            && flags & flag::TRUNCATE == 0
+            && self.refresh_pages(&opening.file, &pages).await.is_ok();
+        let mut opened = opening.finish(cred, flags);
+        opened.flags.keep_cache = is_fresh;
+        self.shared.losers.opened(caller.pid);
+        Ok(Answer::Open(opened))
     }
 
     /// Checks that the file can be opened. Returns how many bytes its extents cover.
     fn opened(opening: &Opening<'_>, attr: &Attr) -> Result<u64, Errno> {
         opening.file.saw(attr);
+        let may_be_freed = || opening.file.is_late() && !opening.fs.shared.kernel.has(attr.inode);
         match attr.kind {
-            FileKind::File if attr.nlink == 0 && opening.file.is_late() => Err(Errno::STALE),
+            FileKind::File if attr.nlink == 0 && may_be_freed() => Err(Errno::STALE),
             FileKind::File => Ok(attr.used),
             FileKind::Dir => Err(Errno::ISDIR),
             FileKind::Symlink => Err(Errno::LOOP),
@@ -173,34 +185,37 @@ impl MountFs {
         let make = MakeNode { exclusive, ..node(parent, &of, FileKind::File, mode, umask)? };
         let client = self.client_of_maker(&caller);
         let will_buffer = is_writable(flags) && flags & flag::UNBUFFERED == 0;
-        let made = if will_buffer { client.make_claimed(make).await } else { client.make_shared(make).await };
-        let (mut attr, file) = made.map_err(|e| errno(&e))?;
-        let cred = caller::writer(&caller, attr.mode);
-        let opening = if let Some(file) = file {
-            Opening { file: self.shared.inodes.adopt(file), fs: self, done: false }
-        } else {
-            let (opening, used) = self.open_made(&caller, &attr, flags).await?;
+        let mut repeats = 0..CREATE_REPEATS_MAX;
+        let (opening, attr, cred) = loop {
+            let make = make.clone();
+            let made =
+                if will_buffer { client.make_claimed(make).await } else { client.make_shared(make).await };
+            let (mut attr, file) = made.map_err(|e| errno(&e))?;
+            let cred = caller::writer(&caller, attr.mode);
+            if let Some(file) = file {
+                break (Opening { file: self.shared.inodes.adopt(file), fs: self, done: false }, attr, cred);
+            }
+            let rights = self.rights_after_race(&caller, parent, &attr).await?;
+            let (opening, used) = match self.open_made(rights, attr.inode, flags).await {
+                Err(Errno::STALE) if repeats.next().is_some() => continue,
+                opened => opened?,
+            };
             if flags & flag::TRUNCATE != 0 {
                 attr = opening.truncate(&cred, used).await?;
             }
-            attr = self.with_own_writes(attr).await?;
-            opening
+            break (opening, self.with_own_writes(attr).await?, cred);
         };
+        self.shared.losers.opened(caller.pid);
         let opened = opening.finish(cred, flags);
         Ok(Answer::Create(self.entry(&attr), opened))
     }
 
-    /// Opens an existing file in place of creating one: the kernel found no such name, but then another mount
-    /// created the file. The kernel has not checked the permissions of that file. If the caller owns the
-    /// file, the file's mode decides. Otherwise the answer is ESTALE, which makes the kernel look the name up
-    /// again and check the permissions.
-    async fn open_made(&self, caller: &Caller, made: &Attr, flags: u32) -> Result<(Opening<'_>, u64), Errno> {
-        if made.uid != caller.uid || made.kind != FileKind::File {
-            return Err(Errno::STALE);
-        }
-        let opening = self.begin(made.inode).await?;
-        let client = self.shared.client.with_cred(caller::bare_cred(caller));
-        let attr = client.access(made.inode, wanted(flags)).await.map_err(|e| errno(&e))?;
+    /// Opens an existing file in place of creating one, if `rights` permit that: the kernel found no such
+    /// name, but then another mount created the file.
+    async fn open_made(&self, rights: Cred, inode: InodeId, flags: u32) -> Result<(Opening<'_>, u64), Errno> {
+        let opening = self.begin(inode).await?;
+        let client = self.shared.client.with_cred(rights);
+        let attr = client.access(inode, wanted(flags)).await.map_err(|e| errno(&e))?;
         let used = Self::opened(&opening, &attr)?;
         Ok((opening, used))
     }

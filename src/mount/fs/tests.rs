@@ -32,7 +32,7 @@ fn usual() -> FsOptions {
     FsOptions {
         root: ROOT_INODE,
         timeout: Duration::from_secs(10),
-        signal_grace: Duration::from_secs(5),
+        direct_io: None,
         flush_age: Duration::from_secs(5),
         long_cookies: false,
         atime: super::Atime::All,
@@ -447,25 +447,20 @@ async fn calls_that_wait_for_bytes_time_out_together_when_none_move() {
     assert_eq!(synced.unwrap(), (Err(Errno::TIMEDOUT), Err(Errno::TIMEDOUT)));
 }
 
-/// An `fsync` continues after a signal that its program handles. For a caller in another PID namespace, the
-/// mount cannot see whether the signal is fatal, so any signal ends the call.
+/// An `fsync` continues after a signal that its program handles, also in another PID namespace.
 #[tokio::test]
-async fn only_a_signal_that_may_kill_ends_an_fsync() {
+async fn a_signal_that_does_not_kill_does_not_end_an_fsync() {
     let fake = Fake::start(1, 3).await;
-    let fs = MountFs::new(
-        fake.client().await,
-        FsOptions { signal_grace: Duration::ZERO, ..usual() },
-        Notifier::default(),
-    );
+    let fs = mounted(&fake).await;
     let (inode, handle) = create(&fs, "a").await;
     let interrupts = Arc::<Interrupts>::default();
     fake.data.values().for_each(|server| server.set(Fault::Late(300)));
-    for (unique, pid, told) in [(1, std::process::id(), Ok(Answer::Done)), (2, 0, Err(Errno::TIMEDOUT))] {
+    for (unique, pid) in [(1, std::process::id()), (2, 0)] {
         fs.write(root(), handle, 0, vec![7; 10_000].into(), READ_WRITE, false).await.unwrap();
         interrupts.interrupt(unique);
         let (caller, op) = (Caller { pid, ..root() }, Op::Fsync { handle, data_only: false });
         let synced = fs.call(Request { unique, inode: inode.0, caller, op }, interrupts.of(unique));
-        assert_eq!(synced.await, told, "process {pid}");
+        assert_eq!(synced.await, Ok(Answer::Done), "process {pid}");
     }
 }
 

@@ -9,6 +9,7 @@ use super::answer::Answer;
 use super::error::Errno;
 use super::interrupt::Interrupt;
 use super::op::{Op, Request};
+use super::options::Negotiated;
 
 /// A filesystem that answers the kernel's requests.
 ///
@@ -23,6 +24,11 @@ pub trait Filesystem: Send + Sync + 'static {
         request: Request,
         interrupt: Interrupt,
     ) -> impl Future<Output = Result<Answer, Errno>> + Send;
+
+    /// Tells what the kernel has agreed to, before the first request.
+    fn agreed(&self, negotiated: Negotiated) {
+        let _ = negotiated;
+    }
 
     /// True if the handler of `op` needs less processor time than waking another thread would; time spent
     /// waiting does not count. The handler then stays on the thread that received the request. Tasks that the

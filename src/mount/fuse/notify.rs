@@ -5,6 +5,7 @@
 //! may be waiting for a handler.
 //! Holds: the queue is bounded. Only the drops of cached pages wait for the kernel. The kernel may have to
 //! wait for answers to other requests before it can finish such a drop, so each drop gets its own thread.
+//! `barrier` and `drop_name` bypass the queue: the calling thread writes them.
 
 use std::sync::Arc;
 
@@ -89,15 +90,51 @@ struct Queue {
     changed: Condvar,
 }
 
+/// Writes a notification to the kernel.
+#[derive(Clone)]
+struct Writer(Arc<dyn Fn(&Notification) + Send + Sync>);
+
+impl std::fmt::Debug for Writer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Writer")
+    }
+}
+
 #[derive(Debug, Default)]
 struct State {
     waiting: std::collections::VecDeque<Notification>,
     /// Pending page drops: at most one for each waiting caller.
     pages: std::collections::VecDeque<PageDrop>,
+    /// Set while the filesystem is mounted.
+    writer: Option<Writer>,
     closed: bool,
 }
 
 impl Notifier {
+    /// Called when the filesystem is mounted, with the function that writes to its device.
+    pub(super) fn connect(&self, write: impl Fn(&Notification) + Send + Sync + 'static) {
+        self.queue.state.lock().writer = Some(Writer(Arc::new(write)));
+    }
+
+    fn write(&self, notification: &Notification) {
+        let writer = self.queue.state.lock().writer.clone();
+        if let Some(Writer(write)) = writer {
+            write(notification);
+        }
+    }
+
+    /// Makes the kernel drop the attributes of an inode, also those in answers that are still on their way.
+    /// The kernel waits for no request to do that, so any handler may call this.
+    pub(crate) fn barrier(&self, inode: u64) {
+        self.write(&Notification::Inode { inode, pages: None });
+    }
+
+    /// Makes the kernel drop a name. Blocks while a call holds the lock of the directory, so no handler may
+    /// call this.
+    pub(crate) fn drop_name(&self, parent: u64, name: &[u8]) {
+        self.write(&Notification::Entry { parent, name: Bytes::copy_from_slice(name) });
+    }
+
     /// Queues a notification. Returns false if the queue is full and the notification is lost. If the mount
     /// is gone, the notification is ignored.
     #[must_use]
@@ -112,17 +149,6 @@ impl Notifier {
         state.waiting.push_back(notification);
         self.queue.changed.notify_one();
         true
-    }
-
-    /// Queues many notifications at once. Those that do not fit into the queue are lost. If the mount is
-    /// gone, they are ignored.
-    pub fn send_all(&self, notifications: impl IntoIterator<Item = Notification>) {
-        let mut state = self.queue.state.lock();
-        if !state.closed {
-            let room = QUEUE_MAX.saturating_sub(state.waiting.len());
-            state.waiting.extend(notifications.into_iter().take(room));
-            self.queue.changed.notify_one();
-        }
     }
 
     /// Tells the kernel to drop all pages of an inode, and returns when they are gone.
@@ -183,6 +209,7 @@ impl Notifier {
     pub fn close(&self) {
         let mut state = self.queue.state.lock();
         state.closed = true;
+        state.writer = None;
         state.waiting.clear();
         state.pages.drain(..).for_each(PageDrop::done);
         self.queue.changed.notify_all();

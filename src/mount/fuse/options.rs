@@ -77,6 +77,9 @@ pub struct Options {
     /// Let the kernel collect writes, and manage size and times itself meanwhile. Default: no, because other
     /// mounts must see an append when the call returns.
     pub writeback_cache: bool,
+    /// Whether all reads and writes bypass the kernel's cache. Default: if the kernel can still map such
+    /// files shared (Linux 6.6 and newer).
+    pub direct_io: Option<bool>,
     /// Threads that read `/dev/fuse`. Default: one per processor, but at least 2 and at most 8.
     pub reader_count: usize,
     /// Entries in the ring of each processor; each request in flight needs one. Default: 1024. Requests that
@@ -115,6 +118,7 @@ impl Default for Options {
             background_max: 64,
             read_ahead_kb: 4096,
             writeback_cache: false,
+            direct_io: None,
             reader_count: crate::runtime::processor_count().clamp(2, 8),
             ring_depth: 1024,
             ring_memory_max: 64 << 20,
@@ -139,7 +143,7 @@ pub struct Negotiated {
 
 impl Negotiated {
     /// True if files that bypass the kernel's cache can still be mapped shared.
-    pub(super) const fn maps_shared(&self) -> bool {
+    pub(crate) const fn maps_shared(&self) -> bool {
         self.capabilities & super::abi::cap::DIRECT_IO_ALLOW_MMAP != 0
     }
 }

@@ -187,6 +187,7 @@ fn start<F: Filesystem>(
             "the kernel does not offer FUSE over io_uring (Linux 6.14 and newer do)".to_owned(),
         ));
     }
+    filesystem.agreed(negotiated);
     let (phases, watching) = watch::channel(Phase::Mounted);
     let stats = Arc::new(Stats::default());
     let interrupts = Arc::new(Interrupts::default());
@@ -203,6 +204,7 @@ fn start<F: Filesystem>(
     let rings = rings.map(|rings| rings.start(&device, &server, mountpoint.minor())).transpose();
     let rings = rings.map_err(MountError::Uring)?;
     stats.agreed(negotiated);
+    connect(notifier, device.clone(), stats.clone());
     let closing = notifier.clone();
     let when_gone = move || {
         closing.close();
@@ -248,6 +250,13 @@ fn start<F: Filesystem>(
     Ok(Mount { mountpoint, device, notifier: notifier.clone(), stats, negotiated, phases: watching })
 }
 
+fn connect(notifier: &Notifier, device: Device, stats: Arc<Stats>) {
+    notifier.connect(move |notification| {
+        stats.notified();
+        tell(&device, notification);
+    });
+}
+
 fn tell(device: &Device, notification: &Notification) {
     match device.notify(notification) {
         // ENOENT: the kernel had not cached the inode or name.
@@ -275,11 +284,6 @@ fn agree(device: &Device, options: &Options, rings: bool) -> Result<Negotiated, 
         match init::negotiate(body, options, rings, page_len) {
             Init::Agreed(answer, negotiated) => {
                 device.answer(header.unique, Ok(Encoded::head(&answer)));
-                if !negotiated.maps_shared() {
-                    tracing::warn!(
-                        "this kernel is older than Linux 6.6: shared mappings of files fail with ENODEV, which some databases need"
-                    );
-                }
                 return Ok(negotiated);
             }
             Init::Again(answer) => device.answer(header.unique, Ok(Encoded::head(&answer))),

@@ -1,0 +1,68 @@
+//! What a client tells the kernel above it, and what it asks that kernel.
+//!
+//! A mount attaches a [`Kernel`] to its client. Other programs have none.
+//! Holds: the kernel hears that a lease or a grant is given up before the cluster hears it.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::runtime;
+use crate::types::{InodeId, Logged, OwnerUpdate, Update};
+
+use super::super::Client;
+use super::{KeptRecords, State};
+
+/// A kernel that keeps names and inodes. The client may hold locks during a call, so no method may wait or
+/// call the client.
+pub(crate) trait Kernel: Debug + Send + Sync {
+    /// Other clients may change `inode` as soon as the answers about it have had their time to live. `None`
+    /// stands for all inodes.
+    fn give_up(&self, inode: Option<InodeId>);
+
+    /// True if a program may still use this orphan without having opened it. The cluster then asks again.
+    fn holds(&self, orphan: InodeId) -> bool;
+}
+
+#[cfg_attr(not(feature = "server"), allow(dead_code, reason = "only a mount has a kernel"))]
+impl Client {
+    /// Attaches the kernel that gets this client's answers.
+    pub(crate) fn attach_kernel(&self, kernel: Arc<dyn Kernel>) {
+        self.core.records.state.write().kernel = Some(kernel);
+    }
+
+    /// True if, for the next `span`, no other client changes a shown inode without a recall.
+    pub(crate) fn is_protected(&self, inode: InodeId, span: Duration) -> bool {
+        let leased = self.core.records.state.read().until;
+        leased.is_some_and(|until| runtime::now() + span < until) || self.core.owner.has(inode)
+    }
+}
+
+impl KeptRecords {
+    /// See [`Kernel::holds`].
+    pub(in crate::client) fn kernel_holds(&self, orphan: InodeId) -> bool {
+        let kernel = self.state.read().kernel.clone();
+        kernel.is_some_and(|kernel| kernel.holds(orphan))
+    }
+}
+
+impl State {
+    /// See [`Kernel::give_up`].
+    pub(super) fn give_up(&self, inode: Option<InodeId>) {
+        if let Some(kernel) = &self.kernel {
+            kernel.give_up(inode);
+        }
+    }
+
+    /// Tells the kernel about the owned inodes that `update` gives back.
+    pub(super) fn give_up_released(&self, update: &Update) {
+        let Update::Owner(OwnerUpdate::Batch { steps, .. }) = update else { return };
+        for step in steps {
+            match step {
+                Logged::Release(inode) => self.give_up(Some(*inode)),
+                Logged::End | Logged::Abandon => self.give_up(None),
+                Logged::Change { .. } | Logged::EndClaim(..) => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! Answers that the kernel may keep for longer than the client expects.
+//!
+//! The time to live of an answer begins when its caller wakes. Most callers soon send their next request,
+//! which proves that they woke in time. The other answers stay here until they have surely expired. If the
+//! client gives up an inode of such an answer, the answer is *outdated*. A path walk needs the attributes of
+//! each directory, so the mount withholds them until the outdated names of the directory have expired.
+//!
+//! Holds: each thread has at most one answer that it has not taken, for a bounded time.
+//! Not here: callers in another PID namespace, whose threads all have the number 0.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use super::super::wakeup::Wakeup;
+use crate::client::SLACK;
+use crate::runtime::Instant;
+
+/// The kernel counts a time to live in ticks of at most this length.
+pub(super) const TICK: Duration = Duration::from_millis(10);
+
+/// The arrival of a request.
+#[derive(Clone, Copy, Debug)]
+pub(in super::super) struct Arrival {
+    pub(super) thread: u32,
+    /// The node of the request; for a request about names, their directory.
+    pub(super) node: u64,
+    pub(super) at: Instant,
+    /// [`Answers::given_up_count`] at that moment.
+    given_up_count: u64,
+}
+
+#[derive(Debug)]
+struct Answer {
+    arrival: Arrival,
+    /// The nodes of the names in the answer.
+    children: Vec<u64>,
+    /// The shortest and the longest time to live in the answer.
+    ttls: (Duration, Duration),
+    wakeup: Wakeup,
+    is_outdated: bool,
+}
+
+impl Answer {
+    fn nodes(&self) -> impl Iterator<Item = u64> {
+        self.children.iter().copied().chain([self.arrival.node])
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Answers {
+    /// By thread: the answer that the thread may not have taken yet.
+    untaken: HashMap<u32, Answer>,
+    /// Answers that may have been taken late, and when they expire.
+    late: Vec<(Answer, Instant)>,
+    /// How often the client has given up inodes.
+    given_up_count: u64,
+    /// False if no answer is outdated.
+    has_outdated: bool,
+}
+
+impl Answers {
+    /// Notes a request. Its thread has taken the previous answer.
+    pub(super) fn arrive(&mut self, thread: u32, node: u64, now: Instant) -> Arrival {
+        self.take(thread, now);
+        Arrival { thread, node, at: now, given_up_count: self.given_up_count }
+    }
+
+    fn take(&mut self, thread: u32, now: Instant) {
+        if let Some(answer) = self.untaken.remove(&thread)
+            && now + TICK > answer.arrival.at + SLACK
+        {
+            let expiry = now + answer.ttls.1 + TICK;
+            self.late.push((answer, expiry));
+        }
+    }
+
+    /// Notes that the answer to a request gives `node` a time to live. False if the answer must give none.
+    pub(super) fn give(&mut self, arrival: Arrival, node: u64, ttl: Duration) -> bool {
+        // The client may have given up this very inode after it chose the time to live.
+        if arrival.given_up_count != self.given_up_count || self.outdated().any(|a| a.arrival.node == node) {
+            return false;
+        }
+        if arrival.thread != 0 {
+            let answer = self.untaken.entry(arrival.thread).or_insert_with(|| Answer {
+                arrival,
+                children: Vec::new(),
+                ttls: (ttl, ttl),
+                wakeup: Wakeup::of(arrival.thread),
+                is_outdated: false,
+            });
+            answer.children.extend((node != arrival.node).then_some(node));
+            answer.ttls = (answer.ttls.0.min(ttl), answer.ttls.1.max(ttl));
+        }
+        true
+    }
+
+    /// Outdates the answers about some nodes. Returns the nodes whose attributes the kernel must drop.
+    pub(super) fn give_up(&mut self, is_meant: impl Fn(u64) -> bool) -> Vec<u64> {
+        self.given_up_count += 1;
+        let mut nodes = Vec::new();
+        for answer in self.untaken.values_mut().chain(self.late.iter_mut().map(|(answer, _)| answer)) {
+            if !answer.is_outdated && answer.nodes().any(&is_meant) {
+                (answer.is_outdated, self.has_outdated) = (true, true);
+                nodes.extend(answer.nodes());
+            }
+        }
+        nodes
+    }
+
+    fn all(&self) -> impl Iterator<Item = &Answer> {
+        self.untaken.values().chain(self.late.iter().map(|(answer, _)| answer))
+    }
+
+    /// The outdated answers with names. For attributes alone, it is enough that the kernel drops them.
+    fn outdated(&self) -> impl Iterator<Item = &Answer> {
+        let all = self.has_outdated.then(|| self.all());
+        all.into_iter().flatten().filter(|answer| answer.is_outdated && !answer.children.is_empty())
+    }
+
+    /// True if the caller of a request could go on to use an answer that is wrong by now: a name in the
+    /// request's directory, or attributes that the same thread has brought into the kernel.
+    pub(super) fn must_wait(&self, request: Arrival) -> bool {
+        self.outdated().any(|Answer { arrival, children, ttls, .. }| {
+            let is_own = arrival.thread == request.thread && children.contains(&request.node);
+            (is_own || arrival.node == request.node) && request.at >= arrival.at + ttls.0 + SLACK
+        })
+    }
+
+    /// True if some thread may not have taken an answer about `node` yet.
+    pub(super) fn is_untaken(&self, node: u64) -> bool {
+        self.untaken.values().any(|answer| answer.nodes().any(|other| other == node))
+    }
+
+    /// The threads that have been silent for a tick since their answer.
+    pub(super) fn silent(&self, now: Instant) -> Vec<Wakeup> {
+        let wakeups = self.untaken.values().map(|answer| answer.wakeup);
+        wakeups.filter(|wakeup| now >= wakeup.answered + TICK).collect()
+    }
+
+    /// Notes the result of a look at a silent thread.
+    pub(super) fn looked(&mut self, wakeup: Wakeup, has_happened: bool, now: Instant) {
+        match self.untaken.get_mut(&wakeup.thread).filter(|a| a.wakeup.answered == wakeup.answered) {
+            Some(_) if has_happened => self.take(wakeup.thread, now),
+            Some(answer) => answer.wakeup = wakeup,
+            None => {}
+        }
+    }
+
+    /// Forgets expired answers. Returns the nodes of the requests whose answers outlive their time to live,
+    /// and are not outdated yet.
+    pub(super) fn expire(&mut self, now: Instant) -> Vec<u64> {
+        self.late.retain(|(_, expiry)| now < *expiry);
+        let has_outdated = self.all().any(|answer| answer.is_outdated);
+        self.has_outdated = has_outdated;
+        let overdue = self.all().filter(|a| !a.is_outdated && now >= a.arrival.at + a.ttls.0);
+        overdue.map(|answer| answer.arrival.node).collect()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.untaken.is_empty() && self.late.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DIR: u64 = 5;
+    const FILE: u64 = 6;
+
+    #[test]
+    fn a_directory_waits_until_an_outdated_name_is_taken_and_has_expired() {
+        let (mut answers, start) = (Answers::default(), crate::runtime::now());
+        let lookup = answers.arrive(1, DIR, start);
+        assert!(answers.give(lookup, FILE, TICK));
+        assert_eq!(answers.give_up(|node| node == FILE), [FILE, DIR]);
+        let early = answers.arrive(2, DIR, start + TICK);
+        assert!(!answers.must_wait(early) && !answers.give(early, DIR, TICK), "nothing has changed yet");
+        let walk = answers.arrive(2, DIR, start + 10 * TICK);
+        answers.expire(start + 50 * TICK);
+        assert!(answers.must_wait(walk));
+        let open = answers.arrive(1, FILE, start + 50 * TICK);
+        assert!(answers.must_wait(walk) && answers.must_wait(open));
+        answers.expire(start + 52 * TICK);
+        assert!(!answers.must_wait(walk) && answers.is_empty());
+    }
+
+    #[test]
+    fn an_answer_that_was_taken_in_time_is_forgotten() {
+        let (mut answers, start) = (Answers::default(), crate::runtime::now());
+        let lookup = answers.arrive(1, DIR, start);
+        assert!(answers.give(lookup, FILE, TICK));
+        let next = answers.arrive(1, FILE, start + TICK / 4);
+        assert!(answers.give_up(|_| true).is_empty());
+        assert!(!answers.give(next, FILE, TICK), "it was given up during the request");
+    }
+}

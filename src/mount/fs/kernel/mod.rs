@@ -1,0 +1,290 @@
+//! What the kernel has from this mount: inodes, names, and answers with a time to live.
+//!
+//! Every request passes [`KernelCache::begin`] and [`Call::end`]. The client calls in as well: when it gives
+//! up a lease or a grant, and when the cluster asks who holds an orphan.
+//!
+//! Holds: a caller that wakes late keeps no answer beyond a change (`answers`). An orphan lives while the
+//! kernel has it (`nodes`); the mount makes the kernel drop the orphan's names, so that only programs keep
+//! it. Decision 0037 has the reasons.
+//! Not here: pages of files (`mapped`).
+
+mod answers;
+mod nodes;
+mod traffic;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rustix::fs::RenameFlags;
+use tokio::sync::Notify;
+
+use super::super::fuse::{Answer, Entry, Errno, Notifier, Op, Request};
+use crate::client::Kernel;
+use crate::runtime;
+use crate::types::{FileKind, InodeId};
+
+pub(super) use self::answers::Arrival;
+use self::answers::{Answers, TICK};
+pub(super) use self::nodes::number_of;
+use self::nodes::{Dentry, Nodes};
+use self::traffic::{Running, Traffic};
+
+/// A directory is quiet after this time without a request.
+const QUIET: Duration = Duration::from_millis(20);
+/// A lease counts as ending this early, so that a late timer still comes before its end.
+const LEASE_MARGIN: Duration = Duration::from_millis(50);
+
+#[derive(Debug)]
+pub(super) struct KernelCache {
+    root: InodeId,
+    notifier: Notifier,
+    state: Mutex<State>,
+    traffic: Traffic,
+    has_answers: Notify,
+    has_orphans: Notify,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    nodes: Nodes,
+    answers: Answers,
+    /// Nodes of orphans whose names are to be dropped.
+    orphans: BTreeSet<u64>,
+}
+
+/// What a successful request does to the kernel's names.
+enum Naming {
+    Nothing,
+    /// A lookup of `.` or `..`, by a file server.
+    Dots,
+    Finds(Dentry),
+    Makes(Dentry),
+    Removes(Dentry),
+    Renames {
+        names: [Dentry; 2],
+        exchanges: bool,
+    },
+}
+
+impl Naming {
+    fn of(request: &Request) -> Self {
+        let here = |name: &Bytes| (request.inode, Arc::from(&name[..]));
+        match &request.op {
+            Op::Lookup { name } if matches!(&name[..], b"." | b"..") => Self::Dots,
+            Op::Lookup { name } => Self::Finds(here(name)),
+            Op::Symlink { name, .. }
+            | Op::Mknod { name, .. }
+            | Op::Mkdir { name, .. }
+            | Op::Create { name, .. }
+            | Op::Link { name, .. } => Self::Makes(here(name)),
+            Op::Unlink { name } | Op::Rmdir { name } => Self::Removes(here(name)),
+            Op::Rename { name, new_parent, new_name, flags } => Self::Renames {
+                names: [here(name), (*new_parent, Arc::from(&new_name[..]))],
+                exchanges: flags & RenameFlags::EXCHANGE.bits() != 0,
+            },
+            _ => Self::Nothing,
+        }
+    }
+}
+
+/// A request between its arrival and its answer.
+pub(super) struct Call<'k> {
+    cache: &'k KernelCache,
+    pub(super) arrival: Arrival,
+    naming: Naming,
+    must_wait: bool,
+    _running: (Running<'k>, Option<Running<'k>>),
+}
+
+impl KernelCache {
+    pub(super) fn new(root: InodeId, notifier: Notifier) -> Self {
+        let (state, traffic, has_answers, has_orphans) = Default::default();
+        Self { root, notifier, state, traffic, has_answers, has_orphans }
+    }
+
+    /// The `st_ino` of an inode.
+    pub(super) fn number(&self, inode: InodeId) -> u64 {
+        if inode == self.root { Request::ROOT } else { inode.0 }
+    }
+
+    /// Notes the arrival of a request.
+    pub(super) fn begin(&self, request: &Request) -> Call<'_> {
+        let naming = Naming::of(request);
+        let target = if let Op::Rename { new_parent, .. } = request.op { Some(new_parent) } else { None };
+        let running = (self.traffic.begin(request.inode), target.map(|dir| self.traffic.begin(dir)));
+        let mut state = self.state.lock();
+        let arrival = state.answers.arrive(request.caller.pid, request.inode, runtime::now());
+        state.nodes.used(arrival);
+        Call { cache: self, arrival, naming, must_wait: state.answers.must_wait(arrival), _running: running }
+    }
+
+    /// Notes an entry for a page of a directory. `None` if the page must have only the name.
+    pub(super) fn list(&self, arrival: Arrival, name: &[u8], mut entry: Entry) -> Option<Entry> {
+        let mut state = self.state.lock();
+        if entry.attr.kind == FileKind::Dir {
+            // The mount would not learn whether the kernel has moved the directory.
+            entry.inode = state.nodes.in_parent(entry.inode, arrival.node).ok()?;
+        }
+        self.enter(&mut state, arrival, &mut entry);
+        state.nodes.name((arrival.node, name.into()), Some(entry.inode), arrival.at);
+        Some(entry)
+    }
+
+    fn enter(&self, state: &mut State, arrival: Arrival, entry: &mut Entry) {
+        state.nodes.count(entry.inode, &entry.attr, arrival.at);
+        if !state.nodes.show(arrival, entry.inode, &entry.attr, !entry.entry_ttl.is_zero())
+            || !self.give(state, arrival, entry.inode, entry.entry_ttl)
+        {
+            (entry.entry_ttl, entry.attr_ttl) = Default::default();
+        }
+    }
+
+    fn give(&self, state: &mut State, arrival: Arrival, node: u64, ttl: Duration) -> bool {
+        self.has_answers.notify_one();
+        state.answers.give(arrival, node, ttl)
+    }
+
+    /// Notes that the kernel has dropped references to a node.
+    pub(super) fn forget(&self, node: u64, count: u64) {
+        self.state.lock().nodes.forget(node, count);
+    }
+
+    /// True if the mount holds an inode for the kernel.
+    pub(super) fn has(&self, inode: InodeId) -> bool {
+        self.state.lock().nodes.has(self.number(inode))
+    }
+
+    /// True if some thread may not have taken an answer about `node` yet.
+    pub(super) fn is_untaken(&self, node: u64) -> bool {
+        self.state.lock().answers.is_untaken(node)
+    }
+
+    /// Follows answers until they have expired; never returns. `is_protected` tells whether the client's
+    /// lease or grant on a node lasts for the given time.
+    pub(super) async fn watch_answers(&self, is_protected: impl Fn(u64, Duration) -> bool) {
+        loop {
+            if self.state.lock().answers.is_empty() {
+                self.has_answers.notified().await;
+            }
+            runtime::sleep(TICK).await;
+            let silent = self.state.lock().answers.silent(runtime::now());
+            for mut wakeup in silent {
+                let has_happened = wakeup.has_happened();
+                self.state.lock().answers.looked(wakeup, has_happened, runtime::now());
+            }
+            let overdue = self.state.lock().answers.expire(runtime::now());
+            for node in overdue.into_iter().filter(|node| !is_protected(*node, LEASE_MARGIN)) {
+                self.outdate(Some(number_of(node)));
+            }
+        }
+    }
+
+    fn outdate(&self, number: Option<u64>) {
+        let mut state = self.state.lock();
+        let mut nodes = state.answers.give_up(|node| number.is_none_or(|meant| meant == number_of(node)));
+        nodes.extend(number.map(|number| state.nodes.give_up(number)).unwrap_or_default());
+        drop(state);
+        BTreeSet::from_iter(nodes).into_iter().for_each(|node| self.notifier.barrier(node));
+    }
+
+    /// Makes the kernel drop the names of orphans that other machines have removed; never returns.
+    pub(super) async fn drop_removed_names(self: Arc<Self>) {
+        loop {
+            if self.state.lock().orphans.is_empty() {
+                self.has_orphans.notified().await;
+            }
+            self.traffic.reset();
+            runtime::sleep(QUIET).await;
+            let cache = self.clone();
+            runtime::blocking("mount-drop-names", move || cache.drop_quiet_names()).await;
+        }
+    }
+
+    fn drop_quiet_names(&self) {
+        let orphans = std::mem::take(&mut self.state.lock().orphans);
+        for node in orphans {
+            let names = self.state.lock().nodes.names_of_removed(node);
+            for name in names {
+                if self.traffic.is_quiet(name.0) {
+                    self.state.lock().nodes.name(name.clone(), None, runtime::now());
+                    self.notifier.drop_name(name.0, &name.1);
+                } else {
+                    self.state.lock().orphans.insert(node);
+                }
+            }
+        }
+    }
+}
+
+impl Kernel for KernelCache {
+    fn give_up(&self, inode: Option<InodeId>) {
+        self.outdate(inode.map(|inode| self.number(inode)));
+    }
+
+    fn holds(&self, orphan: InodeId) -> bool {
+        let mut state = self.state.lock();
+        let nodes = state.nodes.removed(self.number(orphan), runtime::now());
+        if !nodes.is_empty() {
+            state.orphans.extend(&nodes);
+            self.has_orphans.notify_one();
+        }
+        !nodes.is_empty()
+    }
+}
+
+impl Call<'_> {
+    /// Waits until the outdated answers that the caller could use have expired.
+    pub(super) async fn pass_outdated(&self) {
+        while self.must_wait && self.cache.state.lock().answers.must_wait(self.arrival) {
+            runtime::sleep(TICK / 2).await;
+        }
+    }
+
+    /// Notes what the kernel learns from the answer. Chooses its node id, and may take its time to live away.
+    pub(super) fn end(self, answer: &mut Result<Answer, Errno>) {
+        let Self { cache, arrival, naming, .. } = self;
+        match (answer, naming) {
+            (Ok(Answer::Entry(entry) | Answer::Create(entry, _)), naming) => {
+                let mut state = cache.state.lock();
+                if entry.attr.kind == FileKind::Dir {
+                    entry.inode = match (&naming, state.nodes.in_parent(entry.inode, arrival.node)) {
+                        (Naming::Dots, _) if entry.inode == number_of(arrival.node) => arrival.node,
+                        (Naming::Dots, Err(node)) | (_, Ok(node)) => node,
+                        (_, Err(node)) => {
+                            // The caller then asks for the attributes, which confirms the move.
+                            entry.entry_ttl = Duration::ZERO;
+                            state.nodes.moved(arrival, node)
+                        }
+                    };
+                }
+                cache.enter(&mut state, arrival, entry);
+                match naming {
+                    Naming::Finds(name) => state.nodes.name(name, Some(entry.inode), arrival.at),
+                    Naming::Makes(name) => state.nodes.name(name, Some(entry.inode), runtime::now()),
+                    _ => None,
+                };
+            }
+            (Ok(Answer::Attr { attr, ttl }), _) => {
+                let mut state = cache.state.lock();
+                if !state.nodes.show(arrival, arrival.node, attr, !ttl.is_zero())
+                    || !cache.give(&mut state, arrival, arrival.node, *ttl)
+                {
+                    *ttl = Duration::ZERO;
+                }
+            }
+            (Err(Errno::NOENT), Naming::Finds(name)) => {
+                cache.state.lock().nodes.name(name, None, arrival.at);
+            }
+            (Ok(_), Naming::Removes(name)) => {
+                cache.state.lock().nodes.name(name, None, runtime::now());
+            }
+            (Ok(_), Naming::Renames { names, exchanges }) => {
+                cache.state.lock().nodes.rename(arrival.thread, names, exchanges, runtime::now());
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,261 @@
+//! The inodes that the kernel has, and the names under which it has them.
+//!
+//! The kernel calls an inode by a *node id*, which is normally its `st_ino`. The kernel keeps a directory in
+//! one place only. If a lookup finds the directory in another parent, the kernel moves it there. During a
+//! rename it cannot: it repeats the call once, and then fails with ESTALE. So a thread that repeats such a
+//! lookup gets a second node id for the directory, which differs in the top byte.
+//!
+//! Holds: the table is bounded, and never counts more references than the kernel has.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::super::super::fuse::{Attr, Request};
+use super::super::wakeup::STARVED_MAX;
+use super::answers::Arrival;
+use crate::runtime::Instant;
+use crate::types::FileKind;
+
+/// Maximum number of nodes, and of names: about 30 MiB. Beyond that, half of them are forgotten, regular
+/// files and old nodes first.
+const NODES_MAX: usize = 100_000;
+/// Maximum number of moves that are not confirmed: more than threads rename at the same moment.
+const MOVES_MAX: usize = 256;
+/// If the names of an orphan cannot be dropped for this long, the mount lets the orphan go. Otherwise names
+/// that nobody uses would keep the space of their files.
+const DROP_PATIENCE: Duration = Duration::from_secs(4);
+
+/// The node of a directory, and a name in it.
+pub(super) type Dentry = (u64, Arc<[u8]>);
+
+/// The `st_ino` of a node.
+pub(in super::super) const fn number_of(node: u64) -> u64 {
+    node & (u64::MAX >> 8)
+}
+
+/// Sorts the nodes of one inode next to each other.
+const fn key(node: u64) -> u64 {
+    node.rotate_left(8)
+}
+
+#[derive(Debug)]
+struct Node {
+    reference_count: u64,
+    is_file: bool,
+    /// Mode, owner and group in the last answer.
+    rights: [u32; 3],
+    /// The directory in which the kernel has this node; matters only for directories.
+    parent: Option<u64>,
+    names: Vec<Dentry>,
+    /// When the last answer was given.
+    shown: Instant,
+    /// True if an answer has had a time to live since the client last gave the inode up.
+    is_cached: bool,
+    /// When the cluster first asked whether the kernel holds this orphan.
+    removed: Option<Instant>,
+}
+
+/// A lookup has shown a directory in a new parent. The kernel may have failed to move it.
+#[derive(Debug)]
+struct Move {
+    lookup: Arrival,
+    node: u64,
+    has_failed: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Nodes {
+    nodes: BTreeMap<u64, Node>,
+    /// The node of each name, and since when that is known. Lookups may overtake changes.
+    names: HashMap<Dentry, (u64, Instant)>,
+    moves: Vec<Move>,
+    /// The highest number of a file that was forgotten for lack of room.
+    evicted_max: u64,
+}
+
+impl Nodes {
+    fn all_of(&self, node: u64) -> impl Iterator<Item = (u64, &Node)> {
+        let first = key(number_of(node));
+        self.nodes.range(first..=first | 0xff).map(|(key, node)| (key.rotate_right(8), node))
+    }
+
+    /// True if the kernel has the inode with this number.
+    pub(super) fn has(&self, number: u64) -> bool {
+        self.all_of(number).next().is_some()
+    }
+
+    /// The node under which the kernel has a directory in `parent`, or will have it. `Err`: the kernel has
+    /// the directory elsewhere, under that node.
+    pub(super) fn in_parent(&self, number: u64, parent: u64) -> Result<u64, u64> {
+        let is_here = |node: &Node| node.parent.is_none_or(|known| known == parent);
+        match self.all_of(number).max_by_key(|(_, node)| (is_here(node), node.shown)) {
+            Some((id, node)) if is_here(node) => Ok(id),
+            Some((id, _)) => Err(id),
+            None => Ok(number),
+        }
+    }
+
+    /// The node for a lookup that has found a directory which the kernel has elsewhere, as `node`.
+    pub(super) fn moved(&mut self, lookup: Arrival, node: u64) -> u64 {
+        // A rename may involve two moved directories, and the kernel repeats it only once.
+        let repeats = |earlier: &Move| {
+            let is_same = earlier.node == node && earlier.lookup.node == lookup.node;
+            earlier.lookup.thread == lookup.thread && (is_same || earlier.has_failed)
+        };
+        if let Some(earlier) = self.moves.iter_mut().find(|earlier| repeats(earlier)) {
+            earlier.has_failed = true;
+            let mut ids = (0..=0xff).map(|top: u64| top << 56 | number_of(node));
+            return ids.find(|id| !self.nodes.contains_key(&key(*id))).unwrap_or(node);
+        }
+        if self.moves.len() >= MOVES_MAX {
+            self.moves.remove(0);
+        }
+        self.moves.push(Move { lookup, node, has_failed: false });
+        node
+    }
+
+    /// Notes a request. A thread that uses a moved directory proves that the kernel has moved it.
+    pub(super) fn used(&mut self, request: Arrival) {
+        self.moves.retain(|Move { lookup, node, has_failed }| {
+            let is_done = lookup.thread == request.thread && *node == request.node && !has_failed;
+            if is_done && let Some(node) = self.nodes.get_mut(&key(*node)) {
+                node.parent = Some(lookup.node);
+            }
+            !is_done && request.at < lookup.at + STARVED_MAX
+        });
+    }
+
+    /// Notes that the kernel gets one more reference to a node.
+    pub(super) fn count(&mut self, id: u64, attr: &Attr, now: Instant) {
+        if self.nodes.len().max(self.names.len()) >= NODES_MAX {
+            self.evict();
+        }
+        let is_file = attr.kind == FileKind::File;
+        // The kernel may have other names of a forgotten file, which the mount could not make it drop.
+        if is_file && attr.nlink > 1 && id <= self.evicted_max && !self.has(id) {
+            return;
+        }
+        let node = self.nodes.entry(key(id)).or_insert_with(|| Node {
+            reference_count: 0,
+            is_file,
+            rights: [attr.mode, attr.uid, attr.gid],
+            parent: None,
+            names: Vec::new(),
+            shown: now,
+            is_cached: false,
+            removed: None,
+        });
+        node.reference_count += 1;
+    }
+
+    fn evict(&mut self) {
+        let rank = |(key, node): (&u64, &Node)| {
+            (node.removed.is_some() || key & 0xff != 0, !node.is_file, node.shown, key.rotate_right(8))
+        };
+        let mut ranks: Vec<_> = self.nodes.iter().map(rank).collect();
+        let half = ranks.len() / 2;
+        ranks.select_nth_unstable(half);
+        for &(_, is_other, _, id) in &ranks[..=half] {
+            self.evicted_max = self.evicted_max.max(if is_other { 0 } else { id });
+            self.forget(id, u64::MAX);
+        }
+    }
+
+    /// Notes that the kernel has dropped references to a node.
+    pub(super) fn forget(&mut self, id: u64, count: u64) {
+        let Some(node) = self.nodes.get_mut(&key(id)) else { return };
+        node.reference_count = node.reference_count.saturating_sub(count);
+        if node.reference_count == 0 {
+            for name in &node.names {
+                self.names.remove(name);
+            }
+            self.nodes.remove(&key(id));
+        }
+    }
+
+    /// Notes an answer with the attributes of a node. Returns false if it must have no time to live:
+    /// - The rights are new. A barrier could void this answer, and the kernel would check the old rights.
+    /// - A directory has two nodes. A change through one would not reach the kernel's cache of the other.
+    pub(super) fn show(&mut self, request: Arrival, id: u64, attr: &Attr, has_ttl: bool) -> bool {
+        // The kernel has the root without a lookup.
+        if id == Request::ROOT && !self.has(id) {
+            self.count(id, &Attr { mode: 0, ..attr.clone() }, request.at);
+        }
+        let may_cache = has_ttl && [id, request.node].iter().all(|id| self.all_of(*id).nth(1).is_none());
+        let Some(node) = self.nodes.get_mut(&key(id)) else { return may_cache };
+        let rights = [attr.mode, attr.uid, attr.gid];
+        let may_cache = std::mem::replace(&mut node.rights, rights) == rights && may_cache;
+        node.is_cached = may_cache || (node.is_cached && request.at < node.shown + STARVED_MAX);
+        node.shown = request.at;
+        may_cache
+    }
+
+    /// Notes that the client gives an inode up. Returns its nodes that have had a time to live.
+    pub(super) fn give_up(&mut self, number: u64) -> Vec<u64> {
+        let nodes = self.nodes.range_mut(key(number)..=key(number) | 0xff);
+        nodes
+            .filter_map(|(key, node)| std::mem::take(&mut node.is_cached).then(|| key.rotate_right(8)))
+            .collect()
+    }
+
+    /// Notes that a name led to a node at the moment `at`, or to nothing. Returns the node that lost the
+    /// name.
+    pub(super) fn name(&mut self, name: Dentry, id: Option<u64>, at: Instant) -> Option<u64> {
+        let before = match self.names.get_mut(&name) {
+            Some((known, since)) if Some(*known) == id || *since > at => {
+                *since = at.max(*since);
+                return None;
+            }
+            Some(_) => self.names.remove(&name).map(|(known, _)| known),
+            None => None,
+        };
+        if let Some(node) = before.and_then(|id| self.nodes.get_mut(&key(id))) {
+            node.names.retain(|other| *other != name);
+        }
+        if let Some(id) = id
+            && let Some(node) = self.nodes.get_mut(&key(id))
+        {
+            node.parent.get_or_insert(name.0);
+            // A file from `O_TMPFILE` stops being an orphan when it is linked.
+            node.removed = None;
+            node.names.reserve_exact(1);
+            node.names.push(name.clone());
+            self.names.insert(name, (id, at));
+        }
+        before
+    }
+
+    /// Notes a rename by `thread`. With `exchanges`, the two names swap their nodes.
+    pub(super) fn rename(&mut self, thread: u32, [from, to]: [Dentry; 2], exchanges: bool, now: Instant) {
+        self.moves.retain(|earlier| earlier.lookup.thread != thread || !earlier.has_failed);
+        let [source, target] = [&from, &to].map(|name| self.name(name.clone(), None, now));
+        for (name, id) in [(to, source), (from, target.filter(|_| exchanges))] {
+            if let Some(node) = id.and_then(|id| self.nodes.get_mut(&key(id))) {
+                node.parent = Some(name.0);
+            }
+            self.name(name, id, now);
+        }
+    }
+
+    /// Notes that an inode is an orphan. Returns the nodes that hold it.
+    pub(super) fn removed(&mut self, number: u64, now: Instant) -> Vec<u64> {
+        let mut ids: Vec<u64> = self.all_of(number).map(|(id, _)| id).collect();
+        ids.retain(|id| {
+            let holds = self.nodes.get_mut(&key(*id)).is_some_and(|node| {
+                now < *node.removed.get_or_insert(now) + DROP_PATIENCE || node.names.is_empty()
+            });
+            if !holds {
+                self.forget(*id, u64::MAX);
+            }
+            holds
+        });
+        ids
+    }
+
+    /// The names that the kernel still has for an orphan.
+    pub(super) fn names_of_removed(&self, id: u64) -> Vec<Dentry> {
+        let node = self.nodes.get(&key(id)).filter(|node| node.removed.is_some());
+        node.map(|node| node.names.clone()).unwrap_or_default()
+    }
+}

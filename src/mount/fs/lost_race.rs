@@ -1,0 +1,73 @@
+//! Decides whether a create may open a file that another machine has made a moment earlier.
+//!
+//! The kernel found no such name, so it has not checked the permissions of that file. The answer ESTALE makes
+//! the kernel look the name up again and check them, but only once in a call. If the same thread loses the
+//! race again, the mount checks, with the rights that it sees in `/proc`.
+
+use std::collections::HashMap;
+
+use parking_lot::Mutex;
+
+use super::super::fuse::{Caller, Errno};
+use super::convert::errno;
+use super::wakeup::STARVED_MAX;
+use super::{MountFs, caller};
+use crate::runtime::{self, Instant};
+use crate::types::{Attr, Cred, FileKind, InodeId};
+
+const STICKY: u32 = 0o1000;
+
+/// The threads whose create was lately answered with ESTALE.
+#[derive(Debug, Default)]
+pub(super) struct Losers(Mutex<HashMap<u32, Instant>>);
+
+impl Losers {
+    /// Notes that `thread` has lost a race. True if the kernel may be repeating its call already.
+    fn loses_again(&self, thread: u32) -> bool {
+        let mut losers = self.0.lock();
+        losers.retain(|_, at| at.elapsed() < STARVED_MAX);
+        losers.insert(thread, runtime::now()).is_some()
+    }
+
+    /// Notes that `thread` has opened a file. The number 0 stands for many threads, so it stays.
+    pub(super) fn opened(&self, thread: u32) {
+        if thread != 0 {
+            self.0.lock().remove(&thread);
+        }
+    }
+}
+
+impl MountFs {
+    /// The rights with which `caller` opens the file `made` in `parent`.
+    pub(super) async fn rights_after_race(
+        &self,
+        caller: &Caller,
+        parent: InodeId,
+        made: &Attr,
+    ) -> Result<Cred, Errno> {
+        if made.kind == FileKind::File && made.uid == caller.uid {
+            return Ok(caller::bare_cred(caller));
+        }
+        if !self.shared.losers.loses_again(caller.pid) {
+            return Err(Errno::STALE);
+        }
+        // Only the kernel can follow a symlink or open a special file.
+        if made.kind != FileKind::File {
+            return Err(Errno::EXIST);
+        }
+        let dir = self.shared.client.getattr(parent).await.map_err(|e| errno(&e))?;
+        if dir.mode & STICKY != 0 && dir.uid != made.uid && dir.mode & protecting_bits() != 0 {
+            return Err(Errno::ACCESS);
+        }
+        Ok(caller::opener(caller))
+    }
+}
+
+/// In a sticky directory with one of these permission bits, `O_CREAT` does not open files of other users.
+fn protecting_bits() -> u32 {
+    match std::fs::read_to_string("/proc/sys/fs/protected_regular").as_deref().map(str::trim) {
+        Ok("0") => 0,
+        Ok("1") => 0o002,
+        _ => 0o022,
+    }
+}
