@@ -36,6 +36,14 @@ async fn replicas_are(cluster: &Cluster, what: &str, wanted: u64) {
     .await;
 }
 
+async fn inodes_are(cluster: &Cluster, what: &str, wanted: u64) {
+    until(what, async || match cluster.cluster_status().await?.totals.inode_count {
+        count if count == wanted => Ok(()),
+        count => Err(format!("{count} inodes")),
+    })
+    .await;
+}
+
 /// Waits until all data servers have counted the replicas that they keep for the grace period, and the sum is
 /// `replicas`.
 async fn kept(cluster: &Cluster, replicas: u64) -> GraceStatus {
@@ -77,11 +85,7 @@ async fn after_the_restore_of_an_old_dump_a_newer_dump_can_be_restored() {
     let running = cluster.data_indexes().start;
     cluster.nodes[running].pause();
     restore(&cluster, &old);
-    until("the orphan to be forgotten", async || match cluster.cluster_status().await?.totals.inode_count {
-        3 => Ok(()),
-        count => Err(format!("{count} inodes")),
-    })
-    .await;
+    inodes_are(&cluster, "the orphan to be forgotten", 3).await;
     cluster.nodes[running].resume();
     cluster.start_all();
     cluster.ready().await;

@@ -96,9 +96,9 @@ async fn only_two_complete_dumps_free_the_blocks_of_an_older_one() {
         dump(&cluster, &file);
         rewrite(&cluster, "/a").await;
         for _ in 0..2 {
-            run(&cluster, &["dump", cluster.root().join("missing/dump").to_str().unwrap()]).unwrap_err();
             // Nobody knows what the reader of a pipe does with a dump.
             run(&cluster, &["dump", "-"]).unwrap();
+            run(&cluster, &["dump", cluster.root().join("missing/dump").to_str().unwrap()]).unwrap_err();
         }
         // This rewrite takes several rounds of the leader, in which a release would happen.
         rewrite(&cluster, "/b").await;
@@ -109,7 +109,7 @@ async fn only_two_complete_dumps_free_the_blocks_of_an_older_one() {
             cluster.nodes[0].start();
             cluster.ready().await;
         }
-        status_says(&cluster, "2 old blocks of rewritten files are retained for dumps").await;
+        status_says(&cluster, "retained for dumps (2 in all").await;
         dump(&cluster, &file);
         until("the release", async || if block_count(&cluster) == 4 { Ok(()) } else { Err("none".into()) })
             .await;

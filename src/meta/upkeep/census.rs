@@ -63,7 +63,7 @@ impl Census {
         let stored = self.retained.iter().map(|(group, size)| size.len * map.width(group.class()) as u64);
         (count > 0).then(|| {
             format!(
-                "{count} old blocks of rewritten files are retained for dumps, and take {}: they are freed \
+                "old blocks of rewritten files are retained for dumps ({count} in all, {}): they are freed \
                  after two more runs of `pohmelfs dump FILE`, or after eight days",
                 HumanBytes(stored.sum())
             )

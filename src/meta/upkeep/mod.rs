@@ -1,7 +1,8 @@
 //! The leader's part of the upkeep: it begins and ends moves of groups, and removes drained servers.
 //!
 //! `leading` runs [`Upkeep::run`] while this server leads; `service` passes on reports and orders. `table`
-//! holds what data servers reported, `orders` judges what operators ask for, `progress` makes the status.
+//! holds what data servers reported, `orders` judges what operators ask for, `progress` makes the status,
+//! `census` counts the blocks.
 //! Holds: everything that must outlive this leader is in the map and in the orders; no decision here deletes
 //! a replica (decision 0027).
 //! Not here: the choice of moves (`placement`), and copying (`data`).

@@ -74,7 +74,7 @@ pub(super) fn explain(
 ) -> String {
     let Some(note) = census.retained_note(map) else { return refusal };
     match judge(order, map, Facts { sizes: census.of_files.clone(), ..facts }) {
-        Ok(_) => format!("only dumps are in the way. {note}. Until then, {refusal}"),
+        Ok(_) => format!("{note}. Until then, {refusal}"),
         Err(without) if without != refusal => format!("{refusal}. Also, {note}"),
         Err(_) => refusal,
     }
