@@ -174,3 +174,17 @@ impl Log {
         self.len + self.packed_len
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_log_is_due_soon_after_its_last_step_and_a_busy_client_cannot_put_that_off() {
+        let (mut log, began) = (Log::default(), runtime::now());
+        for (after, due) in [(Duration::ZERO, IDLE), (IDLE, 2 * IDLE), (GATHER, GATHER)] {
+            log.push(Entry { at: began + after, ..Logged::Release(InodeId(2)).into() });
+            assert_eq!(log.due(), Some(began + due));
+        }
+    }
+}

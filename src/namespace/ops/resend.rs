@@ -94,3 +94,59 @@ fn is_in_use(txn: &mut Txn<'_>, id: InodeId) -> Result<bool, ViewError> {
     }
     Ok(locks::Table::load(&txn.records, id)?.len() > 0)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::fixture::Bench;
+    use super::*;
+    use crate::namespace::Op;
+    use crate::types::{Cred, Expected, OpenSession, OwnerUpdate, SetAttr, SetAttrs, Timestamp, codec};
+
+    /// A bench in its second session. The first one has ended with a grant that reserved the ids 2 to 5.
+    fn after_outage(level: Level) -> Bench {
+        let mut bench = Bench::new();
+        bench.command(Op::RaiseLevel(level)).unwrap();
+        bench.update(Update::Owner(OwnerUpdate::Take { grant: 1, inodes: Vec::new(), id_count: 4 })).unwrap();
+        bench.update(Update::CloseSession).unwrap();
+        bench.update(Update::OpenSession(OpenSession { ttl_ms: 9_000, label: String::new() })).unwrap();
+        bench.session = SessionId(2);
+        bench
+    }
+
+    fn takes(bench: &mut Bench, update: &Update, expected: Expected) -> bool {
+        let update = codec::encode(update).unwrap().into();
+        let changes = vec![Resent { at: Timestamp(5), cred: Cred::root(), update, expected }];
+        let reply = bench.update(Update::Resend(Resend { session: SessionId(1), grant: 1, changes }));
+        matches!(reply.unwrap(), UpdateReply::Resent { done: 1, .. })
+    }
+
+    #[test]
+    fn a_new_inode_gets_only_a_reserved_id_that_was_never_used() {
+        let mut bench = after_outage(Level::SAFEGUARDS);
+        for (name, id, is_taken) in [("a", 1, false), ("a", 6, false), ("a", 3, true), ("b", 3, false)] {
+            let make = Update::Make(bench.file(name));
+            let expected = Expected { made: Some(InodeId(id)), ..Expected::default() };
+            assert_eq!(takes(&mut bench, &make, expected), is_taken, "{name} as {id}");
+        }
+        assert_eq!(bench.make_file("c"), InodeId(6));
+    }
+
+    #[test]
+    fn a_claim_conflicts_although_the_version_is_the_same() {
+        let mut bench = after_outage(Level::SAFEGUARDS);
+        let inode = bench.make_file("a");
+        let set = SetAttr { size: Some(0), ..SetAttr::default() };
+        let truncate = Update::SetAttrs(SetAttrs { inode, set, by_handle: true });
+        for is_taken in [true, false] {
+            let expected =
+                Expected { subject: Some((inode, bench.attr(inode).version)), ..Expected::default() };
+            assert_eq!(takes(&mut bench, &truncate, expected), is_taken);
+            bench.update(Update::Claim { inode, number: 1 }).unwrap();
+        }
+    }
+
+    #[test]
+    fn no_grant_is_kept_at_an_older_level() {
+        assert_eq!(after_outage(Level::OWNERS).view.get(&keys::ended_grant(SessionId(1))).unwrap(), None);
+    }
+}
