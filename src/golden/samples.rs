@@ -161,6 +161,7 @@ pub(super) fn updates() -> Vec<Update> {
     let read = crate::types::Accessed { inode: InodeId(3), before: Timestamp(5), at: Timestamp(300) };
     all.push(Update::Accessed(vec![read]));
     all.push(resend());
+    all.extend(replacements());
     all
 }
 
@@ -170,6 +171,14 @@ fn resend() -> Update {
     let expected = Expected { subject: found, targets: vec![None, found], made: Some(InodeId(300)) };
     let change = Resent { at: Timestamp(5), cred: cred(), update: Bytes::from_static(&[18, 3, 7]), expected };
     Update::Resend(Resend { session: SessionId(6), grant: 7, changes: vec![change] })
+}
+
+fn replacements() -> [Update; 2] {
+    use crate::types::{NewContents, Replace};
+    let extents = vec![Extent { offset: 1, len: 2, source: ExtentSource::Inline(Bytes::from_static(b"ab")) }];
+    [NewContents::Extents { extents, size: 7 }, NewContents::Of(InodeId(4))].map(|contents| {
+        Update::Replace(Replace { inode: InodeId(3), contents, mode: Some(0o44), mtime: Some(Timestamp(6)) })
+    })
 }
 
 fn owner_updates() -> [Update; 2] {

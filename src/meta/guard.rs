@@ -258,8 +258,7 @@ fn reached(signing: &Signing, key: &KeyInfo, tokens: &[Token]) -> BTreeSet<Inode
 /// Refuses to publish a block of another session. If such a block became part of the caller's own file, the
 /// caller would get a token for the block by reading that file.
 fn require_own_blocks(key: &KeyInfo, request: &UpdateRequest) -> Result<(), RpcError> {
-    let Update::Publish(publish) = &request.update else { return Ok(()) };
-    for extent in &publish.extents {
+    for extent in request.update.extents() {
         if let ExtentSource::Block { block, .. } = &extent.source
             && block.id.session != request.session
         {

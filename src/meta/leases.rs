@@ -135,6 +135,7 @@ impl Touched {
             }
             Update::Range(range) => vec![Fact::Attrs(range.inode)],
             Update::Clone(clone) => vec![Fact::Attrs(clone.to)],
+            Update::Replace(replace) => vec![Fact::Attrs(replace.inode), Fact::Access(replace.inode)],
             // `Accessed` need not wait for leases: access times lag anyway, and leases end soon.
             Update::Accessed(_)
             | Update::MakeUnnamed(_)

@@ -220,8 +220,8 @@ fn weight(op: &Op) -> usize {
         }
         Op::Client { update: Update::Accessed(reads), .. } => size_of_val(reads.as_slice()),
         Op::EndClaims(claims) => size_of_val(claims.as_slice()),
-        Op::Client { update: Update::Publish(publish), .. } => publish
-            .extents
+        Op::Client { update: update @ (Update::Publish(_) | Update::Replace(_)), .. } => update
+            .extents()
             .iter()
             .map(|e| match &e.source {
                 crate::types::ExtentSource::Inline(bytes) => bytes.len() + 16,

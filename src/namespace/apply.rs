@@ -126,6 +126,7 @@ pub(super) fn client_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Upd
         Update::CancelLock(cancel) => ops::lock::cancel(txn, caller, cancel),
         Update::MakeUnnamed(make) => ops::unnamed::make(txn, caller, make),
         Update::Clone(clone) => ops::clone::clone(txn, caller, clone),
+        Update::Replace(replace) => ops::replace::replace(txn, caller, replace),
         Update::Claim { inode, number } => ops::claim::begin(txn, caller, *inode, *number),
         Update::MakeClaimed { make, number } => ops::claim::make(txn, caller, make, *number),
         Update::Owner(update) => ops::grant::update(txn, caller, update, client_update),

@@ -65,6 +65,7 @@ pub fn needed_by(update: &Update) -> Touched {
         // An access time is not worth a recall: `Accessed` skips owned inodes.
         Update::Owner(_) | Update::Accessed(_) => return Touched::default(),
         Update::Clone(clone) => Some(clone.from),
+        Update::Replace(replace) => replace.source(),
         Update::MakeUnnamed(make) => Some(make.parent),
         Update::SetAttrs(set) if update.subject().is_none() => Some(set.inode),
         _ => None,

@@ -67,6 +67,7 @@ impl Touched {
             | Update::Publish(_)
             | Update::Range(_)
             | Update::Clone(_)
+            | Update::Replace(_)
             | Update::Claim { .. }
             | Update::MakeUnnamed(_)
             | Update::OpenSession(_)

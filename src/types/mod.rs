@@ -60,8 +60,9 @@ pub use name::{
     NAME_LEN_MAX, Name, NameError, SYMLINK_LEN_MAX, SYMLINKS_MAX, XATTR_NAME_LEN_MAX, XATTR_VALUE_LEN_MAX,
 };
 pub use params::{
-    Accessed, CloneRange, FallocateMode, Link, MakeNode, MakeUnnamed, NodeReport, NodeSpec, OpenSession,
-    Publish, RangeChange, RemoveXattr, Rename, RenameMode, SetAttrs, SetLabel, SetXattr, Unlink, XattrMode,
+    Accessed, CloneRange, FallocateMode, Link, MakeNode, MakeUnnamed, NewContents, NodeReport, NodeSpec,
+    OpenSession, Publish, RangeChange, RemoveXattr, Rename, RenameMode, Replace, SetAttrs, SetLabel,
+    SetXattr, Unlink, XattrMode,
 };
 pub use policy::{Copied, Erasure, FilesOrder, Policy, PolicyOf, RewriteStep, SwapPiece};
 pub use records::{RecordRange, Records};

@@ -237,6 +237,42 @@ impl CloneRange {
     pub const EXTENTS_MAX: usize = 1024;
 }
 
+/// Give a file new contents in one step. The caller may write the file.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Replace {
+    /// The file.
+    pub inode: InodeId,
+    /// What the file holds afterwards.
+    pub contents: NewContents,
+    /// A new mode, which only the owner may set.
+    pub mode: Option<u32>,
+    /// The modification time; `None`: the time of the command.
+    pub mtime: Option<Timestamp>,
+}
+
+/// The contents in a [`Replace`].
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NewContents {
+    /// These extents, and holes everywhere else.
+    Extents {
+        /// In order, and without overlap. Their blocks are durable.
+        extents: Vec<Extent>,
+        /// The size of the file. No extent ends behind it.
+        size: u64,
+    },
+    /// The contents of a file that the caller may read. Both files share the blocks.
+    Of(InodeId),
+}
+
+impl Replace {
+    /// The file whose contents are taken.
+    pub(crate) const fn source(&self) -> Option<InodeId> {
+        if let NewContents::Of(inode) = self.contents { Some(inode) } else { None }
+    }
+}
+
 /// Begin a session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenSession {

@@ -76,6 +76,9 @@ pub enum Update {
     /// Send the changes again that were left in an owner's log when its session ended.
     #[doc(hidden)]
     Resend(super::Resend),
+    /// put: new contents and a new size, in one step.
+    #[doc(hidden)]
+    Replace(super::Replace),
 }
 
 impl Update {
@@ -110,7 +113,7 @@ impl Update {
             Self::Claim { .. } | Self::MakeClaimed { .. } => Level::CLAIMS,
             Self::Owner(_) | Self::UnlinkMany(_) => Level::OWNERS,
             Self::Accessed(_) => Level::ACCESS_TIMES,
-            Self::Resend(_) => Level::SAFEGUARDS,
+            Self::Resend(_) | Self::Replace(_) => Level::SAFEGUARDS,
         }
     }
 
@@ -128,6 +131,9 @@ impl Update {
             | Self::Clone(_) => true,
             Self::Owner(update) => matches!(update, super::OwnerUpdate::Take { .. }),
             Self::Publish(publish) => !publish.extents.is_empty(),
+            Self::Replace(replace) => {
+                !matches!(replace.contents, super::NewContents::Extents { size: 0, .. })
+            }
             Self::Range(range) => !matches!(range.mode, FallocateMode::Punch | FallocateMode::Collapse),
             Self::SetAttrs(_)
             | Self::Unlink(_)
@@ -143,6 +149,18 @@ impl Update {
             | Self::Claim { .. }
             | Self::Resend(_)
             | Self::SetLabel(_) => false,
+        }
+    }
+
+    /// The extents that the update carries.
+    #[cfg(feature = "server")]
+    pub(crate) fn extents(&self) -> &[Extent] {
+        match self {
+            Self::Publish(Publish { extents, .. })
+            | Self::Replace(super::Replace {
+                contents: super::NewContents::Extents { extents, .. }, ..
+            }) => extents,
+            _ => &[],
         }
     }
 
@@ -175,6 +193,7 @@ impl Update {
             Self::SetXattr(SetXattr { inode, .. })
             | Self::RemoveXattr(RemoveXattr { inode, .. })
             | Self::Publish(Publish { inode, .. })
+            | Self::Replace(super::Replace { inode, .. })
             | Self::Range(RangeChange { inode, .. })
             | Self::Clone(CloneRange { to: inode, .. })
             | Self::Link(Link { inode, .. })

@@ -48,6 +48,10 @@ impl Update {
             Self::Publish(publish) => vec![(publish.inode, Use::Write)],
             Self::Range(range) => vec![(range.inode, Use::Write)],
             Self::Clone(clone) => vec![(clone.from, Use::Read), (clone.to, Use::Write)],
+            Self::Replace(replace) => {
+                let read = replace.source().map(|source| (source, Use::Read));
+                read.into_iter().chain([(replace.inode, Use::Write)]).collect()
+            }
             Self::Claim { inode, .. } => vec![(*inode, Use::Write)],
             Self::Lock(lock) => vec![(lock.inode, Use::Lock)],
             // A session may always give up its own locks.

@@ -146,6 +146,7 @@ impl Need {
             | Update::Publish(_)
             | Update::Range(_)
             | Update::Clone(_)
+            | Update::Replace(_)
             | Update::Claim { .. }
             | Update::Lock(_) => Self::Write,
             Update::Owner(_) | Update::Resend(_) => Self::WholeWrite,

@@ -19,6 +19,7 @@ mod parent;
 pub(super) mod publish;
 pub(super) mod range;
 pub(super) mod rename;
+pub(super) mod replace;
 pub(super) mod resend;
 pub(super) mod rewrite;
 pub(super) mod rights;

@@ -112,6 +112,9 @@ fn naming(inode: InodeId, dir: InodeId, own: InodeId, session: SessionId) -> Vec
     let rename =
         |from_parent, to_parent| Rename { from_parent, from_name: a(), to_parent, to_name: a(), mode };
     let clone = |from, to| Update::Clone(CloneRange { from, from_offset: 0, to, to_offset: 0, len: 0 });
+    let replace = |from, inode| {
+        Update::Replace(Replace { inode, contents: NewContents::Of(from), mode: None, mtime: None })
+    };
     let set = |set| Update::SetAttrs(SetAttrs { inode, set, by_handle: true });
     let read = |inode| Accessed { inode, before: Timestamp(0), at: Timestamp(1) };
     let updates = [
@@ -133,6 +136,8 @@ fn naming(inode: InodeId, dir: InodeId, own: InodeId, session: SessionId) -> Vec
         Update::Range(RangeChange { inode, offset: 0, len: 9, mode: FallocateMode::Punch }),
         clone(inode, own),
         clone(own, inode),
+        replace(inode, own),
+        replace(own, inode),
         Update::Lock(lock),
         Update::Claim { inode, number: 1 },
     ];
