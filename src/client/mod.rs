@@ -59,8 +59,10 @@ pub use self::error::ClientError;
 pub use self::file::by_inode::{Held, Opened, SeekFor};
 pub use self::file::cursor::FileCursor;
 pub use self::file::overlay::Overlay;
-pub use self::file::put_and_get::PutOptions;
+pub use self::file::put::PutOptions;
 pub use self::file::reader::Reader;
+#[cfg(feature = "server")]
+pub(crate) use self::file::replace::Replaced;
 pub use self::file::truncate_in_steps::SHORTEN_MIN;
 pub use self::file::{File, Told, Untold};
 pub use self::names::by_inode::ExtentPage;

@@ -1,6 +1,4 @@
 //! The most common tasks in one call each, named as in `std::fs`.
-//!
-//! Not here: requests. Each function only combines other calls of [`Client`].
 
 use std::io;
 use std::path::Path;
@@ -8,7 +6,7 @@ use std::path::Path;
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 
 use crate::runtime;
-use crate::types::{Access, Attr, Name, NodeAddress};
+use crate::types::{Access, Attr, FsError, Name, NewContents, NodeAddress, Replace, Update, UpdateReply};
 
 use super::error::At;
 use super::{Client, ClientError, ClientOptions, FileCursor, OpenOptions, PutOptions};
@@ -44,6 +42,16 @@ impl Client {
     /// Those of [`Client::get`]. Also fails if the memory for the contents cannot be allocated.
     pub async fn read(&self, path: impl AsRef<Path>) -> Result<Vec<u8>, ClientError> {
         let path = path.as_ref();
+        for _ in 1..Self::GETS_MAX {
+            match self.read_once(path).await {
+                Err(error) if error.kind() == io::ErrorKind::StaleNetworkFileHandle => {}
+                done => return done,
+            }
+        }
+        self.read_once(path).await
+    }
+
+    async fn read_once(&self, path: &Path) -> Result<Vec<u8>, ClientError> {
         let attr = self.stat(path).await?;
         let mut contents = Vec::new();
         let reserved = contents.try_reserve_exact(usize::try_from(attr.size).unwrap_or(usize::MAX));
@@ -89,7 +97,8 @@ impl Client {
     }
 
     /// Copies a file within the cluster and returns its length. Both files share their blocks, so no bytes
-    /// move. A new file gets the permission bits of `from`, less the umask.
+    /// move. A new file gets the permission bits of `from`, less the umask. The target changes in one step,
+    /// as with [`Client::put`].
     ///
     /// # Errors
     /// Those of [`Client::open`]. Also fails if both paths lead to the same file.
@@ -97,9 +106,30 @@ impl Client {
         let (from, to) = (from.as_ref(), to.as_ref());
         let source = self.open(from, OpenOptions::reading()).await?;
         let mode = source.attr().await.at(from)?.mode & 0o777;
+        if !self.exists(to).await? {
+            let spot = self.spot(to).await?;
+            if spot.must_be_dir {
+                return Err(ClientError::from(FsError::IsDir).at(to));
+            }
+            let options = OpenOptions { mode, ..OpenOptions::writing() };
+            let new = self.tmpfile_open_at(spot.parent, options).await.at(to)?.file;
+            let (_, len) = new.clone_range(0, &source, 0, 0).await.at(to)?;
+            match self.link_at(new.inode(), spot.parent, spot.name).await {
+                Err(error) if error.is_exists() => {}
+                linked => return linked.map(|_| len).at(to),
+            }
+        }
         let target = self.open(to, OpenOptions { read: false, mode, ..OpenOptions::writing() }).await?;
         if source.inode() == target.inode() {
             return Err(invalid_input("source and target are the same file").at(to));
+        }
+        let contents = NewContents::Of(source.inode());
+        let replace = Replace { inode: target.inode(), contents, mode: None, mtime: None };
+        match self.core.update(&self.cred, Update::Replace(replace)).await {
+            Ok(UpdateReply::Attr(attr)) => return Ok(attr.size),
+            Ok(other) => return Err(ClientError::Protocol(format!("{other:?} to Replace"))),
+            Err(error) if error.is_unknown_to_servers() => {}
+            Err(error) => return Err(error.at(to)),
         }
         let (attr, len) = target.clone_range(0, &source, 0, 0).await.at(to)?;
         if attr.size > len {

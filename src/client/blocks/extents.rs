@@ -1,6 +1,6 @@
 //! Reads ranges of files: plans which bytes come from which block, hole or inline extent, then reads them.
 //!
-//! `file` and `file/put_and_get` read through this module; [`Client::locate`] shows where a file's bytes are.
+//! `file` and `file/get` read through this module; [`Client::locate`] shows where a file's bytes are.
 //! Holds: the pieces of a plan cover their range without gap or overlap. A block that cannot be read is an
 //! error only if the file still refers to the block. Otherwise the range was overwritten after the plan was
 //! made, and the block may have been reclaimed.

@@ -1,17 +1,21 @@
 //! Source and target of whole files: [`BlockReader`] for `put`, [`BlockWriter`] for `get`.
 //!
-//! `file/put_and_get` calls them block by block, with buffers that are reused. Everything that implements
+//! `put` and `get` call them block by block, with buffers that are reused. Everything that implements
 //! tokio's `AsyncRead` or `AsyncWrite` works. For local files the command line has its own implementation,
 //! because tokio's files need an extra copy and an extra buffer. That implementation uses the block's buffer
 //! directly.
 
 use std::future::Future;
 use std::io;
+use std::ops::Range;
 
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::runtime::Buffer;
+
+/// A target that cannot make holes gets zeros, in parts of this length.
+const ZEROS: &[u8] = &[0; 64 << 10];
 
 /// A source of bytes.
 pub trait BlockReader: Send {
@@ -22,6 +26,12 @@ pub trait BlockReader: Send {
     /// When reading fails.
     fn fill(&mut self, room: Buffer, from: usize)
     -> impl Future<Output = io::Result<(Buffer, usize)>> + Send;
+
+    /// The holes of a sparse source, in order, as ranges of the file. `fill` leaves them out. `put` asks for
+    /// them after the last bytes.
+    fn skipped_holes(&self) -> &[Range<u64>] {
+        &[]
+    }
 }
 
 /// A target for bytes.
@@ -31,6 +41,21 @@ pub trait BlockWriter: Send {
     /// # Errors
     /// When writing fails.
     fn take(&mut self, bytes: Bytes) -> impl Future<Output = io::Result<()>> + Send;
+
+    /// Writes the next `len` bytes, which are a hole.
+    ///
+    /// # Errors
+    /// When writing fails.
+    fn take_hole(&mut self, mut len: u64) -> impl Future<Output = io::Result<()>> + Send {
+        async move {
+            while len > 0 {
+                let part = usize::try_from(len).unwrap_or(usize::MAX).min(ZEROS.len());
+                self.take(Bytes::from_static(&ZEROS[..part])).await?;
+                len -= part as u64;
+            }
+            Ok(())
+        }
+    }
 
     /// Called after the last bytes. Writes everything that is still buffered.
     ///

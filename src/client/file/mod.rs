@@ -13,7 +13,7 @@
 //! Not here: writes that other clients see before a flush (`claimed`).
 //!
 //! Reading order: `write_buffer`, `unpublished`, `overlay`, this file, `blocks`, `changes`; `by_inode` (open
-//! files by inode), `reader`; `put_and_get` (whole files).
+//! files by inode), `reader`; `contents`, `replace`, `put`, `get` (whole files).
 
 mod append;
 mod blocks;
@@ -21,14 +21,17 @@ pub(super) mod by_inode;
 mod changes;
 mod claimed;
 mod clone_range;
+mod contents;
 pub(super) mod cursor;
 mod discard_blocks;
+mod get;
 mod logged;
 mod lost_writes;
 pub(super) mod overlay;
 mod own_changes;
-pub(super) mod put_and_get;
+pub(super) mod put;
 pub(super) mod reader;
+pub(super) mod replace;
 mod stamp;
 pub(super) mod truncate_in_steps;
 mod unknown_outcome;

@@ -100,6 +100,14 @@ impl Client {
         self.found(Query::Lookup { parent, name: name.clone() }).await
     }
 
+    /// Like [`Client::lookup`], but a missing name is no error.
+    pub(crate) async fn child(&self, parent: InodeId, name: &Name) -> Result<Option<Attr>, ClientError> {
+        match self.lookup(parent, name).await {
+            Err(error) if error.is_not_found() => Ok(None),
+            found => Ok(Some(found?.attr)),
+        }
+    }
+
     /// Attributes of an inode.
     ///
     /// # Errors

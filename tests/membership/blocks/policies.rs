@@ -235,7 +235,8 @@ async fn a_pack_is_compacted_while_the_owner_of_its_files_keeps_writing() {
         owner.unlink(path).await.unwrap();
     }
     until("the dead bytes to be freed", async || {
-        owner.put(&b"keeps the grant"[..], "/a/b/busy", PutOptions::default()).await.unwrap();
+        // This change keeps the grant.
+        owner.create("/a/b/busy").await.unwrap();
         for path in paths.clone().step_by(10) {
             assert!(read_all(&owner, &path).await.unwrap() == content_of(&path, SMALL), "{path} differs");
         }
