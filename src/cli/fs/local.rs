@@ -2,22 +2,25 @@
 //! memory.
 //!
 //! All reads and writes run on threads for blocking work. Holds: bytes are read and written in order, each
-//! once; when `end` returns, the file is durable.
+//! once; holes stay holes; the caller makes a written file durable.
 //! Not here: names and attributes (`get`, `put`).
 //!
 //! The disk starts to write each block at once, while later blocks are still in flight. Otherwise all the
 //! writing would be left to the fsync at the end (decision 0012).
 
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io::{self, Write};
 use std::num::NonZeroU64;
+use std::ops::Range;
 use std::os::fd::AsFd;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rustix::fs::Advice;
+use indicatif::ProgressBar;
+use rustix::fs::{Advice, SeekFrom, seek};
+use rustix::io::Errno;
 
 use crate::client::{BlockReader, BlockWriter};
 use crate::runtime::{self, Buffer};
@@ -26,49 +29,79 @@ use crate::runtime::{self, Buffer};
 /// moment.
 const BEGIN_MIN: usize = 256 << 10;
 
-/// A local file that is read or written from its start.
+/// A regular local file that is read or written from its start. It advances a progress bar.
 #[derive(Debug)]
 pub(super) struct LocalFile {
     file: Arc<File>,
     at: u64,
+    /// The holes that reads leave out.
+    holes: Arc<[Range<u64>]>,
+    bar: ProgressBar,
 }
 
 impl LocalFile {
-    /// Opens a file for reading.
-    pub(super) async fn open(path: &Path) -> io::Result<Self> {
-        let path = path.to_owned();
-        let file = runtime::blocking("open local file", move || File::open(path)).await?;
-        Ok(Self { file: Arc::new(file), at: 0 })
+    pub(super) fn new(file: Arc<File>, holes: Vec<Range<u64>>, bar: ProgressBar) -> Self {
+        Self { file, at: 0, holes: holes.into(), bar }
     }
 
-    /// Creates a file for writing; it must not exist yet.
-    pub(super) async fn create(path: &Path) -> io::Result<Self> {
-        let path = path.to_owned();
-        // Only the owner may read the file until it is filled; `get` then sets the final mode.
-        let create = move || File::options().write(true).create_new(true).mode(0o600).open(path);
-        let file = runtime::blocking("create local file", create).await?;
-        Ok(Self { file: Arc::new(file), at: 0 })
+    fn advance(&mut self, len: u64) {
+        self.at += len;
+        self.bar.inc(len);
     }
 }
 
+/// The holes of a file, in order.
+pub(super) fn holes_of(file: &File, metadata: &Metadata) -> io::Result<Vec<Range<u64>>> {
+    let (mut holes, mut at, size) = (Vec::new(), 0, metadata.len());
+    // Only a file that takes less space than its size is worth the search. cp(1) decides in the same way.
+    while at < size && metadata.blocks() < size / 512 {
+        let start = match seek(file, SeekFrom::Hole(at)) {
+            Ok(start) if (at..size).contains(&start) => start,
+            // No hole follows, the file has become shorter, or its filesystem cannot tell.
+            Ok(_) | Err(Errno::NXIO | Errno::INVAL | Errno::NOTSUP) => break,
+            Err(error) => return Err(error.into()),
+        };
+        at = match seek(file, SeekFrom::Data(start)) {
+            Err(Errno::NXIO) => size,
+            data => data?,
+        };
+        if at <= start {
+            break;
+        }
+        holes.push(start..at);
+    }
+    Ok(holes)
+}
+
 impl BlockReader for LocalFile {
-    async fn fill(&mut self, mut room: Buffer, from: usize) -> io::Result<(Buffer, usize)> {
-        let (file, at) = (self.file.clone(), self.at);
-        let (room, filled) = runtime::blocking("read local file", move || {
-            let mut filled = from;
+    async fn fill(&mut self, mut room: Buffer, mut filled: usize) -> io::Result<(Buffer, usize)> {
+        let (file, holes, mut at) = (self.file.clone(), self.holes.clone(), self.at);
+        let (room, filled, at) = runtime::blocking("read local file", move || {
             while filled < room.len() {
-                match file.read_at(&mut room[filled..], at + (filled - from) as u64) {
+                let mut len = room.len() - filled;
+                if let Some(hole) = holes.get(holes.partition_point(|hole| hole.end <= at)) {
+                    if hole.start <= at {
+                        at = hole.end;
+                        continue;
+                    }
+                    len = len.min(usize::try_from(hole.start - at).unwrap_or(usize::MAX));
+                }
+                match file.read_at(&mut room[filled..filled + len], at) {
                     Ok(0) => break,
-                    Ok(len) => filled += len,
+                    Ok(len) => (filled, at) = (filled + len, at + len as u64),
                     Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
                     Err(e) => return Err(e),
                 }
             }
-            Ok((room, filled))
+            Ok((room, filled, at))
         })
         .await?;
-        self.at += (filled - from) as u64;
+        self.advance(at - self.at);
         Ok((room, filled))
+    }
+
+    fn skipped_holes(&self) -> &[Range<u64>] {
+        &self.holes[..self.holes.partition_point(|hole| hole.end <= self.at)]
     }
 }
 
@@ -76,14 +109,18 @@ impl BlockWriter for LocalFile {
     async fn take(&mut self, bytes: Bytes) -> io::Result<()> {
         let (file, at, len) = (self.file.clone(), self.at, bytes.len() as u64);
         runtime::blocking("write local file", move || write(&file, &bytes, at)).await?;
-        self.at += len;
+        self.advance(len);
         Ok(())
     }
 
-    /// Makes everything written durable.
+    async fn take_hole(&mut self, len: u64) -> io::Result<()> {
+        self.advance(len);
+        let (file, size) = (self.file.clone(), self.at);
+        runtime::blocking("extend local file", move || file.set_len(size)).await
+    }
+
     async fn end(&mut self) -> io::Result<()> {
-        let file = self.file.clone();
-        runtime::blocking("sync local file", move || file.sync_all()).await
+        Ok(())
     }
 }
 
@@ -101,11 +138,31 @@ fn write(file: &File, bytes: &[u8], at: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Standard output. It may be a file, a pipe or a terminal, so bytes are written at its current position.
-#[derive(Debug)]
+/// An fsync that accepts what has none: pipes, terminals, and the directories of some filesystems.
+pub(super) fn sync(file: &File) -> io::Result<()> {
+    match rustix::fs::fsync(file) {
+        Err(Errno::INVAL) => Ok(()),
+        synced => Ok(synced?),
+    }
+}
+
+/// Standard output, a pipe or a device. Bytes are written at its current position.
+#[derive(Clone, Debug)]
 pub(super) struct Output(Arc<File>);
 
 impl Output {
+    /// Opens a pipe or a device, as a shell does for `>`. A pipe waits for its reader.
+    pub(super) async fn open(path: &Path) -> io::Result<Self> {
+        let path = path.to_owned();
+        let open = move || File::options().write(true).truncate(true).open(path);
+        Ok(Self(Arc::new(runtime::blocking("open local file", open).await?)))
+    }
+
+    /// Makes the bytes durable, if they went to a disk.
+    pub(super) async fn sync(self) -> io::Result<()> {
+        runtime::blocking("sync local file", move || sync(&self.0)).await
+    }
+
     /// Duplicates the descriptor of standard output.
     pub(super) fn new() -> io::Result<Self> {
         Ok(Self(Arc::new(File::from(io::stdout().as_fd().try_clone_to_owned()?))))
@@ -134,7 +191,10 @@ mod tests {
         let mut room = Buffer::new(3_000_000, 0, 0);
         room.iter_mut().enumerate().for_each(|(i, byte)| *byte = (i * 7 + i / 251).to_le_bytes()[0]);
         let bytes = room.freeze(3_000_000);
-        let mut file = LocalFile::create(&path).await.unwrap();
+        let local = |file: io::Result<File>| {
+            LocalFile::new(Arc::new(file.unwrap()), Vec::new(), ProgressBar::hidden())
+        };
+        let mut file = local(File::create(&path));
         // The first write covers whole pages. The second ends within a page, the third starts within a page,
         // and the fourth lies inside one page.
         let mut at = 0;
@@ -144,9 +204,8 @@ mod tests {
         }
         file.end().await.unwrap();
         assert_eq!(std::fs::read(&path).unwrap(), bytes);
-        assert_eq!(LocalFile::create(&path).await.unwrap_err().kind(), io::ErrorKind::AlreadyExists);
 
-        let mut file = LocalFile::open(&path).await.unwrap();
+        let mut file = local(File::open(&path));
         let mut found = Vec::new();
         loop {
             let (room, filled) = file.fill(Buffer::new(700_000, 0, 0), 100).await.unwrap();

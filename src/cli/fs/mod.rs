@@ -3,6 +3,8 @@
 //! Holds: names are bytes; symlinks are followed where coreutils follow them; the calling process needs the
 //! same permissions as on a mount.
 
+mod attributes;
+mod clash;
 mod get;
 mod list;
 mod local;
@@ -305,22 +307,6 @@ impl Failures {
     fn end(self) -> Result<ExitCode, Failure> {
         Ok(if self.0 == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
-}
-
-/// The mode of a copy. `theirs` is the user and group of the original, `ours` those of the copy. The copy of
-/// a file loses setuid if the user differs, and setgid if the group differs. Otherwise anybody could set
-/// these bits on a program of their own, and a copy made by root would then run as root. cp(1) without
-/// `--preserve=ownership` drops these bits too. A directory keeps its mode, because setgid on a directory
-/// grants no rights.
-fn mode_of_copy(mode: u32, is_dir: bool, theirs: (u32, u32), ours: (u32, u32)) -> u32 {
-    let mut mode = mode;
-    if !is_dir && theirs.0 != ours.0 {
-        mode &= !0o4000;
-    }
-    if !is_dir && theirs.1 != ours.1 {
-        mode &= !0o2000;
-    }
-    mode
 }
 
 /// The progress of a copy. Only one bar is shown: it counts files if the files are small, and bytes

@@ -27,14 +27,6 @@ async fn ok(client: &Client, words: &[&str]) {
     assert_eq!(fs(client, &words).await.unwrap(), ExitCode::SUCCESS, "{words:?}");
 }
 
-#[test]
-fn a_copy_with_another_owner_loses_setuid_and_setgid() {
-    assert_eq!(mode_of_copy(0o6755, false, (7, 7), (7, 7)), 0o6755);
-    assert_eq!(mode_of_copy(0o6755, false, (7, 7), (0, 0)), 0o755);
-    assert_eq!(mode_of_copy(0o6755, false, (7, 7), (7, 8)), 0o4755);
-    assert_eq!(mode_of_copy(0o2775, true, (7, 7), (0, 0)), 0o2775);
-}
-
 /// Every entry below `root`, sorted by path: path, mode, time, contents or link target.
 fn picture(root: &Path) -> Vec<(PathBuf, u32, i64, Vec<u8>)> {
     let mut all = Vec::new();

@@ -1,30 +1,39 @@
 //! `get`: copies files and trees from the cluster to local files.
 //!
 //! Holds: a local file appears complete or not at all (temporary name, fsync, rename); a file that fails does
-//! not stop the others.
+//! not stop the others; files and their names are durable when the command ends.
 
-use std::collections::HashMap;
-use std::ffi::OsString;
+mod target;
+
+use std::collections::{BTreeMap, HashSet};
+use std::ffi::OsStr;
 use std::io::{self, IsTerminal};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::Arc;
 
+use bytes::Bytes;
 use clap::Args;
-use futures::StreamExt;
-use futures::stream;
+use futures::future::try_join;
+use futures::{StreamExt, stream};
 use indicatif::ProgressBar;
-use rustix::fs::{AtFlags, CWD, Mode, Timespec, Timestamps};
+use rustix::fs::{Access, CWD, FileType, Mode};
+use rustix::io::Errno;
+use rustix::process::{getegid, geteuid};
 
+use self::target::{Temporary, begin_dir, dir_of, existing, open_dir};
 use super::super::Failure;
 use super::super::interrupt::unless_interrupted;
 use super::super::progress::{self, Counted};
-use super::local::{LocalFile, Output};
+use super::attributes::{ACCESS_LIST, Attributes, Keeper, is_copied};
+use super::clash::{check_named, is_descriptor, noun, overrides_protection, refusal};
+use super::local::{LocalFile, Output, sync};
 use super::tree::{self, Entry};
-use super::{CopyBars, FILES_IN_FLIGHT, Failures, mode_of_copy, unwrap_io};
+use super::{CopyBars, FILES_IN_FLIGHT, Failures, unwrap_io};
 use crate::client::{Client, ClientError};
 use crate::runtime;
-use crate::types::{Attr, FileKind, InodeId, Timestamp};
+use crate::types::{Attr, FileKind, FsError, InodeId};
 
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
@@ -36,6 +45,9 @@ pub(super) struct GetArgs {
     /// Copy directories and everything in them
     #[arg(short, visible_short_alias = 'R')]
     recursive: bool,
+    /// Also keep owners, groups, access lists and extended attributes
+    #[arg(short, long)]
+    preserve: bool,
     /// The file or directory to copy
     source: PathBuf,
     /// The local target (`-`: standard output)
@@ -48,7 +60,7 @@ pub(super) async fn run(client: &Client, args: &GetArgs) -> Result<ExitCode, Fai
         return Ok(ExitCode::SUCCESS);
     }
     // A signal drops the future of `copy`. That drop removes the files that still have a temporary name.
-    unless_interrupted(copy(client, args)).await?
+    unless_interrupted(Box::pin(copy(client, args))).await?
 }
 
 /// Writes a file to standard output.
@@ -61,142 +73,236 @@ pub(super) async fn to_output(client: &Client, path: &Path, with_bar: bool) -> R
 
 async fn copy(client: &Client, args: &GetArgs) -> Result<ExitCode, Failure> {
     let attr = client.resolve(&args.source, !args.recursive).await?.found.attr;
-    if attr.kind == FileKind::Dir && !args.recursive {
-        return Err(Failure::usage(format!("{} is a directory: use -r", args.source.display())));
+    if attr.kind != FileKind::File && !args.recursive {
+        return Err(Failure::usage(format!("{} is a {}: use -r", args.source.display(), noun(attr.kind))));
     }
-    let target = match args.source.file_name() {
+    let named = match args.source.file_name() {
         Some(name) if args.target.is_dir() => args.target.join(name),
         _ => args.target.clone(),
     };
-    let entries = tree::list_tree(client, &args.source, attr, Err).await?;
-    let place = |entry: &Entry| {
-        let below = entry.path.strip_prefix(&args.source).unwrap_or(Path::new(""));
-        if below.as_os_str().is_empty() { target.clone() } else { target.join(below) }
-    };
+    let is_stream =
+        is_descriptor(&named) || named.metadata().is_ok_and(|old| !old.is_file() && !old.is_dir());
+    if is_stream && attr.kind == FileKind::File {
+        to_stream(client, &attr, &named).await.map_err(|error| error.at(&named))?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let keeper = Keeper::new(args.preserve, geteuid().as_raw(), getegid().as_raw());
+    let target = checked_target(&keeper, &attr, &named, args.recursive).map_err(|error| error.at(&named))?;
     let mut failures = Failures::default();
-
-    let (dirs, rest): (Vec<_>, Vec<_>) =
-        entries.into_iter().map(|e| (place(&e), e)).partition(|(_, e)| e.attr.kind == FileKind::Dir);
-    for (local, _) in &dirs {
-        // Create the directory with the default mode, so that files can be written into it. `finish` sets the
-        // final mode.
-        match std::fs::create_dir(local) {
-            Err(e) if e.kind() == io::ErrorKind::AlreadyExists && local.is_dir() => {}
-            other => failures.note(other.map_err(|e| format!("{}: {e}", local.display()))),
+    let unlisted = |error: ClientError| {
+        if !error.is_about_key() {
+            return failures.refused(error);
         }
+        failures.note::<()>(Err(error));
+        Ok(())
+    };
+    let entries = tree::list_tree(client, &args.source, attr, unlisted).await?;
+    let copier = Copier { client, keeper, source: &args.source, target: &target };
+    copier.copy_all(&entries, &mut failures).await;
+    match std::fs::File::open(dir_of(&target)).and_then(|dir| sync(&dir)) {
+        // A directory that the caller may write but not read cannot be opened for an fsync.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => rustix::fs::sync(),
+        synced => failures.note(synced.map_err(|error| ClientError::Io(error).at(dir_of(&target)))),
     }
-    let mut first_of: HashMap<InodeId, PathBuf> = HashMap::new();
-    let (mut files, mut links) = (Vec::new(), Vec::new());
-    for (local, entry) in rest {
-        if entry.attr.nlink > 1
-            && let Some(first) = first_of.get(&entry.attr.inode)
-        {
-            links.push((local, first.clone()));
-            continue;
-        }
-        first_of.insert(entry.attr.inode, local.clone());
-        files.push((local, entry));
-    }
-    let bars = &CopyBars::of(files.iter().map(|(_, entry)| entry.attr.size));
-    let mut copying = stream::iter(files)
-        .map(|(local, entry)| async move {
-            get_listed(client, &entry, &local, &bars.bytes).await.map_err(|e| e.at(&local))
-        })
-        .buffer_unordered(FILES_IN_FLIGHT);
-    while let Some(result) = copying.next().await {
-        bars.files.inc(1);
-        failures.note(result);
-    }
-    drop(copying);
-    for (local, first) in links {
-        let linked = replace(&local, |temp| std::fs::hard_link(&first, temp));
-        failures.note(linked.map_err(|e| format!("{}: {e}", local.display())));
-    }
-    for (local, dir) in dirs.iter().rev() {
-        failures.note(finish(local, &dir.attr).map_err(|e| format!("{}: {e}", local.display())));
-    }
+    copier.keeper.tell();
     failures.end()
 }
 
-/// Copies a file that was found in a listing. A confined key needs a token for each file. In a large tree the
-/// client may have dropped the token that came with the listing; a lookup then fetches a new token.
-async fn get_listed(
-    client: &Client,
-    entry: &Entry,
-    local: &Path,
-    bar: &ProgressBar,
-) -> Result<(), ClientError> {
-    match get_one(client, &entry.attr, local, bar).await {
-        Err(error) if error.is_about_key() => {
-            client.lstat(&entry.path).await?;
-            get_one(client, &entry.attr, local, bar).await
-        }
-        done => done,
-    }
+/// Writes a file into a pipe or a device.
+async fn to_stream(client: &Client, attr: &Attr, path: &Path) -> Result<(), ClientError> {
+    let output = Output::open(path).await?;
+    client.get_inode(attr.inode, Counted(output.clone(), progress::bytes(Some(attr.size)))).await?;
+    Ok(output.sync().await?)
 }
 
-async fn get_one(client: &Client, attr: &Attr, local: &Path, bar: &ProgressBar) -> Result<(), ClientError> {
-    match attr.kind {
-        FileKind::File => {}
-        FileKind::Symlink => {
-            let target = client.readlink_at(attr.inode).await?;
-            let target = std::ffi::OsStr::from_bytes(&target);
-            replace(local, |temp| std::os::unix::fs::symlink(target, temp))?;
-            return Ok(set_times(local, attr)?);
-        }
-        kind => {
-            let reason = format!("a {kind:?} is not copied: make it with mknod(1)");
-            return Err(ClientError::Io(io::Error::new(io::ErrorKind::Unsupported, reason)));
-        }
+/// The path that gets the copy of `source`, if the command line names `named`.
+fn checked_target(
+    keeper: &Keeper,
+    source: &Attr,
+    named: &Path,
+    is_recursive: bool,
+) -> Result<PathBuf, ClientError> {
+    let follows = matches!(source.kind, FileKind::File | FileKind::Dir) && named.exists();
+    let path = if follows && named.is_symlink() { named.canonicalize()? } else { named.to_owned() };
+    dir_of(&path).metadata()?;
+    let Some(old) = existing(&path)?.as_ref().map(Attributes::from) else { return Ok(path) };
+    if is_descriptor(&path)
+        || matches!(old.kind, FileKind::CharDev | FileKind::BlockDev) && old.kind != source.kind
+    {
+        return Err(refusal("only the bytes of a file can be written there: leave out -r"));
     }
-    let temp = Temporary(temp_name(local));
-    // `get_inode` ends with an fsync.
-    client.get_inode(attr.inode, Counted(LocalFile::create(&temp.0).await?, bar.clone())).await?;
-    finish(&temp.0, attr)?;
-    tokio::fs::rename(&temp.0, local).await?;
-    Ok(())
+    check_named(source.kind, old.kind)?;
+    let is_protected =
+        old.kind == FileKind::File && rustix::fs::access(&path, Access::WRITE_OK) == Err(Errno::ACCESS);
+    if is_protected && !(keeper.owns(old.uid) && overrides_protection(is_recursive, source.mode)) {
+        return Err(FsError::Denied.into());
+    }
+    Ok(path)
 }
 
-/// A temporary file that is removed on drop, unless it was renamed.
-struct Temporary(PathBuf);
+struct Copier<'a> {
+    client: &'a Client,
+    keeper: Keeper,
+    source: &'a Path,
+    target: &'a Path,
+}
 
-impl Drop for Temporary {
-    fn drop(&mut self) {
-        // A failed removal is only logged: the user can tell from the temporary name that the file is a
-        // leftover.
-        if let Err(e) = std::fs::remove_file(&self.0)
-            && e.kind() != io::ErrorKind::NotFound
+impl Copier<'_> {
+    fn place(&self, entry: &Entry) -> PathBuf {
+        let below = entry.path.strip_prefix(self.source).unwrap_or(Path::new(""));
+        if below.as_os_str().is_empty() { self.target.to_owned() } else { self.target.join(below) }
+    }
+
+    /// Copies `entries`, in which each directory comes before its contents.
+    async fn copy_all(&self, entries: &[Entry], failures: &mut Failures) {
+        // Nothing is copied below a directory that has failed: a symlink may be in its place.
+        let has_dir = |begun: &HashSet<&Path>, entry: &Entry| {
+            entry.path == self.source || entry.path.parent().is_some_and(|dir| begun.contains(dir))
+        };
+        let (mut begun, mut dirs) = (HashSet::new(), Vec::new());
+        let mut described = stream::iter(entries.iter().filter(|entry| entry.attr.kind == FileKind::Dir))
+            .map(|entry| async move { (entry, self.attributes(&entry.attr).await) })
+            .buffered(FILES_IN_FLIGHT);
+        while let Some((entry, source)) = described.next().await {
+            if has_dir(&begun, entry) {
+                let local = self.place(entry);
+                match source.and_then(|source| begin_dir(&self.keeper, &source, &local).map(|()| source)) {
+                    Ok(source) => {
+                        begun.insert(entry.path.as_path());
+                        dirs.push((local, source));
+                    }
+                    Err(error) => failures.note::<()>(Err(error.at(local))),
+                }
+            }
+        }
+        let mut files = BTreeMap::<InodeId, Vec<&Entry>>::new();
+        for entry in entries.iter().filter(|entry| entry.attr.kind != FileKind::Dir && has_dir(&begun, entry))
         {
-            tracing::debug!(temp = %self.0.display(), error = %e, "cannot remove a temporary file");
+            files.entry(entry.attr.inode).or_default().push(entry);
+        }
+        let bars = CopyBars::of(files.values().map(|names| names[0].attr.size));
+        let mut copying = stream::iter(files.into_values())
+            .map(|names| self.copy_file(names, &bars.bytes))
+            .buffer_unordered(FILES_IN_FLIGHT);
+        while let Some(errors) = copying.next().await {
+            bars.files.inc(1);
+            errors.into_iter().for_each(|error| failures.note::<()>(Err(error)));
+        }
+        // From the bottom up, because the mode of a directory may keep the caller out. Only the fsyncs overlap.
+        let mut finishing =
+            stream::iter(dirs.iter().rev())
+                .map(|(local, source)| (local, source, open_dir(local)))
+                .map(|(local, source, dir)| async move {
+                    self.finish_dir(dir, source).await.map_err(|e| e.at(local))
+                })
+                .buffer_unordered(FILES_IN_FLIGHT);
+        while let Some(result) = finishing.next().await {
+            failures.note(result);
         }
     }
-}
 
-/// Makes a link under a temporary name and renames it into place.
-fn replace(local: &Path, make: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
-    let temp = temp_name(local);
-    make(&temp)?;
-    std::fs::rename(&temp, local)?;
-    // If `temp` and `local` are hard links to the same file, the rename does nothing, and `temp` is left.
-    if temp.symlink_metadata().is_ok() { std::fs::remove_file(&temp) } else { Ok(()) }
-}
+    async fn finish_dir(
+        &self,
+        dir: io::Result<std::fs::File>,
+        source: &Attributes,
+    ) -> Result<(), ClientError> {
+        let dir = dir?;
+        let kept = self.keeper.apply(source, &dir, &(&dir.metadata()?).into()).await;
+        runtime::blocking("sync local directory", move || sync(&dir)).await?;
+        kept?
+    }
 
-fn temp_name(local: &Path) -> PathBuf {
-    let mut name = OsString::from(".pohmelfs-get-");
-    name.push(format!("{:016x}", runtime::random_u64()));
-    local.with_file_name(name)
-}
+    /// Adds the extended attributes. Only values that are needed are fetched.
+    async fn attributes(&self, attr: &Attr) -> Result<Attributes, ClientError> {
+        let mut source = Attributes::from(attr);
+        for name in self.client.listxattr_at(attr.inode).await?.into_iter().filter(|name| is_copied(name)) {
+            let is_needed = self.keeper.preserves || name == ACCESS_LIST;
+            let value = if is_needed {
+                self.client.getxattr_at(attr.inode, name.clone()).await
+            } else {
+                Ok(Bytes::new())
+            };
+            match value {
+                Err(error) if error.fs() == Some(FsError::NoXattr) => {}
+                value => source.xattrs.push((name, value?)),
+            }
+        }
+        Ok(source)
+    }
 
-/// Sets mode and times.
-fn finish(local: &Path, attr: &Attr) -> io::Result<()> {
-    let ours = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
-    let mode = mode_of_copy(attr.mode, attr.kind == FileKind::Dir, (attr.uid, attr.gid), ours);
-    rustix::fs::chmod(local, Mode::from_raw_mode(mode))?;
-    set_times(local, attr)
-}
+    /// Copies a file under the first of its names that works, and links the other names.
+    async fn copy_file(&self, names: Vec<&Entry>, bar: &ProgressBar) -> Vec<ClientError> {
+        let (mut twin, mut errors) = (None, Vec::new());
+        for entry in names {
+            let local = self.place(entry);
+            let copied = if let Some(twin) = &twin {
+                let temporary = Temporary::beside(&local);
+                std::fs::hard_link(twin, &temporary.0)
+                    .and_then(|()| temporary.rename(&local))
+                    .map_err(Into::into)
+            } else {
+                self.copy_listed(entry, &local, bar).await.and_then(|(inode, kept)| {
+                    twin = (inode == entry.attr.inode).then(|| local.clone());
+                    kept
+                })
+            };
+            errors.extend(copied.err().map(|error| error.at(local)));
+        }
+        errors
+    }
 
-fn set_times(local: &Path, attr: &Attr) -> io::Result<()> {
-    let spec = |at: Timestamp| Timespec { tv_sec: at.secs(), tv_nsec: at.nanos().into() };
-    let times = Timestamps { last_access: spec(attr.atime), last_modification: spec(attr.mtime) };
-    Ok(rustix::fs::utimensat(CWD, local, &times, AtFlags::SYMLINK_NOFOLLOW)?)
+    /// Returns the inode that was copied, and what `--preserve` could not keep. The name is looked up again
+    /// if the file is replaced meanwhile, or if a confined key has lost the token that came with the listing.
+    async fn copy_listed(
+        &self,
+        entry: &Entry,
+        local: &Path,
+        bar: &ProgressBar,
+    ) -> Result<(InodeId, Result<(), ClientError>), ClientError> {
+        let may_pass =
+            |e: &ClientError| e.is_about_key() || e.kind() == io::ErrorKind::StaleNetworkFileHandle;
+        let follows = entry.path == self.source && entry.attr.kind == FileKind::File;
+        let (mut attr, mut attempts) = (entry.attr.clone(), 1);
+        loop {
+            match Box::pin(self.copy_once(&attr, local, bar)).await {
+                Err(error) if attempts < Client::GETS_MAX && may_pass(&error) => attempts += 1,
+                done => return Ok((attr.inode, done?)),
+            }
+            attr = self.client.resolve(&entry.path, follows).await?.found.attr;
+        }
+    }
+
+    async fn copy_once(
+        &self,
+        attr: &Attr,
+        local: &Path,
+        bar: &ProgressBar,
+    ) -> Result<Result<(), ClientError>, ClientError> {
+        let (temporary, local) = (Temporary::beside(local), local.to_owned());
+        if attr.kind == FileKind::File {
+            let (file, temporary) =
+                runtime::blocking("create local file", move || (temporary.create(), temporary)).await;
+            let file = Arc::new(file?);
+            let getting =
+                self.client.get_inode(attr.inode, LocalFile::new(file.clone(), Vec::new(), bar.clone()));
+            let (listed, read) = try_join(self.attributes(attr), Box::pin(getting)).await?;
+            // The mode and the times are those of the contents that were read.
+            let source = Attributes { xattrs: listed.xattrs, ..Attributes::from(&read) };
+            let kept = self.keeper.apply(&source, &*file, &(&file.metadata()?).into()).await?;
+            runtime::blocking("store local file", move || temporary.store(&file, &local)).await?;
+            return Ok(kept);
+        }
+        let source = self.attributes(attr).await?;
+        if attr.kind == FileKind::Symlink {
+            let text = self.client.readlink_at(attr.inode).await?;
+            std::os::unix::fs::symlink(OsStr::from_bytes(&text), &temporary.0)?;
+        } else {
+            let kind = FileType::from_raw_mode(attr.kind.mode_type());
+            rustix::fs::mknodat(CWD, &temporary.0, kind, Mode::RUSR | Mode::WUSR, attr.rdev)
+                .map_err(io::Error::from)?;
+        }
+        let kept = self.keeper.apply(&source, &temporary, &(&temporary.0.symlink_metadata()?).into()).await?;
+        temporary.rename(&local)?;
+        Ok(kept)
+    }
 }

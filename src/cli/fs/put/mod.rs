@@ -4,28 +4,39 @@
 //! directories are made before their contents, and get their times last; a file that fails does not stop the
 //! others.
 
-use std::collections::HashMap;
+mod copier;
+mod sources;
+
+use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
 use std::fs::Metadata;
 use std::io::{self, IsTerminal};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::Args;
 use futures::StreamExt;
 use futures::stream;
 use indicatif::ProgressBar;
 
+use self::copier::{Copier, Dir, Unfinished};
+use self::sources::{Source, identity};
 use super::super::Failure;
+use super::super::interrupt::unless_interrupted;
 use super::super::progress::{self, Counted};
 use super::super::text;
-use super::local::LocalFile;
-use super::{CopyBars, FILES_IN_FLIGHT, Failures, into_dir, mode_of_copy, require_dir};
-use crate::client::{Client, ClientError, PutOptions};
+use super::attributes::{Keeper, for_any_group};
+use super::clash::{is_descriptor, refusal};
+use super::{CopyBars, FILES_IN_FLIGHT, Failures, into_dir, join, require_dir};
+use crate::client::{Client, ClientError, PutOptions, SYMLINKS_MAX};
 use crate::runtime;
-use crate::types::{Attr, FileKind, InodeId, MODE_BITS, Name, SetAttr, SetTime, Timestamp};
+use crate::types::{FileKind, FsError, Name};
+
+/// How long an interrupted command tries to remove its temporary names. The cluster may be away.
+const CLEAN_UP_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, Args)]
 #[command(override_usage = "pohmelfs fs put [OPTIONS] <SOURCE>... <TARGET>")]
@@ -38,306 +49,241 @@ pub(super) struct PutArgs {
     /// Copy directories and everything in them
     #[arg(short, visible_short_alias = 'R')]
     recursive: bool,
+    /// Also keep owners, groups, access lists and extended attributes
+    #[arg(short, long)]
+    preserve: bool,
     /// Local files (`-`: standard input), then the target in the cluster
     #[arg(required = true, num_args = 2.., value_names = ["SOURCE", "TARGET"])]
     paths: Vec<PathBuf>,
 }
 
-/// A local file or directory, and its place in the cluster.
-#[derive(Debug)]
-struct Source {
-    local: PathBuf,
-    metadata: Metadata,
-    /// The directory in the cluster that gets the copy: an existing inode, or the copy of an earlier source.
-    parent: Parent,
-    name: Vec<u8>,
-}
-
-#[derive(Clone, Copy, Debug)]
-enum Parent {
-    Inode(InodeId),
-    Source(usize),
-}
-
 pub(super) async fn run(client: &Client, args: &PutArgs) -> Result<ExitCode, Failure> {
-    let [sources @ .., target] = args.paths.as_slice() else {
+    let [paths @ .., target] = args.paths.as_slice() else {
         return Err(Failure::usage("put SOURCE... TARGET"));
     };
-    if let [source] = sources
-        && source.as_os_str() == "-"
-    {
-        let options = PutOptions { mode: 0o666 & !runtime::umask(), ..PutOptions::default() };
-        let input = text::stdin()?;
-        let len = Some(input.metadata().await?).filter(Metadata::is_file).map(|file| file.len());
-        let bar = if io::stdin().is_terminal() { ProgressBar::hidden() } else { progress::bytes(len) };
-        client.put(Counted(input, bar), target, options).await?;
+    if paths == [Path::new("-")] {
+        put_stream(client, text::stdin()?, io::stdin().is_terminal(), target, 0o666).await?;
         return Ok(ExitCode::SUCCESS);
     }
-    if sources.len() > 1 {
+    let mut failures = Failures::default();
+    let (dir, named) = plan(client, paths, target, args.recursive, &mut failures).await?;
+    let (streams, mut list): (Vec<_>, Vec<_>) = named.into_iter().partition(|source| {
+        is_followed(&source.local, args.recursive) && !source.metadata.is_file() && !source.metadata.is_dir()
+    });
+    for source in streams {
+        let (target, mode) =
+            (join(&dir, source.name.as_bytes()), for_any_group(source.metadata.mode() & 0o666));
+        failures.note(match tokio::fs::File::open(&source.local).await {
+            Ok(input) => put_stream(client, input, false, &target, mode).await,
+            Err(error) => Err(ClientError::Io(error).at(&source.local)),
+        });
+    }
+    if list.is_empty() {
+        return failures.end();
+    }
+    let (errors, list) =
+        runtime::blocking("list local tree", move || (sources::list_below(&mut list), list)).await;
+    errors.into_iter().for_each(|error| failures.note::<()>(Err(error)));
+
+    let cred = client.key().map_or_else(|| client.cred().clone(), |key| key.info().users.map(client.cred()));
+    let copier = &Copier {
+        client,
+        keeper: Keeper::new(args.preserve, cred.uid, cred.gid),
+        is_recursive: args.recursive,
+        is_single: paths.len() == 1 && list.len() == 1,
+        temporary: parking_lot::Mutex::default(),
+    };
+    let (top, _) = copier.existing_dir(&client.stat(&dir).await?).await?;
+    let tree = Tree { copier, list: &list, top, path: dir, dirs: HashMap::new() };
+    let ended = unless_interrupted(Box::pin(tree.copy(&mut failures))).await;
+    if !matches!(runtime::timeout(CLEAN_UP_MAX, copier.clean_up()).await, Ok(Ok(()))) {
+        text::complain("files called .pohmelfs-put-* may be left in the target: remove them");
+    }
+    copier.keeper.tell();
+    ended.and_then(|()| failures.end())
+}
+
+/// True if a source on the command line stands for the bytes behind it, even if it is a symlink, a pipe or a
+/// device.
+fn is_followed(path: &Path, is_recursive: bool) -> bool {
+    !is_recursive || is_descriptor(path)
+}
+
+async fn put_stream(
+    client: &Client,
+    input: tokio::fs::File,
+    is_typed: bool,
+    target: &Path,
+    mode: u32,
+) -> Result<(), ClientError> {
+    let options = PutOptions { mode: mode & !runtime::umask(), ..PutOptions::default() };
+    let len = Some(input.metadata().await?).filter(Metadata::is_file).map(|file| file.len());
+    let bar = if is_typed { ProgressBar::hidden() } else { progress::bytes(len) };
+    client.put(Counted(input, bar), target, options).await.map(drop)
+}
+
+/// The directory that gets the copies, and the sources that the command line names.
+async fn plan(
+    client: &Client,
+    paths: &[PathBuf],
+    target: &Path,
+    is_recursive: bool,
+    failures: &mut Failures,
+) -> Result<(PathBuf, Vec<Source>), Failure> {
+    if paths.len() > 1 {
         require_dir(client, target).await?;
     }
-    let mut failures = Failures::default();
-    let mut list: Vec<Source> = Vec::new();
-    for source in sources {
-        let name = source.file_name().map(OsStr::to_owned).or_else(|| {
-            // `.` and `..` get the name of the directory that they lead to.
-            source.canonicalize().ok()?.file_name().map(OsStr::to_owned)
-        });
-        let metadata = std::fs::symlink_metadata(source).map_err(|e| at(source, &e))?;
-        if metadata.is_dir() && !args.recursive {
-            return Err(Failure::usage(format!("{} is a directory: use -r", source.display())));
-        }
-        let spot = client.spot(into_dir(client, target, name.as_deref()).await?).await?;
-        let first = list.len();
-        let name = spot.name.as_bytes().to_vec();
-        list.push(Source { local: source.clone(), metadata, parent: Parent::Inode(spot.parent), name });
-        list_below(&mut list, first, &mut failures).await;
-    }
-    let made = copy(client, &list, &mut failures).await;
-    finish_dirs(client, &list, &made, &mut failures).await;
-    failures.end()
-}
-
-fn at(path: &Path, e: &io::Error) -> Failure {
-    Failure::new(format!("{}: {e}", path.display()))
-}
-
-/// Adds everything below the directory at index `first`, parents before children. Runs on a thread for
-/// blocking work, because it reads disks.
-async fn list_below(list: &mut Vec<Source>, first: usize, failures: &mut Failures) {
-    let mut all = std::mem::take(list);
-    let (all, errors) = runtime::blocking("list local tree", move || {
-        let mut errors = Vec::new();
-        let bar = progress::things(None, "names found");
-        let mut next = first;
-        while next < all.len() {
-            if all[next].metadata.is_dir() {
-                let local = all[next].local.clone();
-                if let Err(e) = list_dir(&local, next, &mut all) {
-                    errors.push(format!("{}: {e}", local.display()));
-                }
-            }
-            next += 1;
-            bar.set_position(all.len() as u64);
-        }
-        (all, errors)
-    })
-    .await;
-    *list = all;
-    errors.into_iter().for_each(|e| failures.note(Err::<(), _>(e)));
-}
-
-fn list_dir(local: &Path, index: usize, all: &mut Vec<Source>) -> io::Result<()> {
-    for entry in std::fs::read_dir(local)? {
-        let entry = entry?;
-        let name = entry.file_name().as_bytes().to_vec();
-        let (local, metadata) = (entry.path(), entry.metadata()?);
-        all.push(Source { local, metadata, parent: Parent::Source(index), name });
-    }
-    Ok(())
-}
-
-/// Copies everything; returns the inode of each source that succeeded.
-async fn copy(client: &Client, list: &[Source], failures: &mut Failures) -> Vec<Option<InodeId>> {
-    let mut made: Vec<Option<InodeId>> = vec![None; list.len()];
-    // Directories are made level by level, so that each parent exists.
-    let mut level: Vec<usize> =
-        (0..list.len()).filter(|&i| matches!(list[i].parent, Parent::Inode(_))).collect();
-    let mut children: HashMap<usize, Vec<usize>> = HashMap::new();
-    let (mut files, mut links) = (Vec::new(), Vec::new());
-    let mut first_of: HashMap<(u64, u64), usize> = HashMap::new();
-    for (index, source) in list.iter().enumerate() {
-        if source.metadata.is_dir() {
-            if let Parent::Source(parent) = source.parent {
-                children.entry(parent).or_default().push(index);
-            }
-        } else if source.metadata.nlink() > 1 {
-            let id = (source.metadata.dev(), source.metadata.ino());
-            match first_of.entry(id) {
-                std::collections::hash_map::Entry::Occupied(first) => links.push((index, *first.get())),
-                std::collections::hash_map::Entry::Vacant(none) => {
-                    none.insert(index);
-                    files.push(index);
-                }
-            }
-        } else {
-            files.push(index);
-        }
-    }
-    level.retain(|&i| list[i].metadata.is_dir());
-    let bar = dirs_bar(list);
-    while !level.is_empty() {
-        let making = stream::iter(level.clone())
-            .map(|i| {
-                let parent = parent_of(list, &made, i);
-                async move { (i, mkdir(client, &list[i], parent).await) }
-            })
-            .buffer_unordered(FILES_IN_FLIGHT);
-        let done: Vec<_> = making.inspect(|_| bar.inc(1)).collect().await;
-        let mut below = Vec::new();
-        for (i, result) in done {
-            match result {
-                Ok(inode) => {
-                    made[i] = inode;
-                    below.extend(children.remove(&i).unwrap_or_default());
-                }
-                Err(e) => failures.note(Err::<(), _>(e)),
-            }
-        }
-        level = below;
-    }
-    drop(bar);
-    let bars = &CopyBars::of(files.iter().map(|&i| list[i].metadata.len()));
-    let parents = made.clone();
-    let mut copying = stream::iter(files)
-        .map(|i| {
-            let parent = parent_of(list, &parents, i);
-            async move { (i, put_one(client, &list[i], parent, &bars.bytes).await) }
-        })
-        .buffer_unordered(FILES_IN_FLIGHT);
-    while let Some((i, result)) = copying.next().await {
-        bars.files.inc(1);
-        match result {
-            Ok(inode) => made[i] = inode,
-            Err(e) => failures.note(Err::<(), _>(e)),
-        }
-    }
-    drop(copying);
-    for (i, first) in links {
-        if let (Some(inode), Some(parent)) = (made[first], parent_of(list, &made, i)) {
-            failures.note(link(client, &list[i], inode, parent).await);
-        }
-    }
-    made
-}
-
-fn dirs_bar(list: &[Source]) -> ProgressBar {
-    progress::things(
-        Some(list.iter().filter(|source| source.metadata.is_dir()).count() as u64),
-        "directories",
-    )
-}
-
-fn parent_of(list: &[Source], made: &[Option<InodeId>], index: usize) -> Option<InodeId> {
-    match list[index].parent {
-        Parent::Inode(inode) => Some(inode),
-        Parent::Source(parent) => made[parent],
-    }
-}
-
-fn name_of(source: &Source) -> Result<Name, ClientError> {
-    Ok(Name::new(&source.name)?)
-}
-
-async fn mkdir(
-    client: &Client,
-    source: &Source,
-    parent: Option<InodeId>,
-) -> Result<Option<InodeId>, ClientError> {
-    let Some(parent) = parent else { return Ok(None) };
-    let name = name_of(source)?;
-    // Let the directory's owner write to the directory while it is being filled. `finish_dirs` sets the final
-    // mode.
-    match client.mkdir_at(parent, name.clone(), source.metadata.mode() & MODE_BITS | 0o700).await {
-        Ok(attr) => Ok(Some(attr.inode)),
-        Err(e) if e.is_exists() => {
-            let attr = client.lookup(parent, &name).await.map_err(|e| e.at(&source.local))?.attr;
-            if attr.kind == FileKind::Dir { Ok(Some(attr.inode)) } else { Err(e.at(&source.local)) }
-        }
-        Err(e) => Err(e.at(&source.local)),
-    }
-}
-
-async fn link(client: &Client, source: &Source, inode: InodeId, parent: InodeId) -> Result<(), ClientError> {
-    let name = name_of(source)?;
-    match client.link_at(inode, parent, name.clone()).await {
-        // An earlier copy has the same name: replace it.
-        Err(e) if e.is_exists() => {
-            client.unlink_at(parent, name.clone()).await.map_err(|e| e.at(&source.local))?;
-            client.link_at(inode, parent, name).await.map(drop).map_err(|e| e.at(&source.local))
-        }
-        other => other.map(drop).map_err(|e| e.at(&source.local)),
-    }
-}
-
-async fn put_one(
-    client: &Client,
-    source: &Source,
-    parent: Option<InodeId>,
-    bar: &ProgressBar,
-) -> Result<Option<InodeId>, ClientError> {
-    // The parent directory could not be made; that failure was already reported.
-    let Some(parent) = parent else { return Ok(None) };
-    put_here(client, source, parent, bar).await.map(|attr| Some(attr.inode)).map_err(|e| e.at(&source.local))
-}
-
-async fn put_here(
-    client: &Client,
-    source: &Source,
-    parent: InodeId,
-    bar: &ProgressBar,
-) -> Result<Attr, ClientError> {
-    let (name, metadata) = (name_of(source)?, &source.metadata);
-    let kind = metadata.file_type();
-    let (theirs, ours) = ((metadata.uid(), metadata.gid()), (client.cred().uid, client.cred().gid));
-    let mode = mode_of_copy(metadata.mode() & MODE_BITS, false, theirs, ours);
-    let mtime = mtime(metadata);
-    if kind.is_file() {
-        let file = Counted(LocalFile::open(&source.local).await?, bar.clone());
-        let options = PutOptions { mode, exclusive: false, mtime: Some(mtime) };
-        let attr = client.put_at(file, parent, name, options).await?;
-        if attr.mode == mode {
-            return Ok(attr);
-        }
-        return client
-            .setattr_at(attr.inode, SetAttr { mode: Some(mode), ..SetAttr::default() }, false)
-            .await;
-    }
-    let special = if kind.is_fifo() {
-        FileKind::Fifo
-    } else if kind.is_socket() {
-        FileKind::Socket
-    } else if kind.is_char_device() {
-        FileKind::CharDev
-    } else if kind.is_block_device() {
-        FileKind::BlockDev
-    } else {
-        let target = std::fs::read_link(&source.local)?.into_os_string();
-        let target = bytes::Bytes::copy_from_slice(target.as_bytes());
-        let made = match client.symlink_at(parent, name.clone(), target.clone()).await {
-            Err(e) if e.is_exists() => {
-                client.unlink_at(parent, name.clone()).await?;
-                client.symlink_at(parent, name, target).await?
-            }
-            made => made?,
+    let (mut dir, mut list, mut seen, mut names) =
+        (target.to_owned(), Vec::new(), HashSet::new(), HashSet::new());
+    for local in paths.iter().filter(|path| seen.insert(*path)) {
+        let found =
+            if is_followed(local, is_recursive) { local.metadata() } else { local.symlink_metadata() };
+        let Ok(metadata) = found else {
+            failures.note(found.map_err(|error| ClientError::Io(error).at(local)));
+            continue;
         };
-        return client.setattr_at(made.inode, set_mtime(mtime), false).await;
-    };
-    let attr = client.mknod_at(parent, name, special, mode, metadata.rdev()).await?;
-    client.setattr_at(attr.inode, set_mtime(mtime), false).await
+        if metadata.is_dir() && !is_recursive {
+            return Err(Failure::usage(format!("{} is a directory: use -r", local.display())));
+        }
+        // `.` and `..` get the name of the directory that they lead to.
+        let name = local
+            .file_name()
+            .map(OsStr::to_owned)
+            .or_else(|| local.canonicalize().ok()?.file_name().map(OsStr::to_owned));
+        let name = if let Some(name) = name.as_ref().filter(|_| paths.len() > 1) {
+            Name::new(name.as_bytes()).map_err(|error| ClientError::from(error).at(local))?
+        } else {
+            let mut path = into_dir(client, target, name.as_deref()).await?;
+            if metadata.is_file() {
+                path = behind_symlinks(client, path).await?;
+            }
+            let spot = client.spot(&path).await?;
+            if spot.must_be_dir && !metadata.is_dir() {
+                return Err(ClientError::from(FsError::NotDir).at(path).into());
+            }
+            dir = path.parent().unwrap_or(Path::new("/")).to_owned();
+            spot.name
+        };
+        if names.insert(name.clone()) {
+            list.push(Source { local: local.clone(), metadata, parent: None, name });
+        } else {
+            failures.note::<()>(Err(
+                refusal("an earlier source has the same name: copy this one by itself").at(local)
+            ));
+        }
+    }
+    Ok((dir, list))
 }
 
-fn mtime(metadata: &Metadata) -> Timestamp {
-    Timestamp::from_parts(metadata.mtime(), u32::try_from(metadata.mtime_nsec()).unwrap_or(0))
+/// The path of the file to which `path` leads. A symlink that leads nowhere is not followed.
+async fn behind_symlinks(client: &Client, path: PathBuf) -> Result<PathBuf, ClientError> {
+    let mut at = path.clone();
+    for _ in 0..=SYMLINKS_MAX {
+        match client.lstat(&at).await {
+            Ok(attr) if attr.kind == FileKind::Symlink => {
+                at.pop();
+                at = join(&at, &client.readlink_at(attr.inode).await?);
+            }
+            Err(error) if error.is_not_found() => return Ok(path),
+            found => return found.map(|_| at),
+        }
+    }
+    Err(ClientError::from(FsError::Loop).at(path))
 }
 
-fn set_mtime(at: Timestamp) -> SetAttr {
-    SetAttr { mtime: Some(SetTime::At(at)), ..SetAttr::default() }
+/// The sources, and the directories that were made for them.
+struct Tree<'a> {
+    copier: &'a Copier<'a>,
+    list: &'a [Source],
+    /// The directory for the sources that the command line names, and its path.
+    top: Dir,
+    path: PathBuf,
+    /// By the index of their source.
+    dirs: HashMap<usize, Unfinished>,
 }
 
-/// Sets modes and times of directories, after the last file in them was made.
-async fn finish_dirs(client: &Client, list: &[Source], made: &[Option<InodeId>], failures: &mut Failures) {
-    let dirs = list.iter().zip(made).filter(|(s, _)| s.metadata.is_dir());
-    let mut setting = stream::iter(dirs.filter_map(|(s, inode)| Some((s, (*inode)?))))
-        .map(|(source, inode)| async move {
-            let mode = Some(source.metadata.mode() & MODE_BITS);
-            let set = SetAttr { mode, ..set_mtime(mtime(&source.metadata)) };
-            client.setattr_at(inode, set, false).await.map_err(|e| e.at(&source.local))
-        })
-        .buffer_unordered(FILES_IN_FLIGHT);
-    let bar = dirs_bar(list);
-    while let Some(result) = setting.next().await {
-        bar.inc(1);
-        failures.note(result);
+impl Tree<'_> {
+    async fn copy(mut self, failures: &mut Failures) {
+        self.begin_dirs(failures).await;
+        self.copy_files(failures).await;
+        failures.note(self.copier.clean_up().await);
+        let (tree, bar) = (&self, progress::things(Some(self.dirs.len() as u64), "directories"));
+        let mut finishing = stream::iter(&tree.dirs)
+            .map(|(index, made)| async move { (*index, tree.copier.finish_dir(made).await) })
+            .buffer_unordered(FILES_IN_FLIGHT);
+        while let Some((index, result)) = finishing.next().await {
+            bar.inc(1);
+            failures.note(result.map_err(|error| error.at(tree.target(index))));
+        }
+    }
+
+    /// The directory for the copy of a source; none if it could not be made, which was reported.
+    fn dir_for(&self, index: usize) -> Option<Dir> {
+        self.list[index].parent.map_or(Some(self.top), |parent| Some(self.dirs.get(&parent)?.dir))
+    }
+
+    fn target(&self, index: usize) -> PathBuf {
+        let Source { parent, name, .. } = &self.list[index];
+        join(&parent.map_or_else(|| self.path.clone(), |parent| self.target(parent)), name.as_bytes())
+    }
+
+    async fn begin_dirs(&mut self, failures: &mut Failures) {
+        let (copier, list) = (self.copier, self.list);
+        let dirs: Vec<usize> = (0..list.len()).filter(|&index| list[index].metadata.is_dir()).collect();
+        let bar = progress::things(Some(dirs.len() as u64), "directories");
+        let mut rest = dirs.as_slice();
+        while let Some(&first) = rest.first() {
+            // One level at a time, so that each parent exists.
+            let (level, below) =
+                rest.split_at(rest.partition_point(|&index| list[index].parent < Some(first)));
+            let level: Vec<_> =
+                level.iter().filter_map(|&index| Some((index, self.dir_for(index)?))).collect();
+            let mut making = stream::iter(level)
+                .map(|(index, parent)| async move { (index, copier.begin_dir(&list[index], parent).await) })
+                .buffer_unordered(FILES_IN_FLIGHT);
+            while let Some((index, made)) = making.next().await {
+                bar.inc(1);
+                let made = made.map_err(|error| error.at(self.target(index)));
+                failures.note(made.map(|made| self.dirs.insert(index, made)));
+            }
+            rest = below;
+        }
+    }
+
+    async fn copy_files(&self, failures: &mut Failures) {
+        // The names of each file.
+        let (mut files, mut place_of) = (Vec::<Vec<usize>>::new(), HashMap::new());
+        for (index, Source { metadata, .. }) in
+            self.list.iter().enumerate().filter(|(_, s)| !s.metadata.is_dir())
+        {
+            let place =
+                (metadata.nlink() > 1).then(|| *place_of.entry(identity(metadata)).or_insert(files.len()));
+            match place.and_then(|place| files.get_mut(place)) {
+                Some(names) => names.push(index),
+                None => files.push(vec![index]),
+            }
+        }
+        let bars = CopyBars::of(files.iter().map(|names| self.list[names[0]].metadata.len()));
+        let mut copying = stream::iter(files)
+            .map(|names| self.copy_file(names, &bars.bytes))
+            .buffer_unordered(FILES_IN_FLIGHT);
+        while let Some(errors) = copying.next().await {
+            bars.files.inc(1);
+            errors.into_iter().for_each(|error| failures.note::<()>(Err(error)));
+        }
+    }
+
+    /// Copies a file under the first of its names that works, and links the other names.
+    async fn copy_file(&self, names: Vec<usize>, bar: &ProgressBar) -> Vec<ClientError> {
+        let (mut twin, mut errors) = (None, Vec::new());
+        for index in names {
+            let Some(dir) = self.dir_for(index) else { continue };
+            let kept = self.copier.copy(&self.list[index], dir, twin, bar).await.and_then(|stored| {
+                twin = twin.or(stored.linkable);
+                stored.kept
+            });
+            errors.extend(kept.err().map(|error| error.at(self.target(index))));
+        }
+        errors
     }
 }
