@@ -11,6 +11,7 @@ mod common;
 
 mod bad_input;
 mod commands;
+mod copies;
 mod damage;
 mod exactly_once;
 mod failover;
