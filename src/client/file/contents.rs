@@ -14,8 +14,8 @@ use futures::{FutureExt, StreamExt};
 
 use crate::runtime::{self, Buffer};
 use crate::types::{
-    Attr, Cred, Extent, ExtentSource, INLINE_LEN_MAX, InodeId, MakeUnnamed, Publish, Timestamp, Update,
-    UpdateReply,
+    Attr, Cred, Extent, ExtentSource, FsError, INLINE_LEN_MAX, InodeId, MakeUnnamed, Publish, Timestamp,
+    Update, UpdateReply,
 };
 
 use super::super::blocks::budget;
@@ -196,12 +196,20 @@ impl Client {
         Ok(())
     }
 
-    /// Keeps `contents` in a file that never gets a name.
-    pub(super) async fn stage(&self, dir: InodeId, contents: &Contents) -> Result<Handle, ClientError> {
+    /// Keeps `contents` in a file that never gets a name. `None` if the client's key is bound to users who
+    /// may not write `dir`.
+    pub(super) async fn stage(
+        &self,
+        dir: InodeId,
+        contents: &Contents,
+    ) -> Result<Option<Handle>, ClientError> {
         // A caller who may write a file need not be allowed to write its directory.
-        let handle = self.with_cred(Cred::root()).unnamed(dir, 0).await?;
+        let handle = match self.with_cred(Cred::root()).unnamed(dir, 0).await {
+            Err(error) if error.fs() == Some(FsError::Denied) => return Ok(None),
+            made => made?,
+        };
         self.publish_all(handle.inode(), contents, None).await?;
-        Ok(handle)
+        Ok(Some(handle))
     }
 
     /// Frees the blocks of a put that has failed with `error`. The cluster frees only blocks that were once

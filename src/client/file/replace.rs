@@ -26,7 +26,7 @@ impl Client {
     pub(super) async fn replace(&self, file: &Replaced, contents: &Contents) -> Result<Attr, ClientError> {
         // Extents that are too many for one command travel ahead, in a file without a name.
         let is_long = contents.extents.len() > PUBLISH_EXTENTS_MAX;
-        let staged = if is_long { Some(self.stage(file.dir, contents).await?) } else { None };
+        let staged = if is_long { self.stage(file.dir, contents).await? } else { None };
         let new = match &staged {
             Some(staged) => NewContents::Of(staged.inode()),
             None => NewContents::Extents { extents: contents.extents.clone(), size: contents.size },
@@ -38,11 +38,7 @@ impl Client {
         }
         // The staged file keeps the blocks for the next round, if another writer overwrites them.
         let _staged = match staged {
-            None if contents.session.is_some() => match self.stage(file.dir, contents).await {
-                // The key's user may not write the directory. Only a second round fails without the file.
-                Err(error) if error.fs() == Some(FsError::Denied) => None,
-                staged => Some(staged?),
-            },
+            None if contents.session.is_some() => self.stage(file.dir, contents).await?,
             staged => staged,
         };
         Box::pin(self.replace_in_steps(file, contents)).await.map_err(|error| ClientError::Partial {
