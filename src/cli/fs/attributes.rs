@@ -111,11 +111,13 @@ pub(super) fn local_names(list: impl Fn(&mut [u8]) -> Result<usize, Errno>) -> i
     Ok(names.split(|byte| *byte == 0).filter(|name| !name.is_empty()).map(Bytes::copy_from_slice).collect())
 }
 
-/// The result of a system call that tells the length of its result when it gets an empty buffer.
+/// The bytes from a system call for extended attributes. Most results are short, and none exceeds 64 KiB.
 pub(super) fn sized(call: impl Fn(&mut [u8]) -> Result<usize, Errno>) -> Result<Bytes, Errno> {
-    let mut bytes = vec![0; call(&mut [])?];
-    let len = if bytes.is_empty() { 0 } else { call(&mut bytes)? };
-    Ok(Bytes::from(bytes).slice(..len))
+    let into = |room: &mut [u8]| call(room).map(|len| Bytes::copy_from_slice(&room[..len]));
+    match into(&mut [0; 256]) {
+        Err(Errno::RANGE) => into(&mut vec![0; 64 << 10]),
+        short => short,
+    }
 }
 
 /// A copy whose attributes can be set.

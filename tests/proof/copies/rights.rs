@@ -24,7 +24,7 @@ async fn owners_and_attributes_are_kept_or_named() {
     let sides = Sides::start().await;
     sides.run("mkdir tree; touch tree/{listed,group,program}; chown -R 4321:9 tree; chmod 640 tree/group");
     setxattr(sides.path("tree/listed"), "system.posix_acl_access", &list(), XattrFlags::empty()).unwrap();
-    setxattr(sides.path("tree"), "user.tag", b"kept", XattrFlags::empty()).unwrap();
+    setxattr(sides.path("tree"), "user.tag", &[b'x'; 300], XattrFlags::empty()).unwrap();
     sides.run(
         r#"
         chmod 6755 tree/program
