@@ -13,6 +13,7 @@ from ._native import Connection, OpenFile
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer, WriteableBuffer
+    from fsspec import AbstractFileSystem
 
 # The maximum number of bytes to read or write in one call. It is limited because the library copies them.
 PART_MAX = 8 << 20
@@ -109,9 +110,20 @@ class RawFile(io.RawIOBase):
 class Reader(io.BufferedReader):
     """A buffered file with the attribute ``size``, which fsspec expects."""
 
-    def __init__(self, raw: RawFile) -> None:
+    def __init__(self, fs: AbstractFileSystem, raw: RawFile) -> None:
         super().__init__(raw, BUFFER_LEN)
         self.size = raw.size
+        self._fs = fs
+
+    def __reduce_ex__(self, protocol: object) -> tuple[Any, ...]:
+        return reopen, (self._fs, self.name, self.tell())
+
+
+def reopen(fs: AbstractFileSystem, path: str, position: int) -> Reader:
+    """Makes the copy of a pickled ``Reader``."""
+    file: Reader = fs.open(path, "rb")
+    file.seek(position)
+    return file
 
 
 class Writer(io.BufferedWriter):
@@ -167,13 +179,15 @@ class StagedWriter(Writer):
         self.close()
 
 
-def open_file(connection: Connection, path: str, mode: str, autocommit: bool) -> io.IOBase:
+def open_file(
+    fs: AbstractFileSystem, connection: Connection, path: str, mode: str, autocommit: bool
+) -> io.IOBase:
     """Opens a file in a binary mode of Python's ``open``."""
     kind = mode.replace("b", "", 1)
     if kind.removesuffix("+") not in ("r", "w", "x", "a"):
         raise ValueError(f"invalid mode {mode!r}: give r, w, x or a, with + and b if needed")
     if kind == "r":
-        return Reader(RawFile(connection, path, mode))
+        return Reader(fs, RawFile(connection, path, mode))
     if not autocommit:
         if kind not in ("w", "x"):
             raise ValueError(f"a transaction writes whole files: use mode w or x, not {mode!r}")

@@ -7,17 +7,23 @@ import io
 import os
 import posixpath
 import stat
+import warnings
 from collections.abc import Callable, Iterator
-from datetime import datetime, timedelta, timezone
+from contextlib import closing
+from datetime import datetime, timezone
 from functools import partial
 from glob import has_magic
+from pathlib import PurePosixPath
 from typing import Any, TypeVar
 
 from fsspec import AbstractFileSystem
-from fsspec.utils import stringify_path
+from fsspec.callbacks import DEFAULT_CALLBACK, Callback
+from fsspec.utils import isfilelike, stringify_path
 
+from ._connections import forget, shared
+from ._copies import ACCESS_LIST, mode_of_copy, receive, send, xattrs_of
 from ._file import open_file
-from ._moves import Moves, check_moves, moves_into
+from ._moves import Moves, check_moves, is_below, moves_into
 from ._native import Connection
 
 Info = dict[str, Any]
@@ -85,7 +91,16 @@ def raise_unless_absent(error: OSError) -> None:
         raise error
 
 
-class PohmelFileSystem(AbstractFileSystem):
+class Cached(type(AbstractFileSystem)):  # type: ignore[misc]
+    """Gives ``skip_instance_cache`` a new connection. fsspec hides that option from ``__init__``."""
+
+    def __call__(cls, *args: Any, **kwargs: Any) -> Any:
+        if kwargs.get("skip_instance_cache"):
+            forget()
+        return super().__call__(*args, **kwargs)
+
+
+class PohmelFileSystem(AbstractFileSystem, metaclass=Cached):
     """The files of a POHMELFS cluster, accessed with the rights and the umask of this process.
 
     Parameters
@@ -119,16 +134,19 @@ class PohmelFileSystem(AbstractFileSystem):
         self.cluster = cluster if isinstance(cluster, str) else ",".join(cluster)
         self.timeout = float(timeout)
         self.key = os.path.abspath(os.path.expanduser(key)) if key else None
-        self._connect()
-
-    def _connect(self) -> None:
-        self._connected = (os.getpid(), Connection(self.cluster, timedelta(seconds=self.timeout), self.key))
+        self._shared = shared(self.cluster, self.timeout, self.key)
+        self._shared.connection()
 
     @property
     def _connection(self) -> Connection:
-        if self._connected[0] != os.getpid():
-            self._connect()
-        return self._connected[1]
+        if self._shared.pid != os.getpid():
+            self._shared = shared(self.cluster, self.timeout, self.key)
+        return self._shared.connection()
+
+    @classmethod
+    def clear_instance_cache(cls) -> None:
+        forget()
+        super().clear_instance_cache()
 
     def __reduce__(self) -> tuple[Any, ...]:
         # Pickle the resolved addresses, because a worker on another machine may lack POHMELFS_CLUSTER.
@@ -191,14 +209,24 @@ class PohmelFileSystem(AbstractFileSystem):
         return infos if detail else [info["name"] for info in infos]
 
     def _listed(self, info: Info) -> Info:
-        """Returns the entry as ``ls`` shows it: a symlink to a file gets the attributes of that file.
+        """Returns the entry as ``ls`` shows it: a symlink gets the attributes of what it leads to.
 
-        Other symlinks are shown as links, so that a walk never follows one out of its tree.
+        It stays a link if it leads nowhere, or back to a directory of its own path, where a walk has no end.
         """
-        try:
-            return self.info(info["name"]) if info["type"] == "link" and self.isfile(info["name"]) else info
-        except PermissionError:
+        if info["type"] != "link":
             return info
+        try:
+            target = self.info(info["name"])
+        except PermissionError:
+            warnings.warn(f"no permission to follow the symlink {info['name']}", stacklevel=2)
+            return info
+        except OSError as error:
+            raise_unless_absent(error)
+            return info
+        above = (self.info(str(parent))["ino"] for parent in PurePosixPath(info["name"]).parents)
+        return (
+            info if target["type"] == "directory" and target["ino"] in above else {**target, "islink": True}
+        )
 
     def walk(
         self, path: str, maxdepth: int | None = None, topdown: bool = True, **kwargs: Any
@@ -211,7 +239,7 @@ class PohmelFileSystem(AbstractFileSystem):
     def mkdir(self, path: str, create_parents: bool = True, **kwargs: Any) -> None:
         if create_parents:
             self._connection.mkdir_all(self._parent(path))
-        self._connection.mkdir(self._strip_protocol(path))
+        self._connection.mkdir(self._strip_protocol(path), 0o777)
 
     def makedirs(self, path: str, exist_ok: bool = False) -> None:
         if exist_ok:
@@ -228,10 +256,18 @@ class PohmelFileSystem(AbstractFileSystem):
     def _is_pattern(self, path: str) -> bool:
         return has_magic(self._strip_protocol(path)) and not self.lexists(path)
 
+    def _matches(self, pattern: str) -> set[str]:
+        """Expands a pattern for ``rm`` and ``mv``, which must not leave their tree through a symlink."""
+        found = self.expand_path(pattern)
+        passed = {parent for path in found for parent in PurePosixPath(path).parents}
+        unnamed = map(str, passed - set(PurePosixPath(pattern).parents))
+        links = {path for path in unnamed if self._type(path, follow=False) == "link"}
+        return {path for path in found if not is_below(path, links)}
+
     def _expand(self, paths: Any) -> set[str]:
         found: set[str] = set()
         for each in self._strip_protocol([paths] if is_one_path(paths) else list(paths)):
-            found.update(self.expand_path(each) if self._is_pattern(each) else [each])
+            found.update(self._matches(each) if self._is_pattern(each) else [each])
         return found
 
     def rm(self, path: str | list[str], recursive: bool = False, maxdepth: int | None = None) -> None:
@@ -296,8 +332,76 @@ class PohmelFileSystem(AbstractFileSystem):
             path, data = self._strip_protocol(path), bytes(memoryview(value))
             self._with_parents(path, lambda: self._connection.put(path, data, mode == "create"))
 
+    def cat_file(self, path: str, start: int | None = None, end: int | None = None, **kwargs: Any) -> bytes:
+        if start is None and end is None and not kwargs.get("compression"):
+            return self._connection.read(self._strip_protocol(path))
+        return bytes(super().cat_file(path, start, end, **kwargs))
+
+    def put(self, *args: Any, **kwargs: Any) -> None:
+        links: list[tuple[str, str]] = []
+        super().put(*args, _links=links, **kwargs)
+        # fsspec's walk of a local tree does not enter a symlink.
+        for lpath, rpath in links:
+            if not all(self.lexists(posixpath.join(rpath, name)) for name in os.listdir(lpath)):
+                warnings.warn(
+                    f"{lpath} is a symlink, and its entries were not copied: put it by itself", stacklevel=2
+                )
+
+    def put_file(
+        self,
+        lpath: Any,
+        rpath: str,
+        callback: Callback = DEFAULT_CALLBACK,
+        mode: str = "overwrite",
+        **kwargs: Any,
+    ) -> None:
+        links, path, source = kwargs.pop("_links", []), self._strip_protocol(rpath), os.stat(lpath)
+        parent = self._with_parents(path, lambda: self.info(self._parent(path)))
+        has_list = ACCESS_LIST in xattrs_of(lpath)
+        bits = mode_of_copy(source.st_mode, source.st_gid, has_list, parent["mode"], parent["gid"])
+        if stat.S_ISDIR(source.st_mode):
+            self._make_copy_of_dir(path, bits, exist_ok=mode != "create")
+            if os.path.islink(lpath):
+                links.append((lpath, path))
+        elif self._intrans or kwargs.get("compression"):
+            super().put_file(lpath, path, callback, mode, **kwargs)
+        else:
+            with io.FileIO(lpath) as file:
+                callback.set_size(source.st_size if stat.S_ISREG(source.st_mode) else None)
+                with closing(self._connection.upload(path, bits, mode == "create")) as upload:
+                    send(file, upload, callback.relative_update)
+
+    def _make_copy_of_dir(self, path: str, mode: int, exist_ok: bool) -> None:
+        try:
+            self._connection.mkdir(path, mode)
+        except OSError:
+            if not (exist_ok and self.isdir(path)):
+                raise
+
+    def get_file(
+        self,
+        rpath: str,
+        lpath: Any = None,
+        callback: Callback = DEFAULT_CALLBACK,
+        outfile: Any = None,
+        **kwargs: Any,
+    ) -> None:
+        if outfile is not None or isfilelike(lpath) or kwargs.get("compression"):
+            super().get_file(rpath, lpath, callback, outfile, **kwargs)
+            return
+        source, directory = self.info(rpath), os.path.dirname(os.path.abspath(lpath))
+        os.makedirs(directory, exist_ok=True)
+        parent, has_list = os.stat(directory), self._connection.has_xattr(source["name"], ACCESS_LIST)
+        bits = mode_of_copy(source["mode"], source["gid"], has_list, parent.st_mode, parent.st_gid)
+        if source["type"] == "directory":
+            os.makedirs(lpath, bits, exist_ok=True)
+        else:
+            callback.set_size(source["size"])
+            with closing(self._connection.download(source["name"])) as download:
+                receive(download, os.fspath(lpath), bits, callback.relative_update)
+
     def _open(self, path: str, mode: str = "rb", autocommit: bool = True, **kwargs: Any) -> io.IOBase:
-        attempt = partial(open_file, self._connection, self._strip_protocol(path), mode, autocommit)
+        attempt = partial(open_file, self, self._connection, self._strip_protocol(path), mode, autocommit)
         return attempt() if "r" in mode else self._with_parents(path, attempt)
 
     def _with_parents(self, path: str, create: Callable[[], T]) -> T:

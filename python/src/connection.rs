@@ -15,6 +15,7 @@ use pyo3::pybacked::PyBackedBytes;
 
 use crate::file::OpenFile;
 use crate::session::{Call, OfProcess, Session};
+use crate::transfer::{Download, Upload};
 
 /// Modes of new files and directories, before the umask.
 const FILE_MODE: u32 = 0o666;
@@ -90,8 +91,8 @@ impl Connection {
         })
     }
 
-    fn mkdir(&self, py: Python<'_>, path: PathBuf) -> PyResult<()> {
-        self.run(py, |client| async move { client.mkdir(path, DIR_MODE).await.map(drop) })
+    fn mkdir(&self, py: Python<'_>, path: PathBuf, mode: u32) -> PyResult<()> {
+        self.run(py, |client| async move { client.mkdir(path, mode).await.map(drop) })
     }
 
     fn mkdir_all(&self, py: Python<'_>, path: PathBuf) -> PyResult<()> {
@@ -137,6 +138,22 @@ impl Connection {
     fn put(&self, py: Python<'_>, path: PathBuf, data: PyBackedBytes, exclusive: bool) -> PyResult<()> {
         let options = PutOptions { mode: FILE_MODE, exclusive, mtime: None };
         self.run(py, |client| async move { client.put(&data[..], path, options).await.map(drop) })
+    }
+
+    fn read(&self, py: Python<'_>, path: PathBuf) -> PyResult<Vec<u8>> {
+        self.run(py, |client| async move { client.read(path).await })
+    }
+
+    fn has_xattr(&self, py: Python<'_>, path: PathBuf, name: String) -> PyResult<bool> {
+        self.run(py, |client| async move { Ok(client.listxattr(path).await?.contains(&name.into())) })
+    }
+
+    fn upload(&self, path: PathBuf, mode: u32, exclusive: bool) -> PyResult<Upload> {
+        Ok(Upload::start(self.0.get()?.clone(), path, PutOptions { mode, exclusive, mtime: None }))
+    }
+
+    fn download(&self, path: PathBuf) -> PyResult<Download> {
+        Ok(Download::start(self.0.get()?.clone(), path))
     }
 
     /// Opens a file. `mode` is a valid mode of Python's `open`. If `private` is set, a new file gets

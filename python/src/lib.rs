@@ -5,9 +5,16 @@
 mod connection;
 mod file;
 mod session;
+mod transfer;
+
+/// The umask of the process. `os.umask` would have to change it, under the feet of other threads.
+#[pyo3::pyfunction]
+fn umask() -> u32 {
+    pohmelfs::runtime::umask()
+}
 
 #[pyo3::pymodule]
 mod _native {
     #[pymodule_export]
-    use super::{connection::Connection, file::OpenFile};
+    use super::{connection::Connection, file::OpenFile, transfer::Download, transfer::Upload, umask};
 }

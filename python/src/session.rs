@@ -11,6 +11,7 @@ use pohmelfs::{Client, ClientError, ClientOptions, Key};
 use pyo3::exceptions::{PyOSError, PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
 use tokio::runtime::{Builder, Runtime};
+use tokio::task::JoinHandle;
 
 /// How often a waiting call lets Python handle signals.
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(100);
@@ -64,6 +65,10 @@ impl Session {
         let client =
             wait(py, &runtime, async move { Client::connect_with_key(&servers, options, key).await })?;
         Ok(Self { client: client.with_umask(pohmelfs::runtime::umask()), runtime })
+    }
+
+    pub fn spawn(&self, call: impl Call<()>) -> JoinHandle<Result<(), ClientError>> {
+        self.runtime.spawn(call)
     }
 
     pub fn wait<T: Send + 'static>(&self, py: Python<'_>, call: impl Call<T>) -> PyResult<T> {

@@ -3,6 +3,7 @@
 import io
 import multiprocessing
 import os
+import pickle
 import random
 import re
 import signal
@@ -226,3 +227,20 @@ def test_ctrl_c_ends_a_call_that_waits():
             errors = child.communicate()[1]
     assert "KeyboardInterrupt" in errors
     assert "TimeoutError" not in errors
+
+
+def test_threads_share_a_session_but_no_transaction(fs) -> None:
+    with ThreadPoolExecutor(1) as pool, fs.transaction:
+        other = pool.submit(fsspec.filesystem, "pohmelfs", timeout=29).result()
+        assert not other._intrans
+    assert other._connection is fsspec.filesystem("pohmelfs", timeout=29)._connection
+    assert other._connection is not type(fs)(timeout=29, skip_instance_cache=True)._connection
+
+
+def test_a_pickled_reader_goes_on_at_its_position(fs, home: str) -> None:
+    fs.pipe(f"{home}/f", b"hello")
+    with fs.open(f"{home}/f") as file:
+        file.read(1)
+        assert pickle.loads(pickle.dumps(file)).read() == file.read() == b"ello"
+    with fs.open(f"{home}/f", "wb") as file, pytest.raises(TypeError):
+        pickle.dumps(file)

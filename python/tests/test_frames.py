@@ -4,6 +4,7 @@ import dask.dataframe as dd
 import pandas as pd
 import pytest
 from pandas.testing import assert_frame_equal
+from test_files import command
 
 FRAME = pd.DataFrame({"number": range(30_000), "town": ["Köln", "Томск", "a,b"] * 10_000})
 
@@ -37,3 +38,16 @@ def test_dask_replaces_a_data_set(home):
     for count in (30_000, 100):
         dd.from_pandas(FRAME[:count], npartitions=3).to_parquet(url, overwrite=True)
         assert list(dd.read_parquet(url).number.compute()) == list(range(count))
+
+
+def test_a_symlinked_partition_is_read_but_not_removed(fs, home: str) -> None:
+    FRAME.to_parquet(f"pohmelfs://{home}/set", partition_cols=["town"])
+    partition = fs.ls(f"{home}/set", detail=False)[0]
+    fs.mv(partition, f"{home}/archive")
+    command("ln", "-s", "../archive", partition)
+    command("ln", "-s", "../set", f"{home}/archive/loop")
+    assert len(pd.read_parquet(f"pohmelfs://{home}/set")) == len(FRAME)
+    assert len(fs.glob(f"{home}/set/*/*.parquet")) == 3
+    fs.rm(f"{home}/set/**/*.parquet")
+    fs.rm(f"{home}/set", recursive=True)
+    assert len(fs.glob(f"{home}/archive/*.parquet")) == 1
