@@ -227,6 +227,14 @@ pub(in crate::client) async fn exchange(
         if error.is_bad_key() {
             bad_key = Some(error);
         }
+        // Each server was asked, none has ever let this client in, and one demands a key that the client
+        // lacks. The servers that are down would demand it too.
+        if attempts >= server_count
+            && servers.key.is_none()
+            && let Some(refusal) = bad_key.take_if(|_| servers.list().iter().all(|s| s.node().is_none()))
+        {
+            return Err(failure(refusal));
+        }
         if !pause.is_zero() {
             runtime::sleep(pause).await;
         }
