@@ -88,9 +88,13 @@ const CONFINED: &[(&str, &[&str], &str)] = &[
     ("Instant::now", &["src/runtime/"], "a simulation owns the clock"),
     ("SystemTime", &["src/runtime/"], "a simulation owns the clock"),
     ("rand", &["src/runtime/"], "a simulation owns the dice"),
-    // `src/http` and the status socket of a mount may bypass `src/net`: they serve people and Prometheus, and
+    // `src/http` and the sockets of a mount may bypass `src/net`: they serve people and Prometheus, and
     // never run in a simulation.
-    ("tokio::net", &["src/net/", "src/http/", "src/mount/status.rs"], "a simulation owns the network"),
+    (
+        "tokio::net",
+        &["src/net/", "src/http/", "src/mount/status.rs", "src/mount/ending.rs"],
+        "a simulation owns the network",
+    ),
     ("std::net::TcpStream", &["src/net/"], "a simulation owns the network"),
     ("std::net::TcpListener", &["src/net/"], "a simulation owns the network"),
     (

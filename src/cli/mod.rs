@@ -307,7 +307,7 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
         Command::Policy(args) => tool(&global, cluster::policy(&global, &args)),
         Command::Workers(args) => tool(&global, cluster::workers(&global, &args)),
         Command::Mount(args) => mount::run(&global, &args),
-        Command::Umount(args) => tool(&global, mount::umount(&args)),
+        Command::Umount(args) => mount::umount(&global, &args),
         Command::Stats(args) => tool(&global, mount::stats(&args)),
         Command::Fs(args) => tool(&global, fs::run(&global, &args)),
         Command::Locate(args) => tool(&global, locate::run(&global, &args)),

@@ -2,9 +2,11 @@
 //!
 //! The command line uses these modules. `fuse` communicates with the kernel; `fs` answers its requests with
 //! calls of the client library; `service` combines both; `sharing` lets several mounts of a cluster be one
-//! filesystem; `table` and `status` give information about a mount to other programs.
+//! filesystem; `table` and `status` give information about a mount to other programs; `ending` lets an
+//! unmount wait until everything is stored.
 //! Not here: what a lookup or a write does in the cluster (`client`).
 
+pub(crate) mod ending;
 pub mod fs;
 pub mod fuse;
 mod options;

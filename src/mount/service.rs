@@ -3,13 +3,14 @@
 //!
 //! The command line calls [`Service::start`], waits for [`Service::gone`], then calls [`Service::stop`].
 //! Holds: after a successful start the directory answers; after a failed start nothing is mounted and no
-//! session is left open; at the end everything that was written is flushed, or its loss is logged.
+//! session is left open; at the end everything that was written is durable, or the error names it.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::ending::{self, Ending, NotStored};
 use super::fs::{Atime, FsOptions, MountFs};
 use super::fuse::{self, Mount, MountError, Notifier, Stats};
 pub use super::options::MountOptions;
@@ -17,6 +18,7 @@ use super::sharing::{self, DeviceSocket, Joined, Others, Turn};
 use super::status::{MountStatus, OpStatus, StatusSocket};
 use super::table;
 use crate::client::{Client, ClientError, ClientOptions};
+use crate::net::UnixSocket;
 use crate::runtime::{self, Instant, Tasks};
 use crate::types::{Cred, FileKind, InodeId, ROOT_INODE};
 
@@ -25,18 +27,29 @@ const FLUSH_AGE: Duration = Duration::from_secs(5);
 /// Takes the place of `FLUSH_AGE` in the write-back mode, where nothing stays unsent for more than a second.
 const WRITE_BACK_AGE: Duration = Duration::from_millis(500);
 
+/// Longest wait for the end of the session, if the cluster has just failed to store the last changes.
+const HOPELESS_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Why mounting failed.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "each says what it is")]
 pub enum StartError {
     #[error("{0}")]
     Mount(#[from] MountError),
-    #[error("cannot reach the cluster: {0}; check the addresses, and `pohmelfs status`")]
+    #[error("{}", not_connected(.0))]
     Cluster(ClientError),
     #[error("{0}")]
     Subdir(ClientError),
     #[error("{} is not a directory of the cluster", .0.display())]
     NotDirectory(PathBuf),
+}
+
+fn not_connected(error: &ClientError) -> String {
+    match error {
+        // This error has its own advice.
+        ClientError::Rpc { last, .. } if last.is_bad_key() => last.to_string(),
+        _ => format!("cannot reach the cluster: {error}; check the addresses, and `pohmelfs status`"),
+    }
 }
 
 /// A mount.
@@ -118,6 +131,9 @@ impl Service {
         let others = Others::find(client, options).await;
         let (joined, mut warnings) = others.join(dir, options).await;
         warnings.extend(unreached);
+        if write_back && !options.fuse.read_only {
+            warnings.extend(ending::missing_helper());
+        }
         if is_wanted && !write_back {
             warnings.push("-o writeback has no effect: it needs a key that may change all files".into());
         }
@@ -162,7 +178,10 @@ impl Service {
     /// of them are unmounted.
     pub async fn gone(&self) {
         match &self.behind {
-            Behind::Own(server) => server.mount.gone().await,
+            Behind::Own(server) => tokio::select! {
+                () = server.mount.gone() => {}
+                () = server.ending.given_up() => {}
+            },
             Behind::Other(joined) => joined.gone().await,
         }
     }
@@ -184,16 +203,40 @@ impl Service {
         true
     }
 
-    /// Unmounts the directory, flushes the remaining bytes and ends the session.
+    /// Stores what was written so far. False if this process still has writes that the cluster does not take;
+    /// the log names them.
+    pub async fn store(&self) -> bool {
+        let Behind::Own(server) = &self.behind else { return true };
+        !matches!(server.ending.store().await, Err(NotStored::Unsent { .. }))
+    }
+
+    /// Stores what was written, unmounts the directory and ends the session.
     ///
     /// # Errors
-    /// When the directory cannot be unmounted. Everything else is stopped even then.
+    /// When something is not stored, or the directory cannot be unmounted. Everything of this process is
+    /// stopped even then.
     pub async fn stop(self) -> Result<(), MountError> {
         match self.behind {
             Behind::Own(server) => server.stop().await,
-            Behind::Other(joined) => joined.stop().await,
+            Behind::Other(joined) => leave(joined).await,
         }
     }
+}
+
+/// Ends a mount that another program serves. If that program cannot store, the directory stays mounted.
+async fn leave(joined: Joined) -> Result<(), MountError> {
+    let Some(mut program) = joined.connect().await else { return joined.stop().await };
+    let waiting = |backlog| tracing::info!("waiting for the cluster to store {backlog}");
+    let stored = program.store(waiting).await;
+    if let Err(left @ NotStored::Unsent { .. }) = stored {
+        return Err(not_stored(left));
+    }
+    joined.stop().await?;
+    program.store(waiting).await.and(stored).map_err(not_stored)
+}
+
+fn not_stored(left: NotStored) -> MountError {
+    MountError::Protocol(left.to_string())
 }
 
 /// Adapts the options to the client's key. The mount shows the key's directory unless the options name
@@ -214,6 +257,9 @@ struct Server {
     mount: Mount,
     fs: MountFs,
     tasks: Tasks,
+    ending: Arc<Ending>,
+    /// Answers unmounts. It outlives `tasks` and the session, so that an unmount can wait for their end.
+    last_task: Tasks,
 }
 
 impl Server {
@@ -271,7 +317,7 @@ impl Server {
         tasks.spawn("mount-access-times", fs.clone().report_reads(tasks.stopping()));
         tasks.spawn("free-buffers", runtime::free_idle_buffers(tasks.stopping()));
         let root_dir = if root == ROOT_INODE { Path::new("/") } else { &options.subdir };
-        let server = Self { mount, fs, tasks };
+        let server = Self { mount, ending: Ending::new(fs.clone()), fs, tasks, last_task: Tasks::new() };
         server.tell(options, root_dir);
         if client.map().groups.is_empty() {
             tracing::warn!(
@@ -288,13 +334,22 @@ impl Server {
         Ok(server)
     }
 
-    /// Opens the sockets for the status and for mounts that join this filesystem.
+    /// Opens the sockets for the status, for unmounts, and for mounts that join this filesystem.
     fn tell(&self, options: &MountOptions, root: &Path) {
         let (mount, tasks) = (&self.mount, &self.tasks);
         let Some(mounted) = table::find(mount.dir()) else {
             tracing::warn!("the mount is missing in the table of mounts: `pohmelfs stats` will not work");
             return;
         };
+        match UnixSocket::listen(ending::socket_of(&mounted), 0o600) {
+            Ok(socket) => {
+                self.last_task
+                    .spawn("mount-ending", self.ending.clone().serve(socket, self.last_task.stopping()));
+            }
+            Err(error) => {
+                tracing::warn!(%error, "cannot open the socket for unmounts: they will show no progress")
+            }
+        }
         let mut shares = false;
         if !options.separate && rustix::process::geteuid().is_root() {
             match DeviceSocket::listen(&mounted) {
@@ -308,7 +363,8 @@ impl Server {
             }
         }
         let mut settings = sharing::settings(options);
-        settings.extend(sharing::bound_key(self.fs.client()).map(|serial| (sharing::KEY.to_owned(), serial)));
+        settings
+            .extend(sharing::key_serial(self.fs.client()).map(|serial| (sharing::KEY.to_owned(), serial)));
         settings.insert("transport".to_owned(), mount.negotiated().transport.name().to_owned());
         let status = Status {
             stats: mount.stats(),
@@ -331,13 +387,26 @@ impl Server {
     }
 
     async fn stop(self) -> Result<(), MountError> {
+        // Store first: an unmount by force drops what the kernel has in mapped pages.
+        let before = self.ending.store().await;
         let unmounted = self.mount.unmount().await;
-        // One of these tasks flushes all remaining writes when it is stopped.
-        self.tasks.stop().await;
-        let client = self.fs.client().clone();
-        drop(self.fs);
-        client.close().await;
-        unmounted
+        // Programs could write until now. But a cluster that has just failed gets no second timeout.
+        let stored = match before {
+            Err(NotStored::Unsent { reason, .. }) => Err(self.ending.unsent(reason)),
+            _ => self.ending.store().await,
+        };
+        self.ending.end_with(&stored);
+        let closing = async {
+            self.tasks.stop().await;
+            self.fs.client().clone().close().await;
+        };
+        if !matches!(stored, Err(NotStored::Unsent { .. })) {
+            closing.await;
+        } else if runtime::timeout(HOPELESS_CLOSE_TIMEOUT, closing).await.is_err() {
+            tracing::info!("the session is left to expire");
+        }
+        self.last_task.stop().await;
+        stored.map_err(not_stored).and(unmounted)
     }
 }
 

@@ -25,9 +25,10 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::mount::{UnmountFlags, unmount};
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 
+use super::ending::{self, Program};
 use super::fs::Atime;
 use super::fuse::mountinfo::{Changes, MountEntry, mounts};
-use super::fuse::{self, Errno, FS_TYPE, MountError};
+use super::fuse::{self, Errno, MountError};
 use super::options::MountOptions;
 use super::status::{self, MountStatus};
 use crate::client::Client;
@@ -145,14 +146,13 @@ pub(super) fn settings(options: &MountOptions) -> BTreeMap<String, String> {
     all.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
 }
 
-/// The name of an entry in the `settings` of a mount's status. If the mount's key is bound, the entry holds
-/// the serial of the key.
+/// The entry in the `settings` of a mount's status that holds the serial of the mount's key.
 pub(super) const KEY: &str = "key";
 
-/// The serial of a client's key, if the key is bound (limited to a directory, to reading, or to some users).
-/// The key matters because a mount that joins another mount gets the rights of that mount.
-pub(super) fn bound_key(client: &Client) -> Option<String> {
-    client.key().map(|key| key.info()).filter(|key| key.is_bound()).map(|key| key.serial.to_string())
+/// The serial of a client's key. Only mounts with the same key share a program, because the program's key
+/// decides what its mounts may do, and they all end when that key is revoked or expires.
+pub(super) fn key_serial(client: &Client) -> Option<String> {
+    client.key().map(|key| key.info().serial.to_string())
 }
 
 /// A filesystem on this machine that shows the same cluster.
@@ -160,7 +160,7 @@ struct Other {
     /// Its mounts, the oldest first; never empty.
     entries: Vec<MountEntry>,
     status: MountStatus,
-    has_same_rights: bool,
+    has_same_key: bool,
 }
 
 /// All filesystems of the same cluster that this process can see.
@@ -170,16 +170,16 @@ impl Others {
     /// Asks all mounts for their cluster. A mount whose program has ended is ignored, because it shows no
     /// files.
     pub(super) async fn find(client: &Client, options: &MountOptions) -> Self {
-        let (cluster, key) = (client.map().cluster, bound_key(client));
+        let (cluster, key) = (client.map().cluster, key_serial(client));
         let mut filesystems: BTreeMap<String, Vec<MountEntry>> = BTreeMap::new();
-        for entry in mounts().unwrap_or_default().into_iter().filter(|entry| entry.fs_type == FS_TYPE) {
+        for entry in super::table::all() {
             filesystems.entry(entry.device.clone()).or_default().push(entry);
         }
         let asked = filesystems.into_values().map(|entries| async {
             let status = status::ask(entries.first()?).await;
             let status =
                 status.inspect_err(|reason| tracing::info!(%reason, "cannot get the status of another mount: that mount is ignored")).ok()?;
-            Some(Other { has_same_rights: status.settings.get(KEY) == key.as_ref(), entries, status })
+            Some(Other { has_same_key: status.settings.get(KEY) == key.as_ref(), entries, status })
         });
         let found = join_all(asked).await.into_iter().flatten();
         Self(found.filter(|other| other.is_of(cluster, options)).collect())
@@ -261,8 +261,8 @@ impl Other {
         if owner != 0 {
             return Some(format!("user {owner} mounted {other}"));
         }
-        if !self.has_same_rights {
-            return Some("their keys have different rights".to_owned());
+        if !self.has_same_key {
+            return Some("they were not mounted with the same key".to_owned());
         }
         if !self.status.shares {
             return Some(format!(
@@ -358,6 +358,11 @@ impl Joined {
             );
             std::future::pending::<()>().await;
         }
+    }
+
+    /// A connection to the serving program. `None` if it has ended, or is of release 0.2 or older.
+    pub(super) async fn connect(&self) -> Option<Program> {
+        Program::connect(&ending::socket_of(&self.entry)).await.ok()
     }
 
     /// Unmounts this directory only.

@@ -5,7 +5,7 @@
 //! works even if the mount hangs; a socket left by a killed mount can be distinguished from a live socket.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -205,11 +205,6 @@ impl StatusSocket {
             runtime::blocking("close status", move || drop(stream)).await;
         }
     }
-}
-
-/// True if a process listens on the socket.
-pub async fn answers(socket: &Path) -> bool {
-    UnixStream::connect(socket).await.is_ok()
 }
 
 /// Returns when the other side closes the connection. The other side must not send anything.

@@ -22,8 +22,12 @@ pub fn at(path: &Path) -> Option<MountEntry> {
 /// All mounts of a filesystem, given its device number, in the order in which they were mounted.
 #[must_use]
 pub fn all_of(device: &str) -> Vec<MountEntry> {
-    let is_of = |entry: &MountEntry| entry.fs_type == FS_TYPE && entry.device == device;
-    mounts().unwrap_or_default().into_iter().filter(is_of).collect()
+    all().into_iter().filter(|entry| entry.device == device).collect()
+}
+
+/// All mounts of POHMELFS, in the order in which they were mounted.
+pub(crate) fn all() -> Vec<MountEntry> {
+    mounts().unwrap_or_default().into_iter().filter(|entry| entry.fs_type == FS_TYPE).collect()
 }
 
 fn it_or_its_target(

@@ -42,6 +42,7 @@ mod starved;
 mod steady_reader;
 mod tour;
 mod two_mounts;
+mod unmounts;
 mod unnamed;
 mod write_back;
 mod write_times;

@@ -245,10 +245,13 @@ fn unmount(dir: &Path) -> Result<(), Failure> {
         return Ok(());
     }
     let forced = attempt(&["--force"])?;
+    text::note(&String::from_utf8_lossy(&forced.stderr));
     if forced.status.success() {
         return Ok(());
     }
-    text::note(&String::from_utf8_lossy(&forced.stderr));
+    if table::at(dir).is_none() {
+        return Err(Failure::new("the cluster has stopped without the last changes of its mount"));
+    }
     Err(Failure::new(format!(
         "the cluster has stopped, but its mount and its files are left: run `sudo umount -l {}`",
         quoted(dir)

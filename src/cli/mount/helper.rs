@@ -4,8 +4,18 @@
 //! mount(8) runs it under that name to change the options of a mount that is not in fstab, because such a
 //! mount has the type `fuse.pohmelfs`. SOURCE is `HOST:PORT,HOST:PORT`. It may end in `:/PATH`, the directory
 //! of the cluster that becomes the root of the mount. A host without a port gets the default port.
+//!
+//! umount(8) runs this binary as `umount.fuse.pohmelfs DIR [-nlfvr] [-N NAMESPACE]`.
 
 use std::ffi::OsString;
+use std::os::fd::AsFd;
+use std::path::Path;
+
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+
+use super::super::Failure;
+use crate::mount::ending;
+use crate::mount::fuse::mountinfo::mounts;
 
 /// The names under which mount(8) runs this program.
 const NAMES: [&str; 2] = ["mount.pohmelfs", "mount.fuse.pohmelfs"];
@@ -15,12 +25,48 @@ const MEANT: &str = "suid,dev";
 /// The default port of a metadata server.
 const PORT: &str = "7000";
 
-/// If this process was started as a mount helper: its arguments, translated for `pohmelfs mount`.
+/// If this process was started as a helper: its arguments, translated for `pohmelfs mount` or `umount`.
 pub(in super::super) fn args_of_helper() -> Option<std::vec::IntoIter<OsString>> {
     let mut args = std::env::args_os();
     let program = args.next()?;
-    let name = std::path::Path::new(&program).file_name()?;
+    let name = Path::new(&program).file_name()?;
+    if name == ending::HELPER {
+        return Some(translate_umount(args).into_iter());
+    }
     NAMES.iter().any(|known| name == *known).then(|| translate(args.collect()).into_iter())
+}
+
+/// Moves this process into the mount namespace that `-N` has named; mount(8) and umount(8) leave that to
+/// their helpers. The process must not have threads yet.
+pub(super) fn enter(namespace: Option<&Path>) -> Result<(), Failure> {
+    let Some(namespace) = namespace else { return Ok(()) };
+    std::fs::File::open(namespace)
+        .and_then(|file| Ok(move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Mount))?))
+        .map_err(|e| {
+            Failure::new(format!("cannot enter the mount namespace {}: {e}", namespace.display()))
+        })?;
+    mounts().map(drop).ok_or_else(|| {
+        Failure::new(
+            "the /proc of that mount namespace does not show this process: instead of -N, run the command \
+             under `nsenter --target PID --mount --pid`",
+        )
+    })
+}
+
+fn translate_umount(mut args: impl Iterator<Item = OsString>) -> Vec<OsString> {
+    // With `-i`, umount(8) does not run this helper again.
+    let mut out: Vec<OsString> = vec!["umount".into(), "--pass=-i".into()];
+    while let Some(arg) = args.next() {
+        match arg.to_str() {
+            Some("-t") => drop(args.next()),
+            Some("-N") => out.extend(["--namespace".into(), args.next().unwrap_or_default()]),
+            Some(flag @ ("-n" | "-l" | "-f" | "-v" | "-r" | "-c")) => {
+                out.push(format!("--pass={flag}").into())
+            }
+            _ => out.push(arg),
+        }
+    }
+    out
 }
 
 fn translate(args: Vec<OsString>) -> Vec<OsString> {
@@ -31,9 +77,9 @@ fn translate(args: Vec<OsString>) -> Vec<OsString> {
     while let Some(arg) = args.next() {
         match arg.to_str() {
             Some("-o") => out.extend([arg, args.next().unwrap_or_default()]),
-            // These flags give the filesystem type and the mount namespace. mount(8) has already handled
-            // both.
-            Some("-t" | "-N") => drop(args.next()),
+            // mount(8) has already used the type to choose this helper.
+            Some("-t") => drop(args.next()),
+            Some("-N") => out.extend(["--namespace".into(), args.next().unwrap_or_default()]),
             // Do everything except the mount itself.
             Some("-f") => out.push("--fake".into()),
             // Automounters pass this flag so that unknown options are ignored.

@@ -1,9 +1,10 @@
-//! `pohmelfs mount`, `umount` and `stats`, and `mount.pohmelfs`, the helper that mount(8) and fstab use.
+//! `pohmelfs mount`, `umount` and `stats`, and the helpers that mount(8), fstab and umount(8) use.
 //!
 //! Holds: `mount` reports success only when the directory answers, in the background and in the foreground.
 //! After a failure nothing is mounted, and one line says what to do.
 
 mod daemon;
+mod detach;
 mod helper;
 mod options;
 mod stats;
@@ -32,11 +33,12 @@ use crate::mount::table;
     pohmelfs mount --foreground -o ro,subdir=/photos /mnt/photos\n  \
     mount -t pohmelfs meta-1:7000,meta-2:7000:/photos /mnt/photos\n\n\
 In fstab, for a client that starts together with its servers:\n  \
-    meta-1:7000,meta-2:7000,meta-3:7000:/  /mnt/pohmelfs  pohmelfs  _netdev,connect_timeout=80  0 0\n\n\
+    meta-1,meta-2,meta-3:/  /mnt/pohmelfs  pohmelfs  _netdev,connect_timeout=80,key=/etc/pohmelfs/my.key  0 0\n\n\
 If root mounts a cluster on several directories, they are one filesystem, served by the program of the first mount until \
 the last one is unmounted. So programs can tell that two paths lead to the same file: otherwise `cp` or `mv` of a file onto \
-itself would destroy it. A mount is a filesystem of its own with -o separate, with other values of the shared options \
-(sync, transport, memory, timeout, writeback, long_cookies, direct_io), and for users other than root; a warning says so.")]
+itself would destroy it. A mount is a filesystem of its own with -o separate, with another key, with other values of the \
+shared options (sync, transport, memory, timeout, writeback, long_cookies, direct_io), and for users other than root; a \
+warning says so.")]
 pub(crate) struct MountArgs {
     /// The directory to mount on
     #[arg(value_name = "DIR")]
@@ -82,6 +84,9 @@ pub(crate) struct MountArgs {
     /// The source as given to mount(8): `mount -a` compares it with /etc/fstab
     #[arg(long, hide = true)]
     source: Option<String>,
+    /// `mount -N`: the mount namespace of the directory
+    #[arg(long, hide = true, value_name = "FILE")]
+    namespace: Option<PathBuf>,
     /// Used by the background mode: report the outcome on standard output
     #[arg(long, hide = true)]
     tell: bool,
@@ -91,8 +96,7 @@ pub(crate) struct MountArgs {
 pub(super) fn run(global: &Global, args: &MountArgs) -> Result<ExitCode, Failure> {
     let given = options::parse(&args.options.join(","), args.sloppy).map_err(Failure::usage)?;
     if given.remount {
-        let outcome = if args.fake { Ok(()) } else { remount(&args.dir, &given.fuse, given.sync) };
-        return outcome.map(|()| ExitCode::SUCCESS).map_err(Failure::new);
+        return if args.fake { Ok(ExitCode::SUCCESS) } else { change_options(global, args, &given) };
     }
     let atime = given.atime();
     let log_file = args.log_file.clone().or_else(|| given.log_file.clone());
@@ -149,7 +153,8 @@ pub(super) fn run(global: &Global, args: &MountArgs) -> Result<ExitCode, Failure
     logging::start_to(global, "info", if args.tell { None } else { log_file.as_deref() })
         .map_err(Failure::usage)?;
     logging::raise_file_limit();
-    let ended = run_to_end(runtime(global)?, serve(&dir, args.tell, options));
+    let ended = helper::enter(args.namespace.as_deref())
+        .and_then(|()| run_to_end(runtime(global)?, Box::pin(serve(&dir, args.tell, options))));
     if args.tell
         && let Err(failure) = &ended
     {
@@ -158,11 +163,25 @@ pub(super) fn run(global: &Global, args: &MountArgs) -> Result<ExitCode, Failure
     ended
 }
 
+/// Runs `mount -o remount`. As on a disk, what was written is durable once the mount is read-only.
+fn change_options(global: &Global, args: &MountArgs, given: &options::Given) -> Result<ExitCode, Failure> {
+    helper::enter(args.namespace.as_deref())?;
+    remount(&args.dir, &given.fuse, given.sync).map_err(Failure::new)?;
+    let Some(mounted) = table::at(&args.dir).filter(|_| given.fuse.read_only) else {
+        return Ok(ExitCode::SUCCESS);
+    };
+    super::tool(global, async {
+        let (_, stored) = umount::store(&mounted).await;
+        stored.map_err(|left| Failure::new(format!("{left}\nthe mount is read-only all the same")))?;
+        Ok(ExitCode::SUCCESS)
+    })
+}
+
 /// True if the requested subdirectory of the cluster is already mounted on `args.dir`. This check is for
 /// `mount -a`. That command skips what is already mounted, but it recognizes only mounts of a whole
 /// filesystem. So it tries to mount a subdirectory again on every run.
 fn is_mounted_so(args: &MountArgs) -> bool {
-    let there = args.source.as_ref().and_then(|source| {
+    let there = args.source.as_ref().filter(|_| args.namespace.is_none()).and_then(|source| {
         let entry = table::at(&args.dir)?;
         (entry.source == *source && entry.root != Path::new("/")).then_some(entry)
     });
@@ -196,26 +215,38 @@ async fn serve(dir: &Path, tell: bool, options: MountOptions) -> Result<ExitCode
             return Ok(ExitCode::SUCCESS);
         }
     }
-    let mut is_asked = false;
+    let (mut has_refused, mut has_let_go) = (false, false);
     loop {
-        tokio::select! {
-            () = service.gone() => tracing::info!(dir = %dir.display(), "unmounted"),
-            _ = term.recv() => {
-                tracing::info!(signal = "SIGTERM", "asked to stop");
-                // A service manager sends SIGTERM to stop the mount on one directory. This process may serve
-                // other directories too. In the background mode, the process keeps those directories mounted.
-                // In the foreground mode it must unmount them too, because the service manager waits for the
-                // process to end.
-                if tell && !std::mem::replace(&mut is_asked, true) && service.let_go().await {
-                    tracing::info!("this program serves the other directories until they are unmounted; a second SIGTERM unmounts them");
-                    continue;
-                }
+        let signal = tokio::select! {
+            () = service.gone() => {
+                tracing::info!(dir = %dir.display(), "unmounted");
+                break;
             }
-            _ = int.recv() => tracing::info!(signal = "SIGINT", "asked to stop"),
+            _ = term.recv() => "SIGTERM",
+            _ = int.recv() => "SIGINT",
             // The mount outlives its terminal.
             _ = hang_up.recv() => continue,
+        };
+        tracing::info!(signal, "asked to stop");
+        // In the foreground mode, somebody waits for the end of this process and gets its exit code.
+        if !tell {
+            break;
         }
-        break;
+        if !has_refused && !service.store().await {
+            has_refused = true;
+            tracing::error!(
+                "the mount goes on and keeps these changes; a second signal ends it even without them"
+            );
+            continue;
+        }
+        // A service manager sends SIGTERM to stop the mount on one directory, but this process may serve
+        // other directories too.
+        if signal != "SIGTERM" || std::mem::replace(&mut has_let_go, true) || !service.let_go().await {
+            break;
+        }
+        tracing::info!(
+            "this program serves the other directories until they are unmounted; a second SIGTERM unmounts them"
+        );
     }
     service.stop().await.map_err(Failure::new)?;
     Ok(ExitCode::SUCCESS)

@@ -1,38 +1,68 @@
-//! `pohmelfs umount DIR`.
+//! `pohmelfs umount DIR`, which is also the helper of umount(8), and the unmounts of a shutdown.
+//!
+//! Holds: after exit code 0, everything is durable that a living program had accepted. If something cannot be
+//! stored, the directory stays mounted, unless the unmount is forced.
+//! Not here: the call that removes the mount (`detach`).
 
+use std::io::ErrorKind;
 use std::path::PathBuf;
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use rustix::mount::UnmountFlags;
-use rustix::process::{Pid, Signal};
+use futures::future::join_all;
 
-use super::super::Failure;
+use super::super::{Failure, Global, progress, text, tool};
+use super::detach::Way;
+use super::helper;
+use crate::mount::ending::{self, NotStored, Program, Stored};
+use crate::mount::fs::Backlog;
+use crate::mount::fuse::Errno;
+use crate::mount::fuse::mountinfo::MountEntry;
 use crate::mount::{status, table};
 use crate::runtime;
 
-/// Longest wait for the program of a mount to flush and end after the directory was unmounted.
-const END_TIMEOUT: Duration = Duration::from_secs(20);
+/// Longest wait for the program to end its session, after everything is stored. The wait spares other clients
+/// a pause. It is short, because the program goes on if another mount namespace has the filesystem.
+const END_TIMEOUT: Duration = Duration::from_secs(3);
+/// Longest wait for the fsync of a directory: an open and an fsync with the default timeout.
+const FSYNC_TIMEOUT: Duration = Duration::from_secs(65);
+/// The exit code of umount(8) for a failed unmount.
+const UMOUNT_FAILED: u8 = 32;
 
 /// Unmount a directory.
 #[derive(Clone, Debug, Args)]
-#[command(after_help = "Examples:\n  pohmelfs umount /mnt/pohmelfs\n  pohmelfs umount --force /mnt/pohmelfs")]
+#[command(
+    after_help = "Examples:\n  pohmelfs umount /mnt/pohmelfs\n  pohmelfs umount --force /mnt/pohmelfs\n\n\
+The command returns when everything that was written is durable. After the mount's timeout without progress, it \
+names what is not stored and fails, and the directory stays mounted."
+)]
 pub(crate) struct UmountArgs {
     /// The directory to unmount
-    #[arg(value_name = "DIR")]
-    dir: PathBuf,
-    /// Unmount even while files on it are open. Calls on these files fail from then on, unless the filesystem
-    /// is also mounted on another directory
+    #[arg(value_name = "DIR", required_unless_present = "shutdown")]
+    dir: Option<PathBuf>,
+    /// Unmount even while files on it are open, or if changes cannot be stored. Calls on these files then
+    /// fail and these changes are lost, unless the filesystem is also mounted on another directory
     #[arg(long, short = 'f')]
     force: bool,
+    /// Used by pohmelfs-mounts.service: end all mounts of this machine, by force if necessary
+    #[arg(long, hide = true, conflicts_with = "dir")]
+    shutdown: bool,
+    /// Used by the helper: let umount(8) unmount, with this flag
+    #[arg(long, hide = true, value_name = "FLAG")]
+    pass: Vec<String>,
+    /// `umount -N`: the mount namespace of the directory
+    #[arg(long, hide = true, value_name = "FILE")]
+    namespace: Option<PathBuf>,
 }
 
 /// Runs `pohmelfs umount`.
-pub(crate) async fn run(args: &UmountArgs) -> Result<ExitCode, Failure> {
-    let shown = args.dir.display();
-    let Some(mounted) = table::at(&args.dir) else {
-        return Err(Failure::new(match table::find(&args.dir) {
+pub(crate) fn run(global: &Global, args: &UmountArgs) -> Result<ExitCode, Failure> {
+    helper::enter(args.namespace.as_deref())?;
+    let Some(dir) = &args.dir else { return tool(global, shut_down()) };
+    let shown = dir.display();
+    let Some(mounted) = table::at(dir) else {
+        return Err(Failure::new(match table::find(dir) {
             Some(around) => format!(
                 "nothing is mounted on {shown}: this directory is inside the mount on {}",
                 around.dir.display()
@@ -40,75 +70,104 @@ pub(crate) async fn run(args: &UmountArgs) -> Result<ExitCode, Failure> {
             None => format!("{shown} is not a mount of pohmelfs: `mount -t fuse.pohmelfs` lists all mounts"),
         }));
     };
-    let dir = mounted.dir.clone();
-    let socket = status::socket_of(&mounted);
-    // Whether the same filesystem is still mounted on other directories.
-    let others = || table::all_of(&mounted.device).into_iter().any(|entry| entry.id != mounted.id);
-    let is_last = !others();
-    if rustix::process::geteuid().is_root() {
-        let force = args.force;
-        let unmounted = runtime::blocking("umount", move || {
-            if force {
-                // First abort waiting requests, then detach the directory even if it is in use. The
-                // filesystem may be mounted on several directories, and the kernel aborts the requests for
-                // all of these directories. So abort only if the filesystem is mounted nowhere else.
-                if is_last {
-                    let _ = rustix::mount::unmount(&dir, UnmountFlags::FORCE);
-                }
-                match rustix::mount::unmount(&dir, UnmountFlags::DETACH) {
-                    Err(rustix::io::Errno::INVAL) => Ok(()),
-                    other => other,
-                }
-            } else {
-                rustix::mount::unmount(&dir, UnmountFlags::empty())
-            }
-        });
-        unmounted.await.map_err(|errno| match errno {
-            rustix::io::Errno::BUSY => Failure::new(format!(
-                "{shown} is in use: `fuser -vm {shown}` lists the processes; end them, or unmount with --force"
-            )),
-            other => Failure::new(format!("cannot unmount {shown}: {other}")),
-        })?;
-    } else {
-        let mut helper = Command::new("fusermount3");
-        helper.arg("-u").args(args.force.then_some("-z")).arg(&dir);
-        let ended = runtime::blocking("fusermount3", move || helper.status()).await;
-        match ended {
-            // fusermount3 has unmounted the directory, but files that are open would keep working. With
-            // `--force` they must stop working, as they do when root unmounts. So tell the program of the
-            // mount to end, unless the program serves other directories too.
-            Ok(status) if status.success() && args.force && is_last => {
-                end(status::ask(&mounted).await.ok().map(|status| status.pid))
-            }
-            Ok(status) if status.success() => {}
-            Ok(_) => {
-                return Err(Failure::new(format!(
-                    "fusermount3 could not unmount {shown}: if it is in use, `fuser -vm {shown}` lists the processes; end them, or unmount with --force"
-                )));
-            }
-            Err(e) => return Err(Failure::new(format!("cannot run fusermount3 (package fuse3): {e}"))),
-        }
-    }
-    // All closed files are durable by now. But the program of the mount may still be flushing bytes that were
-    // written through memory mappings. So wait for the program to end, unless it serves other directories
-    // too.
-    let deadline = runtime::now() + END_TIMEOUT;
-    while !others() && socket.exists() && runtime::now() < deadline {
-        if !status::answers(&socket).await {
-            break;
-        }
-        runtime::sleep(Duration::from_millis(20)).await;
-    }
-    Ok(ExitCode::SUCCESS)
+    let (way, code) = match (args.pass.is_empty(), args.force) {
+        (false, _) => (Way::Umount(args.pass.clone()), UMOUNT_FAILED),
+        (true, true) => (Way::Forced, 1),
+        (true, false) => (Way::Plain, 1),
+    };
+    tool(global, async {
+        unmount(&mounted, &way).await.map(|()| ExitCode::SUCCESS).map_err(|message| Failure { message, code })
+    })
 }
 
-/// Tells the program of a mount to end. `program` is its process id; `None` means that the program has
-/// already ended.
-fn end(program: Option<u32>) {
-    let pid = program.and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
-    if let Some(pid) = pid
-        && let Err(e) = rustix::process::kill_process(pid, Signal::TERM)
+/// Ends all mounts side by side, so that their timeouts do not add up.
+async fn shut_down() -> Result<ExitCode, Failure> {
+    let mounts = table::all();
+    let mut outcomes = join_all(mounts.iter().map(|mounted| unmount(mounted, &Way::Shutdown))).await;
+    let unlisted = ending::sockets_of_root().into_iter().map(|socket| async move {
+        // A killed program leaves its socket behind.
+        let Ok(mut program) = Program::connect(&socket).await else { return Ok(()) };
+        let name = "a detached mount";
+        program.store(show_progress(name)).await.map_err(|left| format!("{name}: {left}"))
+    });
+    outcomes.extend(join_all(unlisted).await);
+    let failures: Vec<String> = outcomes.into_iter().filter_map(Result::err).collect();
+    if failures.is_empty() { Ok(ExitCode::SUCCESS) } else { Err(Failure::new(failures.join("\n"))) }
+}
+
+async fn unmount(mounted: &MountEntry, way: &Way) -> Result<(), String> {
+    let dir = mounted.dir.display().to_string();
+    let (mut program, mut stored) = store(mounted).await;
+    if let Err(left) = &stored
+        && !way.is_forced()
     {
-        tracing::debug!(?pid, error = %e, "the program of the mount has already ended");
+        let advice = match left {
+            NotStored::Lost(_) => "check these files, and unmount again",
+            _ => "see `pohmelfs status` and try again, or give the changes up with --force",
+        };
+        return Err(format!("{left}\n{dir} stays mounted: {advice}"));
+    }
+    way.detach(mounted).await.map_err(|why| match &stored {
+        Ok(()) => why,
+        Err(left) => format!("{left}\n{why}"),
+    })?;
+    let is_last = table::all_of(&mounted.device).is_empty();
+    if let Some(program) = &mut program {
+        stored = match stored {
+            // Programs could write until the directory was unmounted.
+            Ok(()) | Err(NotStored::Lost(_)) => program.store(show_progress(&dir)).await.and(stored),
+            Err(NotStored::Unsent { .. }) if is_last => program.give_up().await.and(stored),
+            failed => failed,
+        };
+        if is_last && runtime::timeout(END_TIMEOUT, program.ended()).await.is_err() {
+            tracing::debug!("the program of the mount goes on");
+        }
+    }
+    let more = if is_last { "" } else { "; its program goes on for the other directories" };
+    stored.map_err(|left| format!("{left}\n{dir} is unmounted all the same{more}"))
+}
+
+/// Has everything stored that was written so far. Also returns the connection to the mount's program.
+pub(super) async fn store(mounted: &MountEntry) -> (Option<Program>, Stored) {
+    match Program::connect(&ending::socket_of(mounted)).await {
+        Ok(mut program) => {
+            let stored = program.store(show_progress(&mounted.dir.to_string_lossy())).await;
+            (Some(program), stored)
+        }
+        Err(error) => (None, store_without_socket(mounted, error.kind()).await),
+    }
+}
+
+/// Prints the first report of a wait, and then every fifth. Lines reach the journal too, unlike a bar.
+fn show_progress(name: &str) -> impl FnMut(Backlog) {
+    let mut count = 0_u64;
+    move |backlog| {
+        if count.is_multiple_of(5) {
+            text::complain(&format!("{name}: waiting for the cluster to store {backlog}"));
+        }
+        count += 1;
+    }
+}
+
+/// For a program that cannot be asked: it is dead, is of release 0.2 or older, or sees another `/run`. An
+/// fsync of the directory waits for its write-back log. `refusal` says why its socket did not connect.
+async fn store_without_socket(mounted: &MountEntry, refusal: ErrorKind) -> Stored {
+    let dead = || {
+        let dir = mounted.dir.display();
+        text::complain(&format!("the program of {dir} has died: changes that it had not stored are lost"));
+        Ok(())
+    };
+    match status::ask(mounted).await {
+        Ok(status) if status.unsent_changes == 0 && status.lost_changes == 0 => return Ok(()),
+        Err(_) if refusal == ErrorKind::ConnectionRefused => return dead(),
+        _ => {}
+    }
+    let dir = mounted.dir.clone();
+    let syncing = runtime::blocking("fsync", move || std::fs::File::open(dir)?.sync_all());
+    match runtime::timeout(FSYNC_TIMEOUT, progress::waiting("storing the last changes", syncing)).await {
+        Ok(Ok(())) => Ok(()),
+        Ok(Err(e)) if matches!(Errno::from_io_error(&e), Some(Errno::NOTCONN | Errno::CONNABORTED)) => dead(),
+        Ok(Err(e)) => Err(NotStored::Unknown(format!("an fsync of the directory failed: {e}"))),
+        Err(_) => Err(NotStored::Unknown("an fsync of the directory does not end".to_owned())),
     }
 }

@@ -190,20 +190,6 @@ impl MountFs {
         let found = open.file.seek_in(offset, what, HOLE_UNIT).await;
         found.map(Answer::Position).map_err(|e| errno(&e))
     }
-
-    /// Publishes everything that was written through this mount. Bytes that were lost earlier are reported to
-    /// the programs that wrote them, not here.
-    pub(super) async fn syncfs(&self) -> Result<Answer, Errno> {
-        let mut failed = None;
-        for file in self.shared.inodes.unpublished() {
-            if let Err(error) = file.flush().await {
-                failed = Some(errno(&error));
-            }
-        }
-        let client = &self.shared.client;
-        client.sync_changes(crate::types::ROOT_INODE, &client.sync_mark()).await.map_err(|e| errno(&e))?;
-        failed.map_or(Ok(Answer::Done), Err)
-    }
 }
 
 #[cfg(test)]

@@ -32,6 +32,7 @@ mod open_files;
 mod opening;
 mod places;
 mod space;
+mod storing;
 #[cfg(test)]
 mod tests;
 mod wakeup;
@@ -59,6 +60,7 @@ use self::locks::owners::Owners;
 use self::lost_race::Losers;
 use self::open_files::{Handles, OpenFile, OpenInodes};
 use self::space::LastSpace;
+pub(crate) use self::storing::Backlog;
 
 /// How long the kernel may keep names and attributes without a lease: not at all.
 const TTL: Duration = Duration::ZERO;
@@ -246,6 +248,7 @@ impl MountFs {
                     Box::pin(self.write_call(unique, caller, handle, offset, data, flags))
                 }
             }
+            Op::Statfs if storing::is_umount(&caller) => Box::pin(std::future::ready(Err(Errno::NOTSUP))),
             Op::Statfs => Box::pin(self.statfs()),
             Op::Release { handle, flock_owner, .. } => Box::pin(self.release(handle, flock_owner)),
             Op::Fsync { handle, .. } => Box::pin(self.fsync(handle)),
@@ -291,6 +294,8 @@ impl MountFs {
             Op::Read { .. }
             | Op::Write { .. }
             | Op::Fsync { .. }
+            | Op::Fsyncdir { .. }
+            | Op::Syncfs
             | Op::Flush { .. }
             | Op::Fallocate { .. }
             | Op::CopyFileRange { .. } => return true,

@@ -249,6 +249,7 @@ pub mod cap {
     pub const HAS_EXPIRE_ONLY: u64 = 1 << 35;
     pub const DIRECT_IO_ALLOW_MMAP: u64 = 1 << 36;
     pub const OVER_IO_URING: u64 = 1 << 41;
+    pub const HAS_SYNCFS: u64 = 1 << 44;
 }
 
 /// Bits of [`SetattrIn::valid`].

@@ -22,6 +22,7 @@ use super::options::{Negotiated, Options, Transport};
 /// - files that bypass the cache can also be mapped shared;
 /// - the mount can make the kernel ask for a cached name again, without dropping the cached names below that
 ///   name;
+/// - `sync(2)` and `syncfs(2)` reach the mount (FUSE 7.47, and only for the root of the machine);
 /// - `.` and `..` can be looked up (for NFS export).
 const WANTED: u64 = cap::POSIX_ACL
     | cap::ASYNC_READ
@@ -43,6 +44,7 @@ const WANTED: u64 = cap::POSIX_ACL
     | cap::INIT_EXT
     | cap::CREATE_SUPP_GROUP
     | cap::HAS_EXPIRE_ONLY
+    | cap::HAS_SYNCFS
     | cap::DIRECT_IO_ALLOW_MMAP;
 
 /// The result of negotiating.
@@ -147,6 +149,7 @@ mod tests {
         };
         assert_eq!(negotiated.transport, Transport::Uring);
         assert_eq!(negotiated.io_len_max, 1 << 20);
+        assert_ne!(answer.flags2 & 1 << 12, 0, "the mount asks for SYNCFS");
         assert_eq!((answer.write, answer.pages, answer.time_gran), (1 << 20, 256, 1));
         assert_eq!(negotiated.capabilities & cap::WRITEBACK_CACHE, 0);
         assert_ne!(negotiated.capabilities & cap::DIRECT_IO_ALLOW_MMAP, 0);

@@ -1,0 +1,172 @@
+//! Makes everything durable that was written through this mount, or says what is not.
+//!
+//! `syncfs(2)`, unmounts and the end of the program wait here.
+//! Holds: the wait covers what was written before it began, so a busy writer cannot prolong it. It ends after
+//! the mount's timeout without progress, and drops nothing then.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::pin::pin;
+use std::time::Duration;
+
+use futures::{StreamExt, stream};
+use indicatif::HumanBytes;
+use serde::{Deserialize, Serialize};
+
+use super::super::fuse::{Answer, Caller, Errno};
+use super::MountFs;
+use super::convert::errno;
+use crate::client::ClientError;
+use crate::runtime;
+use crate::types::ROOT_INODE;
+
+/// Pause between two looks at the progress.
+const LOOK_PERIOD: Duration = Duration::from_millis(250);
+/// Maximum number of files flushed at a time, as in the background.
+const AT_A_TIME: usize = 64;
+
+/// How much of what was written is not durable.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Backlog {
+    /// Changes in the write-back log.
+    changes: u64,
+    /// Bytes of these changes, with the contents of their files.
+    len: u64,
+    /// Open files with unpublished writes.
+    open_files: usize,
+}
+
+impl fmt::Display for Backlog {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let plural = |is_one| if is_one { "" } else { "s" };
+        let logged =
+            format!("{} change{} ({})", self.changes, plural(self.changes == 1), HumanBytes(self.len));
+        let open = format!("writes to {} open file{}", self.open_files, plural(self.open_files == 1));
+        match (self.changes, self.open_files) {
+            (_, 0) => f.write_str(&logged),
+            (0, _) => f.write_str(&open),
+            _ => write!(f, "{logged} and {open}"),
+        }
+    }
+}
+
+/// Why something is not stored.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum StoreError {
+    #[error("the cluster has stored nothing for {} s", .0.as_secs())]
+    Stalled(Duration),
+    #[error("{0}")]
+    Flush(ClientError),
+    #[error("cannot fetch the pages of mapped files: {0}")]
+    Pages(Errno),
+}
+
+/// True if the caller is root's umount(8), whose `statfs(2)` must fail. From an answer it would take the type
+/// `fuse`, and so miss the helper that waits for the backlog. After an error it reads the full type from the
+/// table of mounts, as it always does for other users (decision 0035).
+pub(super) fn is_umount(caller: &Caller) -> bool {
+    caller.uid == 0
+        && std::fs::read(format!("/proc/{}/comm", caller.pid)).is_ok_and(|name| name == b"umount\n")
+}
+
+impl MountFs {
+    /// What is not durable now.
+    pub(crate) fn backlog(&self) -> Backlog {
+        let log = self.shared.client.unstored();
+        Backlog { changes: log.changes, len: log.len, open_files: self.shared.inodes.unpublished().len() }
+    }
+
+    /// The files and directories of the backlog. Asks no server.
+    pub(crate) fn backlog_names(&self) -> Vec<String> {
+        let open = self.shared.inodes.unpublished();
+        let open = open.iter().map(|file| format!("<open file with inode {}>", file.inode().0));
+        self.shared.client.unstored_paths(usize::MAX).into_iter().chain(open).collect()
+    }
+
+    /// Stores all writes and changes, also the bytes that the kernel has in mapped pages.
+    pub(crate) async fn store_all(&self) -> Result<(), StoreError> {
+        self.while_progressing(async {
+            let (mut seen, mut fetched) = (BTreeSet::new(), Ok(()));
+            for open in self.shared.files.all() {
+                if seen.insert(open.file.inode()) {
+                    fetched = fetched.and(self.fetch_mapped_writes(&open).await);
+                }
+            }
+            self.store_received().await.and(fetched.map_err(StoreError::Pages))
+        })
+        .await
+    }
+
+    /// `syncfs(2)` and `sync(2)`. The kernel has already written its pages back.
+    pub(super) async fn syncfs(&self) -> Result<Answer, Errno> {
+        let client = &self.shared.client;
+        let mark = client.sync_mark();
+        self.while_progressing(self.store_received()).await.map_err(|error| {
+            // `sync(2)` cannot return an error.
+            tracing::error!(%error, files = ?self.backlog_names(), "a sync cannot store {}", self.backlog());
+            match error {
+                StoreError::Stalled(_) => Errno::TIMEDOUT,
+                StoreError::Flush(error) => errno(&error),
+                StoreError::Pages(errno) => errno,
+            }
+        })?;
+        if client.write_back_use().lost > 0 {
+            client.sync_changes(ROOT_INODE, &mark).await.map_err(|e| errno(&e))?;
+        }
+        Ok(Answer::Done)
+    }
+
+    /// Stores what the mount has received. Files come first, because their flushes may add to the log.
+    async fn store_received(&self) -> Result<(), StoreError> {
+        let files = stream::iter(self.shared.inodes.unpublished());
+        let flushes = files.map(|file| async move { file.flush().await }).buffer_unordered(AT_A_TIME);
+        let flushed: Vec<_> = flushes.collect().await;
+        // A log without changes may still have steps that give inodes back. They are not worth a wait.
+        if self.shared.client.unstored().changes > 0 {
+            self.shared.client.store_changes().await;
+        }
+        flushed.into_iter().collect::<Result<(), _>>().map_err(StoreError::Flush)
+    }
+
+    async fn while_progressing(
+        &self,
+        work: impl Future<Output = Result<(), StoreError>>,
+    ) -> Result<(), StoreError> {
+        let (client, timeout) = (&self.shared.client, self.shared.options.timeout);
+        let look = || (client.unstored().progress, self.shared.inodes.unpublished().len());
+        let (mut work, mut moved) = (pin!(work), runtime::now());
+        let (mut sent, mut files_min) = look();
+        while moved.elapsed() < timeout {
+            if let Ok(done) = runtime::timeout(LOOK_PERIOD, &mut work).await {
+                return done;
+            }
+            let (now_sent, files) = look();
+            if now_sent != sent || files < files_min || client.is_moving() {
+                (sent, files_min, moved) = (now_sent, files.min(files_min), runtime::now());
+            }
+        }
+        Err(StoreError::Stalled(timeout))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::mounted;
+    use super::*;
+    use crate::client::testing::Fake;
+
+    /// Few kernels send this request, so no test with a real mount covers it.
+    #[tokio::test]
+    async fn syncfs_stores_the_writes_to_open_files() {
+        const READ_WRITE: u32 = 2;
+        let fake = Fake::start(1, 0).await;
+        let fs = mounted(&fake).await;
+        let made = fs.create(Caller::default(), ROOT_INODE, "a".into(), 0o100_644, 0, READ_WRITE).await;
+        let Ok(Answer::Create(_, opened)) = made else { panic!("not made: {made:?}") };
+        fs.write(Caller::default(), opened.handle, 0, "text".into(), READ_WRITE, false).await.unwrap();
+        assert_eq!(fs.backlog().to_string(), "writes to 1 open file");
+        assert_eq!(fs.syncfs().await, Ok(Answer::Done));
+        assert_eq!(fs.backlog(), Backlog::default());
+        assert_eq!(fake.client().await.stat("/a").await.unwrap().size, 4);
+    }
+}

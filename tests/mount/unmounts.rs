@@ -1,0 +1,171 @@
+//! An unmount succeeds only when everything is durable. Otherwise it names what is not stored, and the mount
+//! goes on.
+
+use std::fs;
+use std::process::{Command, Output};
+
+use pohmelfs::types::KeyRole;
+
+use crate::common::Cluster;
+use crate::common::keyed::{Keyed, key};
+use crate::common::node::program;
+use crate::mounts::{blocking, possible};
+
+/// Gives a container its own `/sbin`, which has no helpers until `helpers` is called. `save DIR PID` stops
+/// the process PID, and then closes the file `DIR/result`, which stays in the write-back log.
+const PRELUDE: &str = r#"
+    mount -t tmpfs tmpfs /sbin
+    helpers() { ln -s "$P" /sbin/mount.pohmelfs; ln -s "$P" /sbin/umount.fuse.pohmelfs; }
+    fails() { if "$@" 2>said; then exit 1; fi; cat said >&2; }
+    is_mounted() { grep -q " $PWD/$1 " /proc/${2:-self}/mountinfo; }
+    await() { for _ in $(seq 300); do "$@" && return; sleep 0.3; done; exit 1; }
+    program_of() { "$P" stats --json "$1" | sed -n 's/.*"pid": *\([0-9]*\).*/\1/p'; }
+    save() {
+        mkdir "$1"; for n in 1 2 3 4 5 6; do printf %9000s . >"$1/$n"; done; sync "$1"
+        kill -STOP "$2"; dd if=/dev/zero of="$1/result" bs=100000 count=1
+    }
+    mkdir m n
+    trap 'kill -CONT $META $DATA; umount -i -l m n 2>/dev/null || true' EXIT
+"#;
+
+/// Runs a script in a mount namespace of its own, in the directory of the cluster.
+async fn script(cluster: &Cluster, text: &str) {
+    let mut command = Command::new("unshare");
+    command.args(["--mount", "bash", "-exc", &format!("{PRELUDE}{text}")]).current_dir(cluster.root());
+    command.env("P", program().get_program()).env("POHMELFS_CLUSTER", &cluster.meta()[0].address);
+    command.env("META", cluster.meta()[0].process_id().to_string()).env_remove("POHMELFS_KEY");
+    command.env("DATA", cluster.data()[0].process_id().to_string());
+    let output = blocking(move || command.output().unwrap()).await;
+    let log = fs::read_to_string(cluster.root().join("log")).unwrap_or_default();
+    assert!(output.status.success(), "{}\n{log}", said(&output));
+}
+
+fn said(output: &Output) -> String {
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
+async fn small_cluster() -> Option<Cluster> {
+    if !possible() {
+        return None;
+    }
+    let cluster = Cluster::start(1, 1).await;
+    cluster.at_newest_level().await;
+    Some(cluster)
+}
+
+/// The end of a container kills the program of its mount, right after the unmount has returned.
+#[tokio::test(flavor = "multi_thread")]
+async fn every_unmount_waits_for_a_slow_cluster_and_shows_progress() {
+    let Some(cluster) = small_cluster().await else { return };
+    let text = r#"
+        helpers
+        own() { "$P" umount "$1"; }
+        lazy() { umount -l "$1"; }
+        shared() { umount "$1"; umount -i n; }
+        read_only() { "$P" mount -o remount,ro "$1"; umount -i "$1"; }
+        for way in umount own lazy shared read_only; do
+            "$P" mount -o writeback,log=log m; pid=$(program_of m)
+            [ $way != shared ] || "$P" mount -o log=log n
+            save m/$way $DATA
+            (sleep 3; kill -CONT $DATA) &
+            $way "$PWD/m" 2>>progress
+            kill -KILL $pid || true
+            wait; fails is_mounted m
+            test "$("$P" fs cat /$way/result | wc -c)" = 100000
+        done
+        grep 'waiting for the cluster to store' progress"#;
+    script(&cluster, text).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_unmount_names_the_files_and_loses_nothing() {
+    let Some(cluster) = small_cluster().await else { return };
+    let text = r#"
+        helpers; "$P" mount -o writeback,timeout=3,log=log m; pid=$(program_of m)
+        save m/job $META
+        fails "$P" umount m; grep job/result said
+        fails umount -c "$PWD/m"; grep job/result said
+        kill -TERM $pid; await grep -q 'a second signal' log
+        is_mounted m
+        kill -CONT $META; await "$P" umount m
+        test "$("$P" fs cat /job/result | wc -c)" = 100000"#;
+    script(&cluster, text).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_forced_end_fails_and_names_what_it_loses() {
+    let Some(cluster) = small_cluster().await else { return };
+    let text = r#"
+        "$P" mount -o writeback,timeout=3,log=log m
+        save m/forced $META
+        fails "$P" umount --force m; grep forced/result said
+        fails is_mounted m; kill -CONT $META
+        "$P" mount --foreground -o writeback,timeout=3 n 2>foreground &
+        await is_mounted n
+        save n/signalled $META
+        kill -TERM $!; fails wait $!; grep signalled/result foreground"#;
+    script(&cluster, text).await;
+}
+
+/// With nothing to store, an unmount needs neither the servers nor the program.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_missing_helper_is_named_and_the_helper_unmounts_idle_and_dead_mounts() {
+    let Some(cluster) = small_cluster().await else { return };
+    let text = r#"
+        "$P" mount -o writeback,log=log m 2>said; grep umount.fuse.pohmelfs said
+        helpers; kill -KILL $(program_of m); await umount -l "$PWD/m"
+        "$P" mount -o writeback,log=log m 2>said; test ! -s said
+        mkdir m/dir; exec 3>m/dir/open; fails umount m; grep busy said; exec 3>&-
+        sync m; kill -STOP $META; umount -c "$PWD/m"; fails is_mounted m"#;
+    script(&cluster, text).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_helpers_work_in_the_namespace_that_is_named() {
+    let Some(cluster) = small_cluster().await else { return };
+    let text = r#"
+        helpers; unshare --mount sh -c 'touch begun; exec sleep 90' >/dev/null 2>&1 &
+        await test -e begun
+        mount -N $! -t pohmelfs -o log="$PWD/log" $POHMELFS_CLUSTER:/ "$PWD/m"
+        is_mounted m $!; fails is_mounted m
+        echo text >"/proc/$!/root$PWD/m/file"
+        umount -N $! "$PWD/m"; fails is_mounted m $!
+        kill $!; test "$("$P" fs cat /file)" = text"#;
+    script(&cluster, text).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_revoked_key_ends_its_own_mount_and_no_other() {
+    if !possible() {
+        return;
+    }
+    let (keyed, _admin) = Keyed::start(1, 1).await;
+    let keys = [KeyRole::Client, KeyRole::Client, KeyRole::Admin].map(key);
+    let [first, second, admin] = keys.each_ref().map(|key| keyed.place(key).variables[0].1.clone());
+    let text = format!(
+        r#"
+        "$P" mount --key {first:?} -o log=log m
+        "$P" mount --key {second:?} -o log=log n 2>warning
+        "$P" keys revoke {} --key {admin:?}
+        is_refused() {{ ! touch m/file; }}; await is_refused
+        await mkdir n/works; grep 'same key' warning"#,
+        keys[0].serial
+    );
+    script(&keyed.cluster, &text).await;
+}
+
+/// The wait for servers that are not up yet cannot bring a key.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mount_without_a_key_does_not_wait_for_other_servers() {
+    if !possible() {
+        return;
+    }
+    let (mut keyed, _admin) = Keyed::start(3, 1).await;
+    keyed.cluster.nodes[2].kill();
+    let servers: Vec<&str> = keyed.cluster.meta().iter().map(|m| m.address.as_str()).collect();
+    let text = format!(
+        r#"fails timeout 60 "$P" mount -f --cluster {} -o connect_timeout=300 m; tail -n 1 said | grep 'needs a key'"#,
+        servers.join(",")
+    );
+    script(&keyed.cluster, &text).await;
+}
