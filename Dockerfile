@@ -7,9 +7,10 @@ RUN RUSTFLAGS='-C target-feature=+crt-static' \
     cargo build --release --locked --target "$(uname -m)-unknown-linux-gnu" \
  && cp "target/$(uname -m)-unknown-linux-gnu/release/pohmelfs" /pohmelfs \
  && strip /pohmelfs \
- && mkdir -p /data /image/usr/bin \
+ && mkdir -p /data /image/usr/bin /image/sbin \
  && mkdir -m 1777 /image/tmp \
- && ln -s /pohmelfs /image/usr/bin/pohmelfs
+ && ln -s /pohmelfs /image/usr/bin/pohmelfs \
+ && ln -s /pohmelfs /image/sbin/umount.fuse.pohmelfs
 
 FROM scratch
 COPY --from=build /image /

@@ -85,9 +85,11 @@ boot() { # NUMBER
     await on "$host" 'systemctl start systemd-journald'
 }
 
+is_off() { [ ! -e "/proc/${init_of[$1]}" ]; } # HOST
+
 cut_power() { # HOST
     kill -KILL "${init_of[$1]}"
-    await test ! -e "/proc/${init_of[$1]}"
+    await is_off "$1"
 }
 
 ip link add switch up type bridge

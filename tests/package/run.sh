@@ -8,7 +8,7 @@ root=$(cd "$(dirname "$0")/../.." && pwd)
 
 if [ $$ != 1 ]; then
     skip() { echo "skipped: it needs $*"; exit 77; }
-    for tool in dpkg-deb apt ip pgrep /usr/lib/systemd/systemd; do command -v "$tool" >/dev/null || skip "$tool"; done
+    for tool in dpkg-deb apt ip tc pgrep /usr/lib/systemd/systemd; do command -v "$tool" >/dev/null || skip "$tool"; done
     { [ -e /dev/fuse ] && [ -L /bin ] && unshare --mount --net true; } || skip "root, /dev/fuse and a merged /usr"
     POHMELFS_BIN=${POHMELFS_BIN:-$("$root/scripts/static")}
     export POHMELFS_BIN
@@ -115,6 +115,9 @@ cut_power host1
 boot 1
 await on host1 'pohmelfs health host1:7010; pohmelfs health host1:7050'
 on host1 'mountpoint "/srv/a disk/meta-1"; mountpoint "/srv/a disk/data-1"'
+
+# shellcheck source=tests/package/shutdown.sh
+. "$root/tests/package/shutdown.sh"
 
 step "removing keeps the configuration, and purging keeps the files"
 on host2 'pohmelfs umount /mnt'
