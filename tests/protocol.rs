@@ -59,14 +59,14 @@ fn table(document: &str, head: &str) -> Vec<(String, String)> {
 fn positions_of_variants_are_those_of_the_sources() {
     let document = document();
     let (message, update) = (read("src/wire/message.rs"), read("src/types/update.rs"));
-    let members = read("src/wire/members.rs");
+    let (members, data) = (read("src/wire/members.rs"), read("src/wire/data.rs"));
     let (dump, steps) = (read("src/wire/dump.rs"), read("src/types/dump.rs"));
     let enums = [
         (&message, "MetaRequest", "| position | `MetaRequest` |"),
         (&message, "MetaReply", "| position | `MetaReply` |"),
         (&message, "PeerRequest", "| position | `PeerRequest` |"),
-        (&message, "DataRequest", "| position | `DataRequest` |"),
-        (&message, "DataReply", "| position | `DataReply` |"),
+        (&data, "DataRequest", "| position | `DataRequest` |"),
+        (&data, "DataReply", "| position | `DataReply` |"),
         (&members, "MembersRequest", "| position | `MembersRequest` |"),
         (&members, "Refusal", "| position | `Refusal` |"),
         (&dump, "DumpRequest", "| position | `DumpRequest` |"),

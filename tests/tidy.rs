@@ -178,7 +178,6 @@ const LONG_FUNCTIONS: &[(&str, &str)] = &[
     // Each of these functions is a sequence of checks and steps whose order matters. Such a sequence is best
     // read in one piece.
     ("src/cli/check/mod.rs", "check_page"),
-    ("src/data/store/open.rs", "open"),
     ("src/namespace/ops/rename.rs", "rename"),
     // One scenario of a test or benchmark, told from start to end.
     ("benches/view.rs", "main"),

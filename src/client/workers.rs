@@ -46,6 +46,7 @@ pub(super) fn start(core: &Arc<Core>, settling: mpsc::UnboundedReceiver<Ticket>)
     if core.tokens.is_confined() {
         tasks.spawn("client-tokens", rights::renew(core.clone(), tasks.stopping()));
     }
+    tasks.spawn("client-abandoned", super::blocks::abandoned::report(core.clone(), tasks.stopping()));
     tasks.spawn("client-map", follow_map(core.clone(), tasks.stopping()));
     tasks.spawn("client-settle", settle(core.clone(), settling, tasks.stopping()));
     tasks.spawn("client-recalls", records::watch(core.clone(), tasks.stopping()));

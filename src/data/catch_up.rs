@@ -6,8 +6,8 @@
 //! ```
 //!
 //! A pass runs after registration, after the server was away, when one of its groups has changed, when the
-//! leader asks, and when damage was found. A pass also runs every ten minutes, in case writers have stored
-//! blocks without this server.
+//! leader asks, and when damage was found. A pass also runs every ten minutes, for metadata servers that
+//! cannot tell `skipped` which blocks are new.
 //! Holds: a block is stored only if it has the length and checksum that the namespace names; a damaged block
 //! stays in place until good bytes are at hand; few fetches run at once, at a bounded rate, so that clients
 //! hardly notice. A paused worker still compares, so that the status names the missing replicas.
@@ -41,7 +41,7 @@ const PAGE: u32 = 1024;
 /// Timeout for one page of the listing: the metadata server has to scan [`PAGE`] blocks.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Parallel fetches: enough to hide the latency of the other server, and at most 16 MiB of memory.
-const FETCHES_MAX: usize = 4;
+pub(super) const FETCHES_MAX: usize = 4;
 /// Time between two passes if nothing calls for one earlier.
 const PERIOD: Duration = Duration::from_secs(600);
 /// Pause after a pass that failed or left blocks missing. Doubles, up to [`PERIOD`], after each pass in which
@@ -182,7 +182,7 @@ pub(super) async fn pass(core: &Core) -> Result<Pass, RpcError> {
 
 /// Returns those of `blocks` for which this server lacks a good replica. For a coded block, it checks the
 /// shard that this server should keep.
-async fn lacking_of(core: &Core, map: Arc<ClusterMap>, blocks: Vec<BlockRef>) -> Vec<BlockRef> {
+pub(super) async fn lacking_of(core: &Core, map: Arc<ClusterMap>, blocks: Vec<BlockRef>) -> Vec<BlockRef> {
     let compare = move |store: &BlockStore| {
         let is_good = |share: BlockRef| replica_state(store, &share, false) == ReplicaState::Good;
         blocks.into_iter().filter(|block| !map.share(*block, store.node()).is_some_and(is_good)).collect()
@@ -207,11 +207,27 @@ fn part(map: &ClusterMap, node: NodeId, block: &BlockRef) -> Part {
     }
 }
 
+/// True unless `map` shows that `node` need not keep the block.
+pub(super) fn is_stayer(map: &ClusterMap, node: NodeId, block: &BlockRef) -> bool {
+    map.groups.get(&block.group).is_none_or(|group| map.stayers(group).contains(&node))
+}
+
 /// Fetches one block from another member of its group, or else from any server, and stores it.
-async fn fetch(core: &Core, whole: BlockRef) -> Result<(), String> {
+pub(super) async fn fetch(core: &Core, whole: BlockRef) -> Result<(), String> {
+    if core.went_back() {
+        // A new replica could displace a block of the newer state.
+        return Err(format!("block={} step=fetch reason=the metadata went back", whole.id));
+    }
     let Some(block) = core.map().share(whole, core.node) else {
         return Err(format!("block={} step=fetch reason=its group has just changed", whole.id));
     };
+    if core.store.is_aside(block.into()) {
+        core.with_store("bring back", move |store| {
+            displace(store, block).map(|()| store.bring_back(block.into()))
+        })
+        .await
+        .map_err(|error| format!("block={} step=set_aside reason={error}", block.id))?;
+    }
     // Skip the fetch in two cases: no directory has room for the block, or this server's replica turns out to
     // be good.
     let look = move |store: &BlockStore| {
@@ -284,19 +300,22 @@ fn book(core: &Core, len: u32) -> runtime::Instant {
     *due
 }
 
+/// Sets aside other bytes that have the id of `block`, to which the namespace refers.
+fn displace(store: &BlockStore, block: BlockRef) -> Result<(), StoreError> {
+    if store.stat(block.id).is_ok_and(|stored| stored != block.into()) {
+        store.set_aside(block.id)?;
+    }
+    Ok(())
+}
+
 /// Stores a block that was fetched.
 async fn store(core: &Core, block: BlockRef, data: Bytes, from: &str) -> Result<(), String> {
     // Enforce the rate limit: store the block at once, but do not return before `due`. Until then, this fetch
     // counts as one of the `FETCHES_MAX` running fetches, and so holds back later ones.
     let due = book(core, block.len);
-    let stored = core.with_store("catch-up", move |store| match store.put(block.id, block.checksum, &data) {
-        Err(StoreError::Conflict { .. }) => {
-            // The block stored under this id is not the one that the namespace refers to. Delete it, because
-            // the right bytes have been fetched.
-            store.delete(block.id)?;
-            store.put(block.id, block.checksum, &data)
-        }
-        other => other,
+    let stored = core.with_store("catch-up", move |store| {
+        displace(store, block)?;
+        store.put(block.id, block.checksum, &data)
     });
     match futures::join!(stored, runtime::sleep_until(due)).0 {
         Ok(_) => {

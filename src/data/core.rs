@@ -4,23 +4,24 @@
 //! Holds: a call into the store that has begun runs to its end, even if its caller was cancelled. Not here:
 //! decisions about blocks; the workers make them.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 
 use super::guard::Guard;
 use super::meta_servers::MetaChannels;
-use super::store::{BlockStore, StoreError};
+use super::store::{BlockStore, StoreError, Witness};
 use super::worker::Worker;
 use crate::config::DataConfig;
 use crate::net::{Channel, ChannelOptions, Server};
 use crate::runtime::{self, Instant};
 use crate::types::{
-    BlockId, ClusterMap, DataNode, Epoch, Group, Job, NodeAddress, NodeId, NodeState, Orders,
+    BlockId, BlockRef, ClusterMap, DataNode, Epoch, Group, Job, LogIndex, NodeAddress, NodeId, NodeState,
+    Orders,
 };
 use crate::wire::message::{Kept, Trouble};
 use crate::wire::upkeep::Comparison;
@@ -36,6 +37,9 @@ const THREADS_MAX: usize = 256;
 /// At most this many coded blocks are put together from their shards at a time: each takes up to about 20 MiB
 /// of memory.
 const GATHERS_MAX: usize = 16;
+
+/// Maximum length of `Core::unpublished`. The sweep finds the blocks that do not fit.
+const UNPUBLISHED_MAX: usize = 64 << 10;
 
 /// The message that explains why a removed server does not work.
 pub(crate) const REMOVED: &str = "this data server was removed from the cluster, and its machine can be wiped. To use it again, start it with a new node id and empty directories";
@@ -86,6 +90,22 @@ pub(super) struct Core {
     /// The other data servers that do not answer at their addresses, with one `Trouble` for each server. The
     /// module `troubles` fills this list.
     pub uncallable: Mutex<Vec<Trouble>>,
+    /// Makes `troubles` report now.
+    pub troubles_due: Notify,
+    /// The newest state of the metadata that this server has seen (`history`).
+    pub witness: tokio::sync::Mutex<Witness>,
+    /// Set while the metadata is older than the witness: the log index of the witness.
+    pub alarm: Mutex<Option<LogIndex>>,
+    /// Makes `history` sign the state.
+    pub blocks_changed: Notify,
+    /// The log index up to which `skipped` knows the published blocks.
+    pub published_until: Mutex<LogIndex>,
+    /// Newly published blocks that this server lacks.
+    pub skipped: Mutex<BTreeMap<BlockId, BlockRef>>,
+    /// Blocks that this process has received, and that are not known to be published.
+    pub unpublished: Mutex<BTreeSet<BlockId>>,
+    /// Makes the next pass of `reclaim` a sweep.
+    pub sweep_due: AtomicBool,
     pub started: Instant,
     pub rates: Mutex<Rates>,
 }
@@ -173,6 +193,7 @@ impl Core {
         store: Arc<BlockStore>,
         server: Server,
         meta: MetaChannels,
+        witness: Witness,
     ) -> Self {
         let requests = usize::try_from(config.limits.in_flight).unwrap_or(usize::MAX);
         let threads = requests.saturating_add(WORKERS).min(THREADS_MAX);
@@ -205,6 +226,14 @@ impl Core {
             fetched: AtomicU64::new(0),
             whole: Mutex::default(),
             uncallable: Mutex::default(),
+            troubles_due: Notify::new(),
+            witness: witness.into(),
+            alarm: Mutex::default(),
+            blocks_changed: Notify::new(),
+            published_until: Mutex::default(),
+            skipped: Mutex::default(),
+            unpublished: Mutex::default(),
+            sweep_due: AtomicBool::new(false),
             started: at,
             rates: Mutex::new(Rates { at, read_bytes: 0, write_bytes: 0, read: 0, write: 0 }),
         }
@@ -282,6 +311,41 @@ impl Core {
             self.catch_up.call_repeatedly();
         } else if is_back || joined.next().is_some() {
             self.catch_up.call();
+        }
+    }
+
+    /// True while the metadata is older than a state that this server has seen.
+    pub(super) fn went_back(&self) -> bool {
+        self.alarm.lock().is_some()
+    }
+
+    /// Called when the metadata turns out to have another history. The server registers again, takes the map
+    /// whatever its epoch, and compares all blocks.
+    pub(super) fn forget_state(&self) {
+        Arc::make_mut(&mut self.map.write()).epoch = Epoch(0);
+        self.whole.lock().was_away();
+        self.skipped.lock().clear();
+        self.unpublished.lock().clear();
+        self.sweep_due.store(true, Relaxed);
+        self.standing.lock().registered_with = None;
+    }
+
+    /// Brings a block back for a reader, if it is set aside.
+    pub(super) async fn bring_back(&self, block: BlockRef) {
+        if self.store.is_aside(block.into()) {
+            self.with_store("bring back", move |store| store.bring_back(block.into())).await;
+            if self.is_closed(&self.map()) {
+                self.hand_over.call();
+            }
+        }
+    }
+
+    /// Notes that a writer has stored a block here.
+    pub(super) fn received(&self, id: BlockId) {
+        self.blocks_changed.notify_one();
+        let mut unpublished = self.unpublished.lock();
+        if unpublished.len() < UNPUBLISHED_MAX {
+            unpublished.insert(id);
         }
     }
 

@@ -6,6 +6,7 @@
 //! directory is put back into use (`store`).
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::core::Core;
@@ -29,6 +30,10 @@ pub(super) async fn run(core: Arc<Core>, index: usize, stop: StopSignal) {
         if is_back {
             core.whole.lock().was_away();
             core.catch_up.call();
+            // The directory still has the blocks that were deleted while it was out of use.
+            core.sweep_due.store(true, Relaxed);
+            core.reclaim.call();
+            core.hand_over.call();
         }
     }
 }

@@ -137,6 +137,7 @@ fn judge(trust: &Trust, key: &KeyInfo, request: &DataRequest, token: Option<&Tok
         | DataRequest::Verify { .. }
         | DataRequest::List { .. }
         | DataRequest::Directory { .. }
+        | DataRequest::AcceptState
         | DataRequest::Status => None,
     };
     lacking

@@ -53,7 +53,7 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
     let worker = &core.hand_over;
     let mut pause = PERIOD;
     while worker.rest(pause, &stop).await != Woken::Stop {
-        if core.standing.lock().registered_with.is_none() || !worker.may_begin() {
+        if core.standing.lock().registered_with.is_none() || !worker.may_begin() || core.went_back() {
             continue;
         }
         let outcome = tokio::select! {
@@ -122,10 +122,11 @@ async fn pass(core: &Core) -> Result<u64, RpcError> {
                 Home::Here | Home::Pending => {}
             }
         }
-        reclaim::delete(core, pass.cluster, unused).await;
+        let (gone, _) = reclaim::remove_unused(core, pass.cluster, &unused).await?;
+        core.hand_over.found((unused.len() - gone.len()) as u64);
         for (stayers, blocks) in by_stayers {
             for batch in blocks.chunks(BATCH).take_while(|_| !core.hand_over.is_paused()) {
-                pass.give_up(batch, &stayers).await;
+                pass.give_up(batch, &stayers).await?;
             }
         }
     }
@@ -142,13 +143,13 @@ struct Pass<'c> {
 
 impl Pass<'_> {
     /// Deletes those of `blocks` that are good on all `stayers`.
-    async fn give_up(&mut self, blocks: &[BlockRef], stayers: &[NodeId]) {
+    async fn give_up(&mut self, blocks: &[BlockRef], stayers: &[NodeId]) -> Result<(), RpcError> {
         let core = self.core;
         let map = core.map();
         let answers = |server: &&DataNode| server.state.answers() && !self.silent.contains(&server.node);
         let servers: Option<Vec<&DataNode>> =
             stayers.iter().map(|node| map.data.get(node).filter(answers)).collect();
-        let Some(servers) = servers.filter(|servers| !servers.is_empty()) else { return };
+        let Some(servers) = servers.filter(|servers| !servers.is_empty()) else { return Ok(()) };
         core.hand_over.say("gives up blocks that belong elsewhere");
         core.marked.lock().extend(blocks.iter().map(|block| block.id));
         let mut proven = blocks.to_vec();
@@ -170,12 +171,15 @@ impl Pass<'_> {
                 proven.retain(|block| good.as_ref().is_ok_and(|good| good.contains(&block.id)));
             }
         }
-        reclaim::delete(core, self.cluster, proven.iter().map(|block| block.id).collect()).await;
+        let deleted =
+            reclaim::delete(core, self.cluster, proven.iter().map(|block| block.id).collect()).await;
         core.marked.lock().clear();
+        deleted?;
         for block in proven {
             core.hand_over.done(block.len);
             runtime::sleep(core.time_for(block.len)).await;
         }
+        Ok(())
     }
 }
 

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use super::core::{Core, REMOVED, Standing};
 use super::meta_servers::unexpected;
-use super::new_store_check;
 use super::store::StoreError;
+use super::{history, new_store_check};
 use crate::runtime::{self, Failures, StopSignal};
 use crate::types::{
     Capacity, Cred, Epoch, NodeAddress, NodeId, NodeReport, NodeSpec, NodeState, Query, QueryReply,
@@ -138,10 +138,15 @@ async fn register(core: &Core) -> Result<(), Problem> {
             let cluster = theirs;
             core.meta.set_cluster(cluster);
             core.server.set_cluster(cluster);
+            // The pass of `catch_up` that follows covers the blocks that were published so far.
+            let index = history::look(core).await?;
+            *core.published_until.lock() = index;
             core.learn(*map);
             tracing::info!(%cluster, %with, "registered");
             note_absence(core);
             core.standing.lock().registered(with);
+            core.blocks_changed.notify_one();
+            core.troubles_due.notify_one();
             for worker in core.workers() {
                 worker.call();
             }

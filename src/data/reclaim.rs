@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! queue:  ask for the reclaim queue of our groups          -> delete the blocks stored here -> report them
-//! sweep:  list all stored blocks, ask what becomes of them -> delete the garbage
+//! sweep:  list all stored blocks, ask what becomes of them -> set the garbage aside
+//! recent: the same for blocks that were received, and are not known to be published
 //! ```
 //!
 //! The queue holds blocks whose last reference was removed. The sweep finds blocks that were uploaded and
@@ -11,7 +12,9 @@
 //!
 //! Holds: a block is deleted only if a metadata server answered that nothing refers to it and nothing ever
 //! will. That answer must come from a linearizable read; in a sweep, from one made after this server listed
-//! the block. An answer is ignored if it comes from a cluster that this server has left meanwhile.
+//! the block. An answer is ignored if it comes from a cluster that this server has left meanwhile, or
+//! from a state that went back (`history`). Only the queue proves that a block was freed. A block that the
+//! namespace merely does not know is set aside, and can come back for a day.
 //!
 //! Two kinds of blocks stay although nothing refers to them (`Pending`). An unpublished block stays while the
 //! session of its writer lives. After a restore, older blocks that the namespace does not know stay for a
@@ -22,7 +25,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::core::Core;
+use super::history;
 use super::meta_servers::unexpected;
+use super::store::{BlockStore, StoreError};
 use super::worker::Woken;
 use crate::runtime::{self, Instant, StopSignal};
 use crate::types::{BlockId, ClusterId, Unreferenced};
@@ -49,6 +54,9 @@ const IDLE_PAUSE: Duration = Duration::from_secs(15);
 /// Time between two sweeps. It can be long: a sweep seldom finds garbage, and garbage costs only space.
 const SWEEP_PERIOD: Duration = Duration::from_secs(600);
 
+/// The blocks that are gone after a removal, and how many of them were stored here.
+type Gone = (Vec<BlockId>, u64);
+
 /// Runs this task until the server stops.
 pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
     let worker = &core.reclaim;
@@ -59,13 +67,16 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
         if worker.rest(pause, &stop).await == Woken::Stop {
             return;
         }
-        if core.standing.lock().registered_with.is_none() || !worker.may_begin() {
+        if core.standing.lock().registered_with.is_none() || !worker.may_begin() || core.went_back() {
             pause = QUEUE_PERIOD;
             continue;
         }
+        if core.sweep_due.swap(false, Relaxed) {
+            next_sweep = None;
+        }
         let began = runtime::now();
         let work = async {
-            let mut deleted = queue(&core).await?;
+            let mut deleted = queue(&core).await? + recent(&core).await?;
             // If the last sweep kept blocks for the grace period after a restore, ask in every pass whether
             // that period is over; if so, sweep at once. The question also repeats the count of kept blocks
             // to the leader, because a new leader would not know it.
@@ -76,6 +87,11 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
                 deleted += sweep(&core).await?;
                 swept = cluster;
                 next_sweep = (!worker.is_paused()).then(|| runtime::now() + SWEEP_PERIOD);
+            }
+            if core.store.aside_count() > 0 {
+                history::confirm(&core).await?;
+                let (now, clock) = (runtime::now(), runtime::wall_clock());
+                core.with_store("expire", move |store| store.expire_aside(now, clock)).await;
             }
             Ok::<u64, RpcError>(deleted)
         };
@@ -91,8 +107,8 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
                     format!("; keeps {} blocks for the grace period after a restore", kept.block_count)
                 });
                 worker.say(format!(
-                    "waits; deleted {deleted} blocks in the last pass, {} since the start{kept}",
-                    core.reclaimed.load(Relaxed)
+                    "waits; deleted {deleted} blocks in the last pass, {} since the start{kept}; {} are set aside",
+core.reclaimed.load(Relaxed), core.store.aside_count()
                 ));
                 if deleted == 0 { IDLE_PAUSE } else { HINT_PAUSE }
             }
@@ -125,7 +141,7 @@ pub(super) async fn queue(core: &Core) -> Result<u64, RpcError> {
         after = Some(last.block);
         core.reclaim.say(format!("deletes {} blocks of the queue", blocks.len()));
         core.reclaim.found(blocks.len() as u64);
-        let (gone, deleted) = delete_queued(core, cluster, &blocks).await;
+        let (gone, deleted) = delete_queued(core, cluster, &blocks).await?;
         core.reclaim.begin();
         count += deleted;
         if !gone.is_empty() {
@@ -142,18 +158,18 @@ async fn delete_queued(
     core: &Core,
     cluster: Option<ClusterId>,
     queued: &[Unreferenced],
-) -> (Vec<BlockId>, u64) {
+) -> Result<Gone, RpcError> {
     let shards = queued.iter().flat_map(|entry| {
         let count = entry.group.class().code().map_or(0, |code| code.data_count + code.parity_count);
         (0..count).map(|number| entry.block.shard(number))
     });
     let shards: Vec<BlockId> = shards.filter(|shard| core.store.stat(*shard).is_ok()).collect();
-    let (shards_gone, shard_count) = delete(core, cluster, shards.clone()).await;
-    let (mut gone, count) = delete(core, cluster, queued.iter().map(|entry| entry.block).collect()).await;
+    let (shards_gone, shard_count) = delete(core, cluster, shards.clone()).await?;
+    let (mut gone, count) = delete(core, cluster, queued.iter().map(|entry| entry.block).collect()).await?;
     for shard in shards.iter().filter(|shard| !shards_gone.contains(shard)) {
         gone.retain(|block| *block != shard.whole());
     }
-    (gone, shard_count + count)
+    Ok((gone, shard_count + count))
 }
 
 /// Tells the leader how many blocks are kept for the grace period after a restore, and asks whether that
@@ -169,8 +185,8 @@ async fn grace(core: &Core) -> Result<Option<Grace>, RpcError> {
     }
 }
 
-/// Asks about every block that is stored here, deletes garbage, and counts the blocks that stay for the grace
-/// period after a restore. Returns how many were deleted.
+/// Asks about every block that is stored here, sets garbage aside, and counts the blocks that stay for the
+/// grace period after a restore. Returns how many were set aside.
 pub(super) async fn sweep(core: &Core) -> Result<u64, RpcError> {
     let mut after = None;
     let (mut count, mut seen) = (0, 0_u64);
@@ -192,10 +208,7 @@ pub(super) async fn sweep(core: &Core) -> Result<u64, RpcError> {
         seen += page.len() as u64;
         core.reclaim.say(format!("asks which stored blocks are garbage: {seen} so far"));
         let blocks: Vec<BlockId> = page.iter().map(|block| block.id).collect();
-        let fates = match core.meta.ask(&MetaRequest::Fates { blocks }).await?.0 {
-            MetaReply::Fates(fates) if fates.len() == page.len() => fates,
-            other => return Err(unexpected(&other)),
-        };
+        let fates = fates(core, &blocks).await?;
         let mut garbage = Vec::new();
         for (block, fate) in page.into_iter().zip(fates) {
             match fate {
@@ -210,7 +223,7 @@ pub(super) async fn sweep(core: &Core) -> Result<u64, RpcError> {
                 BlockFate::Pending | BlockFate::Queued | BlockFate::Referenced => {}
             }
         }
-        count += delete(core, cluster, garbage).await.1;
+        count += remove(core, cluster, garbage, BlockStore::set_aside).await?.1;
     }
     if core.store.cluster() == cluster {
         *core.kept.lock() = in_grace.map(|_| kept);
@@ -221,13 +234,80 @@ pub(super) async fn sweep(core: &Core) -> Result<u64, RpcError> {
     Ok(count)
 }
 
-/// Deletes blocks that `cluster` has declared garbage. Returns the blocks that are gone now, and how many of
-/// them were stored here.
+/// Removes what failed writers have left, long before the next sweep. Returns the number of these blocks.
+async fn recent(core: &Core) -> Result<u64, RpcError> {
+    let cluster = core.store.cluster();
+    let blocks = Vec::from_iter(core.unpublished.lock().iter().copied());
+    let mut count = 0;
+    for page in blocks.chunks(PAGE).take_while(|_| !core.reclaim.is_paused()) {
+        count += remove_unused(core, cluster, page).await?.1;
+    }
+    Ok(count)
+}
+
+/// Deletes those of `blocks` that are in the reclaim queue, and sets the garbage among them aside.
+pub(super) async fn remove_unused(
+    core: &Core,
+    cluster: Option<ClusterId>,
+    blocks: &[BlockId],
+) -> Result<Gone, RpcError> {
+    let (mut queued, mut garbage) = (Vec::new(), Vec::new());
+    for (&id, fate) in blocks.iter().zip(fates(core, blocks).await?) {
+        match fate {
+            BlockFate::Queued => queued.push(id),
+            BlockFate::Garbage => garbage.push(id),
+            BlockFate::Referenced => {
+                core.unpublished.lock().remove(&id);
+            }
+            BlockFate::Pending => {}
+        }
+    }
+    let (deleted, count) = delete(core, cluster, queued).await?;
+    let (aside, aside_count) = remove(core, cluster, garbage, BlockStore::set_aside).await?;
+    Ok(([deleted, aside].concat(), count + aside_count))
+}
+
+/// Called when a writer sends other bytes under the id of a stored block. An older state hands out the ids of
+/// a newer one again. So the stored block is set aside, unless it was received or published under the present
+/// state. True if the id is free now.
+pub(super) async fn free_id(core: &Core, id: BlockId) -> Result<bool, RpcError> {
+    let cluster = core.store.cluster();
+    let is_received = || core.unpublished.lock().contains(&id);
+    if is_received() || fates(core, &[id]).await? != [BlockFate::Pending] || is_received() {
+        return Ok(false);
+    }
+    Ok(!remove(core, cluster, vec![id], BlockStore::set_aside).await?.0.is_empty())
+}
+
+async fn fates(core: &Core, blocks: &[BlockId]) -> Result<Vec<BlockFate>, RpcError> {
+    if blocks.is_empty() {
+        return Ok(Vec::new());
+    }
+    match core.meta.ask(&MetaRequest::Fates { blocks: blocks.to_vec() }).await?.0 {
+        MetaReply::Fates(fates) if fates.len() == blocks.len() => Ok(fates),
+        other => Err(unexpected(&other)),
+    }
+}
+
+/// Deletes blocks that `cluster` has freed, or that are whole on other servers.
 pub(super) async fn delete(
     core: &Core,
     cluster: Option<ClusterId>,
     blocks: Vec<BlockId>,
-) -> (Vec<BlockId>, u64) {
+) -> Result<Gone, RpcError> {
+    remove(core, cluster, blocks, BlockStore::delete).await
+}
+
+/// Takes blocks out of the store on the word of `cluster`, unless its state went back.
+async fn remove(
+    core: &Core,
+    cluster: Option<ClusterId>,
+    blocks: Vec<BlockId>,
+    how: fn(&BlockStore, BlockId) -> Result<bool, StoreError>,
+) -> Result<Gone, RpcError> {
+    if !blocks.is_empty() {
+        history::confirm(core).await?;
+    }
     let mut gone = Vec::with_capacity(blocks.len());
     let mut count = 0;
     for batch in blocks.chunks(UNLINK_BATCH) {
@@ -237,13 +317,14 @@ pub(super) async fn delete(
                 if store.cluster() != cluster {
                     return Vec::new();
                 }
-                batch.into_iter().map(|id| (id, store.delete(id))).collect::<Vec<_>>()
+                batch.into_iter().map(|id| (id, how(store, id))).collect::<Vec<_>>()
             })
             .await;
         for (id, result) in results {
             match result {
                 Ok(was_here) => {
                     gone.push(id);
+                    core.unpublished.lock().remove(&id);
                     count += u64::from(was_here);
                     core.reclaimed.fetch_add(u64::from(was_here), Relaxed);
                 }
@@ -252,5 +333,8 @@ pub(super) async fn delete(
         }
         runtime::sleep(UNLINK_PAUSE).await;
     }
-    (gone, count)
+    if count > 0 {
+        core.blocks_changed.notify_one();
+    }
+    Ok((gone, count))
 }

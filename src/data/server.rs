@@ -1,8 +1,8 @@
 //! [`DataServer`] starts and stops all parts of a data server, in order.
 //!
-//! Called by `cli` and by tests. The server first opens the store, and then the socket. Registration and
-//! workers follow in the background, so they do not delay the start. The process may be killed at any point
-//! without losing an acknowledged write.
+//! Called by `cli` and by tests. The server checks its directories, binds its socket, and only then opens the
+//! store: a start that is refused changes nothing. Registration and workers follow in the background, so they
+//! do not delay the start. The process may be killed at any point without losing an acknowledged write.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -12,8 +12,10 @@ use super::core::Core;
 use super::meta_servers::MetaChannels;
 use super::service::{Entrance, LateEntrance, frame_limit};
 use super::status::{DataStatusSource, spread};
-use super::store::{BlockStore, Identity, StoreConfig, StoreError};
-use super::{catch_up, directories, hand_over, membership, reclaim, report, scrub, troubles};
+use super::store::{BlockStore, Identity, StoreConfig, StoreError, Survey};
+use super::{
+    catch_up, directories, hand_over, history, membership, reclaim, report, scrub, shift, skipped, troubles,
+};
 use crate::config::DataConfig;
 use crate::net::{Key, KeyError, Limits, Server};
 use crate::runtime::disk::{Disk, RealDisk};
@@ -127,12 +129,12 @@ impl DataServer {
             ..StoreConfig::new(config.directories.clone())
         };
         let who = Identity { cluster: None, node: Some(config.node_id()), random: runtime::random_u128() };
-        let open = move || BlockStore::open_on(disk, store_config, who);
-        let store = Arc::new(runtime::blocking("open-store", open).await?);
-        let cluster = store.cluster();
+        let (on, of) = (disk.clone(), store_config.clone());
+        let survey = runtime::blocking("check-store", move || Survey::take(&on, &of, &who)).await?;
+        let cluster = survey.cluster;
 
         let mut hello = Hello::new(Role::Data, config.name.clone());
-        (hello.node, hello.cluster) = (Some(store.node()), cluster);
+        (hello.node, hello.cluster) = (Some(survey.node), cluster);
         let limits = Limits {
             connections_max: usize::try_from(config.limits.connection_count).unwrap_or(usize::MAX),
             in_flight_max: usize::try_from(config.limits.in_flight).unwrap_or(usize::MAX),
@@ -152,6 +154,9 @@ impl DataServer {
         let server = Server::bind(&listen, hello, LateEntrance(late.clone()), limits, tasks)
             .await
             .map_err(|e| StartError::Listen { address: listen, reason: e.to_string() })?;
+        let open =
+            move || BlockStore::open_surveyed(disk, store_config, survey).map(|s| (s.witness(), Arc::new(s)));
+        let (witness, store) = runtime::blocking("open-store", open).await?;
         let local = server.local_addr();
         if config.advertise.is_empty() {
             config.advertise = local.to_string();
@@ -159,26 +164,12 @@ impl DataServer {
         let given = config.meta_servers.iter().cloned().map(NodeAddress).collect();
         let meta = MetaChannels::new(given, store.node(), &config.name, cluster, key);
         let address = config.address();
-        let core = Arc::new(Core::new(config, address, store, server, meta));
+        let core = Arc::new(Core::new(config, address, store, server, meta, witness));
         if late.set(Entrance(core.clone())).is_err() {
             unreachable!("the entrance is set once, here");
         }
 
-        let stop = || tasks.stopping();
-        tasks.spawn("membership", membership::run(core.clone(), stop()));
-        let (guarded, stopping) = (core.clone(), stop());
-        tasks.spawn("guard", async move { guarded.guard.follow(&guarded.meta, stopping).await });
-        tasks.spawn("reclaim", reclaim::run(core.clone(), stop()));
-        tasks.spawn("catch-up", catch_up::run(core.clone(), stop()));
-        tasks.spawn("hand-over", hand_over::run(core.clone(), stop()));
-        tasks.spawn("report", report::run(core.clone(), stop()));
-        tasks.spawn("scrub", scrub::run(core.clone(), stop()));
-        tasks.spawn("shift", super::shift::run(core.clone(), stop()));
-        tasks.spawn("troubles", troubles::run(core.clone(), stop()));
-        tasks.spawn("free-buffers", runtime::free_idle_buffers(stop()));
-        for index in 0..core.store.directory_count() {
-            tasks.spawn("directory", directories::run(core.clone(), index, stop()));
-        }
+        spawn_tasks(&core, tasks);
         tracing::info!(node = %core.node, name = %core.config.name, address = %core.address,
             block_count = core.store.block_count(), "data server listens");
         Ok(Self { core, local, tasks: tasks.clone() })
@@ -207,6 +198,26 @@ impl DataServer {
                 "this process cannot end before the data directory answers: calls to it have not returned. Its ports and its other directories are \
                  free already. To end the wait, repair the disk or the program that serves the mount, or `umount -f` the directory");
         }
+    }
+}
+
+fn spawn_tasks(core: &Arc<Core>, tasks: &Tasks) {
+    let stop = || tasks.stopping();
+    tasks.spawn("membership", membership::run(core.clone(), stop()));
+    let (guarded, stopping) = (core.clone(), stop());
+    tasks.spawn("guard", async move { guarded.guard.follow(&guarded.meta, stopping).await });
+    tasks.spawn("history", history::run(core.clone(), stop()));
+    tasks.spawn("skipped", skipped::run(core.clone(), stop()));
+    tasks.spawn("reclaim", reclaim::run(core.clone(), stop()));
+    tasks.spawn("catch-up", catch_up::run(core.clone(), stop()));
+    tasks.spawn("hand-over", hand_over::run(core.clone(), stop()));
+    tasks.spawn("report", report::run(core.clone(), stop()));
+    tasks.spawn("scrub", scrub::run(core.clone(), stop()));
+    tasks.spawn("shift", shift::run(core.clone(), stop()));
+    tasks.spawn("troubles", troubles::run(core.clone(), stop()));
+    tasks.spawn("free-buffers", runtime::free_idle_buffers(stop()));
+    for index in 0..core.store.directory_count() {
+        tasks.spawn("directory", directories::run(core.clone(), index, stop()));
     }
 }
 

@@ -16,9 +16,9 @@ use bytes::Bytes;
 
 use super::core::{Core, rpc_error};
 use super::store::{BlockStore, CopyFault, StoreError, StoredBlock};
-use super::{search, shards, shift};
+use super::{history, reclaim, search, shards, shift};
 use crate::net::{Handler, PeerInfo, Reply, Request};
-use crate::types::{BLOCK_LEN_MAX, BlockRef, codec};
+use crate::types::{BLOCK_LEN_MAX, BlockId, BlockRef, Checksum, codec};
 use crate::wire::message::{BLOCKS_MAX, DataReply, DataRequest, ReplicaState, kind};
 use crate::wire::rights::detach;
 use crate::wire::{Role, RpcError};
@@ -63,8 +63,7 @@ impl Handler for Entrance {
     }
 }
 
-/// Stands in for [`Entrance`] while the server starts: the socket listens a moment before the other parts
-/// exist.
+/// Stands in for [`Entrance`] while the server starts: the socket listens before the store is open.
 pub(super) struct LateEntrance(pub(super) Arc<OnceLock<Entrance>>);
 
 impl Handler for LateEntrance {
@@ -85,63 +84,23 @@ async fn answer(
     if !payload.is_empty() && !matches!(asked, DataRequest::Put { .. }) {
         return Err(RpcError::Refused { reason: "only a put carries bytes".into() });
     }
-    let refused = |error| rpc_error(error, &core.address);
     let reply = match asked {
         DataRequest::Put { id, checksum } => {
-            let called = core.clone();
-            let put = move |store: &BlockStore| {
-                called.puts.fetch_add(1, SeqCst);
-                let stored = (!called.is_closed(&called.map())).then(|| store.put(id, checksum, &payload));
-                called.puts.fetch_sub(1, SeqCst);
-                stored
-            };
-            // A server that is draining or removed refuses the put with `NoSpace`. That error makes the
-            // client fetch the new cluster map.
-            core.with_store("put", put).await.ok_or(RpcError::NoSpace)?.map_err(refused)?;
+            put(core, id, checksum, payload).await?;
             DataReply::Stored
         }
         DataRequest::Get { block, offset, len } if block.code().is_some() && caller != Role::Data => {
             return Ok((DataReply::Bytes, Box::pin(shards::read(core, block, offset, len)).await?));
         }
         DataRequest::Get { block, offset, len } => {
-            let end = offset.checked_add(len).filter(|_| len > 0);
-            let Some(end) = end else {
-                return Err(RpcError::Refused {
-                    reason: format!("{len} bytes at offset {offset} are not a valid range"),
-                });
-            };
-            // Most reads take this fast path, which tries only one copy of the block. If it returns no bytes,
-            // the code below reads the block in the ordinary way, and returns the error if that fails too.
-            if core.store.stat(block.id).is_ok_and(|stored| is_meant(&stored, &block))
-                && let Some(bytes) = core.store.get_first(block.id, offset..end).await
-            {
-                return Ok((DataReply::Bytes, bytes));
-            }
-            let called = core.clone();
-            let get = move |store: &BlockStore| {
-                let was_known = store.is_corrupt(block.id);
-                let bytes = read(store, block, offset, end);
-                // If the read has found new damage, wake the catch-up worker. Do so here, in the store's
-                // thread: if the disk is slow, the reader may cancel the request, and then the code after the
-                // `await` never runs. For known damage, do not wake the worker: either it is already fetching
-                // that block, or no server has the block.
-                if !was_known && matches!(bytes, Err(StoreError::BlockCorrupt { .. })) {
-                    called.catch_up.call();
-                }
-                bytes
-            };
-            let mut bytes = core.with_store("get", get.clone()).await;
-            if caller == Role::Client && matches!(bytes, Err(StoreError::NotFound(_))) {
-                bytes = match Box::pin(search::relay(core, block, offset, len)).await? {
-                    Some(bytes) => Ok(bytes),
-                    // The block may have moved to this server meanwhile.
-                    None => core.with_store("get", get).await,
-                };
-            }
-            return Ok((DataReply::Bytes, bytes.map_err(refused)?));
+            return Ok((DataReply::Bytes, get(core, caller, block, offset, len).await?));
         }
         DataRequest::Stat { id } => match core.store.stat(id) {
             Ok(block) => DataReply::Stat(Some((block.len, block.checksum))),
+            // A data server that searches for the block reads it next, which brings it back.
+            Err(_) if caller == Role::Data => {
+                DataReply::Stat(core.store.find_aside(id).map(|block| (block.len, block.checksum)))
+            }
             Err(_) => DataReply::Stat(None),
         },
         DataRequest::Verify { blocks, deep } => DataReply::Verified(verify(core, blocks, deep).await?),
@@ -155,12 +114,82 @@ async fn answer(
         DataRequest::Directory { path, order } => {
             DataReply::Directory(shift::order(core, path, order).await?)
         }
+        DataRequest::AcceptState => DataReply::StateAccepted(Box::pin(history::accept(core)).await?),
         DataRequest::Status => {
             let json = serde_json::to_string(&super::status::server_now(core).await);
             DataReply::Status(json.map_err(|e| RpcError::Internal { reason: e.to_string() })?)
         }
     };
     Ok((reply, Bytes::new()))
+}
+
+async fn put(core: &Arc<Core>, id: BlockId, checksum: Checksum, payload: Bytes) -> Result<(), RpcError> {
+    // Files that are written into an older state are lost when the newer state comes back.
+    history::refuse_if_back(core)?;
+    let called = core.clone();
+    let put = move |store: &BlockStore| {
+        called.puts.fetch_add(1, SeqCst);
+        let stored = (!called.is_closed(&called.map())).then(|| store.put(id, checksum, &payload));
+        called.puts.fetch_sub(1, SeqCst);
+        if matches!(stored, Some(Ok(_))) {
+            called.received(id);
+        }
+        stored
+    };
+    let mut stored = core.with_store("put", put.clone()).await;
+    if matches!(stored, Some(Err(StoreError::Conflict { .. })))
+        && Box::pin(reclaim::free_id(core, id)).await?
+    {
+        stored = core.with_store("put", put).await;
+    }
+    // A server that is draining or removed refuses the put with `NoSpace`. That error makes the client fetch
+    // the new cluster map.
+    stored.ok_or(RpcError::NoSpace)?.map(drop).map_err(|error| rpc_error(error, &core.address))
+}
+
+async fn get(
+    core: &Arc<Core>,
+    caller: Role,
+    block: BlockRef,
+    offset: u32,
+    len: u32,
+) -> Result<Bytes, RpcError> {
+    let end = offset.checked_add(len).filter(|_| len > 0);
+    let Some(end) = end else {
+        return Err(RpcError::Refused {
+            reason: format!("{len} bytes at offset {offset} are not a valid range"),
+        });
+    };
+    // Most reads take this fast path, which tries only one copy of the block. If it returns no bytes,
+    // the code below reads the block in the ordinary way, and returns the error if that fails too.
+    if core.store.stat(block.id).is_ok_and(|stored| is_meant(&stored, &block))
+        && let Some(bytes) = core.store.get_first(block.id, offset..end).await
+    {
+        return Ok(bytes);
+    }
+    core.bring_back(block).await;
+    let called = core.clone();
+    let get = move |store: &BlockStore| {
+        let was_known = store.is_corrupt(block.id);
+        let bytes = read(store, block, offset, end);
+        // If the read has found new damage, wake the catch-up worker. Do so here, in the store's
+        // thread: if the disk is slow, the reader may cancel the request, and then the code after the
+        // `await` never runs. For known damage, do not wake the worker: either it is already fetching
+        // that block, or no server has the block.
+        if !was_known && matches!(bytes, Err(StoreError::BlockCorrupt { .. })) {
+            called.catch_up.call();
+        }
+        bytes
+    };
+    let mut bytes = core.with_store("get", get.clone()).await;
+    if caller == Role::Client && matches!(bytes, Err(StoreError::NotFound(_))) {
+        bytes = match Box::pin(search::relay(core, block, offset, len)).await? {
+            Some(bytes) => Ok(bytes),
+            // The block may have moved to this server meanwhile.
+            None => core.with_store("get", get).await,
+        };
+    }
+    bytes.map_err(|error| rpc_error(error, &core.address))
 }
 
 /// True if `stored` has the length and the checksum that `wanted` names.
@@ -230,8 +259,9 @@ pub(super) fn look(store: &BlockStore, blocks: &[BlockRef], deep: bool) -> (Vec<
 
 /// State of the replica of `wanted` on this server. A replica that is known to be damaged, or lies in a
 /// failed directory, is `Corrupt`. With `deep`, the block is read to its last byte, and is `Good` if its
-/// bytes are intact, even in a failed directory.
+/// bytes are intact, even in a failed directory. A replica that is set aside comes back.
 pub(super) fn replica_state(store: &BlockStore, wanted: &BlockRef, deep: bool) -> ReplicaState {
+    store.bring_back((*wanted).into());
     match store.stat(wanted.id) {
         Err(_) => ReplicaState::Missing,
         Ok(stored) if !is_meant(&stored, wanted) => ReplicaState::Corrupt,

@@ -197,6 +197,7 @@ async fn read_shard(
 }
 
 async fn read_here(core: &Core, shard: BlockRef, range: Range<u32>) -> Result<Bytes, RpcError> {
+    core.bring_back(shard).await;
     if !core
         .store
         .stat(shard.id)

@@ -57,13 +57,15 @@ impl Core {
             };
         }
         let in_flight = u32::try_from(self.server.in_flight()).unwrap_or(u32::MAX);
+        let skipped = self.skipped.lock().len() as u64;
         let whole = self.whole.lock();
         NodeLoad {
             in_flight,
             read_rate: rates.read,
             write_rate: rates.write,
             compared: whole.compared,
-            lacking: whole.lacking,
+            // A pass of `catch_up` counts the skipped blocks too.
+            lacking: whole.lacking.max(skipped),
         }
     }
 

@@ -187,7 +187,7 @@ async fn a_data_server_switches_to_the_cluster_restored_from_its_own() {
     assert_eq!(server.stored(), [kept.id]);
     // A late order to delete a block arrives from the old cluster. The server has left that cluster, so it
     // deletes nothing.
-    let deleted = reclaim::delete(server.core(), Some(ClusterId(0xc1)), vec![kept.id]).await;
+    let deleted = reclaim::delete(server.core(), Some(ClusterId(0xc1)), vec![kept.id]).await.unwrap();
     assert_eq!((deleted, server.stored()), ((Vec::new(), 0), vec![kept.id]));
     assert!(foreign.namespace.lock().map.data.is_empty());
     server.stop().await;

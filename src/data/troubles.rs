@@ -1,5 +1,5 @@
-//! Finds two kinds of trouble that heartbeats do not show: a directory of this server that is not healthy,
-//! and a data server that sends heartbeats but does not answer calls at its address.
+//! Finds the troubles that heartbeats do not show: a directory of this server that is not healthy, files that
+//! cannot be deleted, metadata that went back, and a data server that does not answer at its address.
 //!
 //! The troubles appear in this server's status, and are sent to the leader for the status of the cluster.
 //! Holds: each trouble comes with advice; the leader hears of a change within seconds, and a new leader hears
@@ -14,6 +14,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 
 use super::core::Core;
+use super::history;
 use super::store::{DirectoryState, DirectoryUsage};
 use crate::runtime::{self, StopSignal};
 use crate::types::{BlockId, ClusterMap, DataNode, NodeId, NodeState, SessionId, codec};
@@ -22,8 +23,7 @@ use crate::wire::message::{DataRequest, MetaReply, MetaRequest, Trouble, kind};
 
 /// Time between two checks of the directories.
 const PERIOD: Duration = Duration::from_secs(2);
-/// On every `AGAIN`th check of the directories, the server also calls the other data servers, and sends its
-/// troubles to the leader even if they have not changed: a new leader would not know them.
+/// On every `AGAIN`th check of the directories, the server also calls the other data servers.
 const AGAIN: u32 = 5;
 /// Timeout for a call to another data server.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
@@ -34,13 +34,15 @@ const FAILURES_MIN: u32 = 2;
 /// Looks for troubles and reports them to the leader, until the server stops.
 pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
     let mut failures: BTreeMap<NodeId, u32> = BTreeMap::new();
-    let mut told: Vec<Trouble> = Vec::new();
+    // The leader may still have the troubles of an earlier process.
+    let mut is_cleared = false;
     let mut looks = 0_u32;
     loop {
         tokio::select! {
-            () = stop.stopped() => return,
-            () = runtime::sleep(PERIOD) => {}
-        }
+                    () = stop.stopped() => return,
+                    () = runtime::sleep(PERIOD) => {}
+        () = core.troubles_due.notified() => {}
+                }
         if core.standing.lock().registered_with.is_none() {
             continue;
         }
@@ -52,13 +54,15 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
             }
             let usage = core.with_store("usage", |store| store.usage()).await;
             let now = troubles(&core, &usage);
-            if now != told || (is_turn && !now.is_empty()) {
+            // Troubles are repeated, because a new leader would not know them.
+            if !is_cleared || !now.is_empty() {
+                is_cleared = false;
                 let troubles = MetaRequest::Troubles { node: core.node, troubles: now.clone() };
                 match core.meta.ask(&troubles).await {
-                    Ok((MetaReply::Done, _)) => told = now,
+                    Ok((MetaReply::Done, _)) => is_cleared = now.is_empty(),
                     // Metadata servers of the previous release do not know this request, and refuse it. Treat
                     // the troubles as delivered then.
-                    Ok(_) | Err(RpcError::Refused { .. }) => told = now,
+                    Ok(_) | Err(RpcError::Refused { .. }) => is_cleared = now.is_empty(),
                     Err(error) => {
                         tracing::debug!(%error, "cannot report this server's troubles to the leader")
                     }
@@ -78,6 +82,14 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
 pub(super) fn troubles(core: &Core, usage: &[DirectoryUsage]) -> Vec<Trouble> {
     let mut troubles: Vec<Trouble> =
         usage.iter().filter_map(|u| of_directory(&core.config.name, u)).collect();
+    troubles.extend(history::trouble(core));
+    let leftover_count = core.store.leftover_count();
+    if leftover_count > 0 {
+        troubles.push(Trouble {
+            what: format!("data server {} cannot delete {leftover_count} files", core.config.name),
+            hint: "look at its log, and free some space if its disk is full: the server keeps trying".into(),
+        });
+    }
     troubles.extend(core.uncallable.lock().iter().cloned());
     troubles
 }
@@ -92,7 +104,11 @@ fn of_directory(server: &str, usage: &DirectoryUsage) -> Option<Trouble> {
             "check its disk, or the program that serves its mount: its blocks are read from other servers, and it is used again as soon as \
              it answers",
         ),
-        DirectoryState::ReadOnly => ("is read-only", REPAIR),
+        DirectoryState::ReadOnly => (
+            "is read-only",
+            "its blocks are still read. Repair the disk and mount it writable, or move the blocks away with \
+             `pohmelfs cluster drain`",
+        ),
         DirectoryState::Failed => ("has failed", REPAIR),
         DirectoryState::Missing => ("is missing", REPAIR),
     };

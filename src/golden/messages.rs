@@ -69,7 +69,7 @@ fn golden_words() {
     use BlockFate::*;
     add("BlockFate", "src/wire/message.rs", of("BlockFate", [Referenced, Pending, Queued, Garbage]));
     use ReplicaState::*;
-    add("ReplicaState", "src/wire/message.rs", of("ReplicaState", [Good, Missing, Corrupt]));
+    add("ReplicaState", "src/wire/data.rs", of("ReplicaState", [Good, Missing, Corrupt]));
     add(
         "MembersOutcome",
         "src/wire/members.rs",
@@ -289,8 +289,9 @@ fn golden_data_messages() {
         DataRequest::List { after: Some(id), limit: 300 },
         DataRequest::Status,
         DataRequest::Directory { path: "/a".into(), order: crate::wire::upkeep::DirectoryOrder::Drain },
+        DataRequest::AcceptState,
     ];
-    freeze("DataRequest", "data_request", "src/wire/message.rs", requests);
+    freeze("DataRequest", "data_request", "src/wire/data.rs", requests);
     let replies = vec![
         DataReply::Stored,
         DataReply::Bytes,
@@ -299,8 +300,9 @@ fn golden_data_messages() {
         DataReply::List { blocks: vec![(id, 70_000, Checksum(7))], capacity: capacity() },
         DataReply::Status("{}".into()),
         DataReply::Directory(super::upkeep::directory_drain()),
+        DataReply::StateAccepted(true),
     ];
-    freeze("DataReply", "data_reply", "src/wire/message.rs", replies);
+    freeze("DataReply", "data_reply", "src/wire/data.rs", replies);
 }
 
 #[test]

@@ -347,6 +347,8 @@ pub(super) fn ops() -> Vec<Op> {
     all.extend(super::policies::steps().map(Op::Rewrite));
     all.extend(super::upkeep::steps().map(Op::Upkeep));
     all.push(Op::EndClaims(claims()));
+    all.push(Op::Sign { node: NodeId(3), from: 1, to: 2 });
+    all.push(Op::Abandon(vec![Unreferenced { block: id, group: GroupId(2) }]));
     let backup = [
         BackupStep::Ran { ms: 300 },
         BackupStep::DumpEnded { dump: Timestamp(5), is_complete: true },

@@ -1,9 +1,10 @@
 //! Samples of the commands and messages of the upkeep: one of each variant.
 
 use crate::types::{
-    BlockId, BlockRef, Capacity, Checksum, Drain, Epoch, FilesOrder, Group, GroupId, Job, NodeId, Orders,
-    SessionId, UpkeepStep,
+    BlockId, BlockRef, Capacity, Checksum, ClusterId, Drain, Epoch, FilesOrder, Group, GroupId, Job,
+    LogIndex, NodeId, Orders, SessionId, Unreferenced, UpkeepStep,
 };
+use crate::wire::history::{HistoryReply, HistoryRequest, Mark};
 use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::upkeep::{Comparison, DirectoryDrain, Duties, Home, Order, Ordered, Progress, Report};
 
@@ -64,6 +65,13 @@ pub(super) fn requests() -> Vec<MetaRequest> {
     all.extend(["2", "4+2"].map(|class| MetaRequest::Order(Order::Class(class.parse().unwrap()))));
     all.extend([Order::Pause(Job::Rewrite), Order::Files(FilesOrder::Dumping)].map(MetaRequest::Order));
     all.push(super::policies::request());
+    let history = [
+        HistoryRequest::Look(NODE),
+        HistoryRequest::Sign { node: NODE, from: 1, to: 2 },
+        HistoryRequest::Published { node: NODE, after: LogIndex(9) },
+    ];
+    all.extend(history.map(MetaRequest::History));
+    all.push(MetaRequest::Abandon(vec![Unreferenced { block: BLOCK, group: GroupId(2) }]));
     all
 }
 
@@ -85,6 +93,12 @@ pub(super) fn replies() -> Vec<MetaReply> {
         MetaReply::Duties(Duties { compare_at: Epoch(4), rate_max: 1 << 20, paused: Job::ALL.into() }),
         MetaReply::Homes(homes),
         super::policies::reply(),
+        MetaReply::History(HistoryReply::Mark(Mark {
+            cluster: ClusterId(5),
+            index: LogIndex(9),
+            signature: 2,
+        })),
+        MetaReply::History(HistoryReply::Published { blocks: Some(vec![block]), until: LogIndex(9) }),
     ];
     all.extend(
         [Ordered::Done, Ordered::Already, Ordered::Later, Ordered::Refused("no".into())]

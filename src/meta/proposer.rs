@@ -235,6 +235,7 @@ fn weight(op: &Op) -> usize {
         Op::Client { update: Update::OpenSession(open), .. } => open.label.len(),
         Op::Client { update: Update::SetLabel(set), .. } => set.label.len(),
         Op::Rewrite(RewriteStep::Swap { pieces, .. }) => 48 * pieces.len(),
+        Op::Abandon(blocks) => size_of_val(blocks.as_slice()),
         Op::Restore(RestoreStep::Part { records, .. }) => records.len(),
         _ => 0,
     }

@@ -87,11 +87,11 @@ fn decide(txn: &mut Txn<'_>, command: &Command) -> Step<UpdateReply> {
         Op::Rewrite(step) => ops::rewrite::rewrite(txn, at, step),
         Op::Upkeep(step) => ops::upkeep::upkeep(txn, at, step),
         Op::EndClaims(claims) => ops::claim::end(txn, claims),
+        &Op::Sign { node, from, to } => super::signatures::sign(txn, node, from, to),
+        Op::Abandon(blocks) => super::uploads::abandon(txn, blocks),
         Op::FreeOrphans(inodes) => ops::orphans::free(txn, inodes),
         Op::Reclaimed(blocks) => {
-            for block in blocks {
-                super::extents::reclaimed(&txn.records, *block)?;
-            }
+            blocks.iter().try_for_each(|block| super::extents::reclaimed(&txn.records, *block))?;
             Ok(UpdateReply::Done)
         }
     }

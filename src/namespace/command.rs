@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::{
     BlockId, Claim, ClusterId, Cred, Group, InodeId, Layout, Level, MetaNode, NodeId, NodeReport, NodeSpec,
-    NodeState, RequestId, RestoreStep, RewriteStep, RightsStep, SessionId, Timestamp, Update, UpdateResult,
-    UpkeepStep,
+    NodeState, RequestId, RestoreStep, RewriteStep, RightsStep, SessionId, Timestamp, Unreferenced, Update,
+    UpdateResult, UpkeepStep,
 };
 
 /// One decided change.
@@ -84,6 +84,17 @@ pub enum Op {
     Rewrite(RewriteStep),
     /// A step that keeps dumps restorable, or tidies up after a restore.
     Backup(BackupStep),
+    /// A data server raises its signature.
+    Sign {
+        /// The data server.
+        node: NodeId,
+        /// A lower signature than this stays unchanged.
+        from: u64,
+        /// The new signature.
+        to: u64,
+    },
+    /// Blocks of failed uploads, which their writer will never publish: they enter the reclaim queue.
+    Abandon(Vec<Unreferenced>),
 }
 
 /// What an [`Op::Backup`] does. New variants go to the end.
@@ -124,6 +135,7 @@ impl Op {
             | Self::RemoveMeta(_) => Level(1),
             Self::Rewrite(_) => Level::POLICIES,
             Self::Backup(_) => Level::SAFEGUARDS,
+            Self::Sign { .. } | Self::Abandon(_) => Level::SAFEGUARDS,
             Self::Restore(_) => Level(2),
             Self::Rights(_) => Level::RIGHTS,
             Self::Upkeep(_) => Level::UPKEEP,

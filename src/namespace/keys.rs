@@ -34,6 +34,7 @@
 //! 1c 03 session:8 index:8           the time in that block's key under 1c 02
 //! 1c 04                             completed dumps, and the running time
 //! 22 session:8                      grant that has ended with its session
+//! 20 node:8                         signature of a data server
 //! ```
 //!
 //! Numbers are big-endian, so that keys sort in the order of their numbers. Tags from 0x80 on are free for
@@ -72,6 +73,7 @@ pub(super) const LOCK_COUNT: u8 = 17;
 pub(super) const ROUTE: u8 = 21;
 pub(super) const REVOKED: u8 = 24;
 pub(super) const GRANT: u8 = 25;
+pub(super) const SIGNATURE: u8 = 32;
 pub(super) const ENDED_GRANT: u8 = 34;
 
 /// The length of the keys in the table `tag`, if these keys end in a number that counts up, such as an inode
@@ -123,6 +125,10 @@ pub(super) fn extent(inode: InodeId, end: u64) -> [u8; 17] {
 
 pub(super) fn block(id: BlockId) -> [u8; 17] {
     two(BLOCK, id.session.0, id.index)
+}
+
+pub(super) fn signature(node: NodeId) -> [u8; 9] {
+    one(SIGNATURE, node.0)
 }
 
 pub(super) fn orphan(id: InodeId) -> [u8; 9] {

@@ -35,8 +35,10 @@ mod restore;
 mod retained;
 pub mod rewrite;
 mod routes;
+mod signatures;
 mod touched;
 mod txn;
+mod uploads;
 mod usable;
 mod view;
 
@@ -68,6 +70,10 @@ pub use recorder::Recorder;
 pub use restore::{DumpRecord, Restored, dump_record, lineage, why_not_empty};
 #[cfg(feature = "server")]
 pub(crate) use retained::{is_only_retained, releasable};
+#[doc(hidden)]
+pub use signatures::signature;
 pub use touched::Touched;
 pub use txn::{Memo, Txn};
+#[doc(hidden)]
+pub use uploads::Published;
 pub use view::{Change, ChangeSet, View, ViewError};

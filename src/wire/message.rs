@@ -9,18 +9,18 @@
 use serde::{Deserialize, Serialize};
 
 use crate::types::{
-    BlockId, BlockRef, Capacity, Checksum, Claim, ClusterId, ClusterMap, Cred, Epoch, FsError, FsResult,
-    InodeId, Level, LogIndex, MetaNode, NodeAddress, NodeId, NodeReport, NodeSpec, NodeState, PolicyOf,
-    Query, QueryReply, Records, RequestId, RestoreStep, SessionId, Timestamp, Unreferenced, Update,
-    UpdateResult,
+    BlockId, BlockRef, Claim, ClusterId, ClusterMap, Cred, Epoch, FsError, FsResult, InodeId, Level,
+    LogIndex, MetaNode, NodeAddress, NodeId, NodeReport, NodeSpec, NodeState, PolicyOf, Query, QueryReply,
+    Records, RequestId, RestoreStep, SessionId, Timestamp, Unreferenced, Update, UpdateResult,
 };
 
 use super::claims::ClaimsRequest;
+pub use super::data::{DataReply, DataRequest, ReplicaState};
 use super::dump::{DumpReply, DumpRequest, RestoreProgress, RestoreRefusal};
 use super::members::{MembersOutcome, MembersRequest, Refusal};
 use super::rights::{RightsRequest, Trust};
 pub use super::topic::Topic;
-use super::upkeep::{DirectoryDrain, DirectoryOrder, Duties, Home, Order, Ordered, Report};
+use super::upkeep::{Duties, Home, Order, Ordered, Report};
 
 /// Kinds of frames. Each range of numbers belongs to one kind of sender.
 pub mod kind {
@@ -191,6 +191,12 @@ pub enum MetaRequest {
     Policy(InodeId),
     /// A dump was written. Answered by [`MetaReply::Done`].
     Backup(super::dump::BackupRequest),
+    /// A data server follows the history of the state.
+    #[doc(hidden)]
+    History(super::history::HistoryRequest),
+    /// A client will never publish these blocks, at most [`BLOCKS_MAX`]. Answered by [`MetaReply::Done`].
+    #[doc(hidden)]
+    Abandon(Vec<Unreferenced>),
 }
 
 /// Maximum number of troubles in one report of a data server.
@@ -495,6 +501,9 @@ pub enum MetaReply {
     Owner(super::owners::OwnerReply),
     /// To `Policy`.
     Policy(PolicyOf),
+    /// To `History`.
+    #[doc(hidden)]
+    History(super::history::HistoryReply),
 }
 
 /// The time after a restore during which older blocks are kept although nothing refers to them, in case a
@@ -609,90 +618,4 @@ pub struct Introduction {
     pub cluster: Option<ClusterId>,
     /// True if the server has no log: it was never a member, or its disk is new.
     pub is_empty: bool,
-}
-
-/// Requests to a data server. New variants go to the end.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum DataRequest {
-    /// Store the payload as this block. Answered by [`DataReply::Stored`] once the block is durable.
-    Put {
-        /// The block's id.
-        id: BlockId,
-        /// Checksum of the payload.
-        checksum: Checksum,
-    },
-    /// Read bytes of a block and verify them. Answered by [`DataReply::Bytes`] with the payload.
-    Get {
-        /// The block, with its expected length and checksum.
-        block: BlockRef,
-        /// First byte to read.
-        offset: u32,
-        /// Number of bytes to read, at least 1, within the block.
-        len: u32,
-    },
-    /// Length and checksum of a block, as its header says. Answered by [`DataReply::Stat`].
-    Stat {
-        /// The block's id.
-        id: BlockId,
-    },
-    /// Verify whole blocks. Answered by [`DataReply::Verified`].
-    Verify {
-        /// The blocks with their expected lengths and checksums, at most [`BLOCKS_MAX`].
-        blocks: Vec<BlockRef>,
-        /// True: read every byte, whichever directory has it. False: only check that the block is there with
-        /// the right length and checksum. A block fails that check too if it has known damage or is in a
-        /// failed directory.
-        deep: bool,
-    },
-    /// The blocks stored on this server, in order. Answered by [`DataReply::List`].
-    List {
-        /// Only blocks after this one.
-        after: Option<BlockId>,
-        /// Maximum number of blocks in the answer.
-        limit: u32,
-    },
-    /// Status of this server as JSON, as its HTTP endpoint gives it. Answered by [`DataReply::Status`].
-    Status,
-    /// Start, call off or look at the drain of one directory. Answered by [`DataReply::Directory`].
-    Directory {
-        /// Its path on the server.
-        path: String,
-        /// What to do.
-        order: DirectoryOrder,
-    },
-}
-
-/// State of one replica.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ReplicaState {
-    /// The replica has the expected length and checksum.
-    Good,
-    /// The replica is not there.
-    Missing,
-    /// The replica is damaged, or differs from what was expected.
-    Corrupt,
-}
-
-/// Answers of a data server. New variants go to the end.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum DataReply {
-    /// To `Put`: the block is durable.
-    Stored,
-    /// To `Get`: the payload holds the bytes.
-    Bytes,
-    /// To `Stat`: length and checksum; none if the block is not there.
-    Stat(Option<(u32, Checksum)>),
-    /// To `Verify`, in the order of the request.
-    Verified(Vec<ReplicaState>),
-    /// To `List`.
-    List {
-        /// Ids, lengths and checksums, in order of the ids.
-        blocks: Vec<(BlockId, u32, Checksum)>,
-        /// Current space.
-        capacity: Capacity,
-    },
-    /// To `Status`.
-    Status(String),
-    /// To `Directory`.
-    Directory(DirectoryDrain),
 }

@@ -4,10 +4,13 @@
 //! Not here: sockets (`net`), and how requests are carried out (`meta`, `data`).
 
 pub mod claims;
+mod data;
 pub mod dump;
 mod error;
 pub mod frame;
 mod hello;
+#[doc(hidden)]
+pub mod history;
 pub mod members;
 pub mod message;
 pub mod metric;

@@ -86,7 +86,7 @@ impl Need {
             | MetaRequest::Policy(_)
             | MetaRequest::Claims(ClaimsRequest::Watch(_) | ClaimsRequest::Recall(_))
             | MetaRequest::Rights(RightsRequest::Tokens(_) | RightsRequest::Revoked) => Self::Read,
-            MetaRequest::Claims(ClaimsRequest::End(_)) => Self::Write,
+            MetaRequest::Claims(ClaimsRequest::End(_)) | MetaRequest::Abandon(_) => Self::Write,
             MetaRequest::Owner(OwnerRequest::WritesBack) => Self::WholeRead,
             MetaRequest::Owner(OwnerRequest::Records { .. }) => Self::WholeWrite,
             // The reply contains records, which may show files that a confined key must not see. So the key
@@ -116,6 +116,7 @@ impl Need {
             | MetaRequest::Troubles { .. }
             | MetaRequest::Report(_)
             | MetaRequest::Homes { .. }
+            | MetaRequest::History(_)
             | MetaRequest::Rights(RightsRequest::Signing) => Self::Server,
         }
     }
@@ -189,6 +190,7 @@ impl Need {
             DataRequest::Stat { .. }
             | DataRequest::Verify { .. }
             | DataRequest::List { .. }
+            | DataRequest::AcceptState
             | DataRequest::Directory { .. } => Self::Admin,
         }
     }
@@ -200,6 +202,11 @@ pub fn sessions_of(request: &MetaRequest) -> Vec<SessionId> {
     match request {
         MetaRequest::Update(request) | MetaRequest::Change(ChangeRequest { update: request, .. }) => {
             if matches!(request.update, Update::OpenSession(_)) { Vec::new() } else { vec![request.session] }
+        }
+        MetaRequest::Abandon(blocks) => {
+            let mut sessions = Vec::from_iter(blocks.iter().map(|entry| entry.block.session));
+            sessions.dedup();
+            sessions
         }
         MetaRequest::KeepAlive(keep_alive) => vec![keep_alive.session],
         MetaRequest::Lease(lease) => Vec::from_iter((lease.session != SessionId(0)).then_some(lease.session)),
@@ -234,6 +241,7 @@ pub fn sessions_of(request: &MetaRequest) -> Vec<SessionId> {
         | MetaRequest::Replaced { .. }
         | MetaRequest::Troubles { .. }
         | MetaRequest::Report(_)
+        | MetaRequest::History(_)
         | MetaRequest::Homes { .. } => Vec::new(),
     }
 }
@@ -260,6 +268,7 @@ pub fn uses_of(request: &MetaRequest) -> Option<Vec<(InodeId, Use<'_>)>> {
         | MetaRequest::Accepted
         | MetaRequest::FilesFree
         | MetaRequest::Claims(ClaimsRequest::Watch(_) | ClaimsRequest::End(_))
+        | MetaRequest::Abandon(_)
         | MetaRequest::Rights(_) => Some(Vec::new()),
         _ => None,
     }

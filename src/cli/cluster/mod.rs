@@ -7,6 +7,7 @@
 
 mod data_servers;
 mod directories;
+mod older_state;
 mod operator;
 mod orders;
 mod policy;
@@ -184,6 +185,14 @@ Examples:
 Before the switch, servers can go back to the older program. After it, a server whose program does not know the level \
 neither starts nor joins.")]
     Upgrade,
+    /// Go on with metadata that went back to an older state, and give up the newer files
+    #[command(after_help = "\
+Examples:
+  pohmelfs cluster accept-older-state
+
+If the metadata servers run on older copies of their directories, the data servers only serve reads, and `pohmelfs \
+status` says so. To keep the newer files, start the metadata servers with their newest directories instead.")]
+    AcceptOlderState,
     /// Show or set the cluster's label, a name of your choice
     #[command(after_help = "\
 Examples:
@@ -208,10 +217,7 @@ pub(super) async fn run(global: &Global, args: &ClusterArgs) -> Result<ExitCode,
     let mut printer = Printer { operator: Operator::of(global)?, json: args.json };
     let operator = &mut printer.operator;
     let (outcome, wanted) = match &args.command {
-        Command::Members => {
-            let status = operator.look().await?;
-            return printer.show_members(&status);
-        }
+        Command::Members => return operator.look().await.and_then(|status| printer.show_members(&status)),
         Command::Add { node, address, promote, wait } => {
             let (node, address) = (NodeId(*node), checked(address)?);
             let outcome = operator.add(node, address.clone(), promote.then(|| wait.timeout)).await?;
@@ -253,6 +259,7 @@ pub(super) async fn run(global: &Global, args: &ClusterArgs) -> Result<ExitCode,
             let (request, outcome) = operator.transfer_leader(node).await?;
             (outcome, request)
         }
+        Command::AcceptOlderState => return older_state::accept(global, args.json).await,
         Command::Upgrade => {
             let status = operator.look().await?;
             if let Some(reason) = keeps_level(&status) {

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 
 use crate::net::{Channel, ChannelOptions, Key, Reply};
 use crate::runtime::{self, Failures, Handle, Instant};
-use crate::types::{BlockId, Checksum, ClusterMap, DataNode, NodeAddress, NodeId, codec};
+use crate::types::{BlockId, Checksum, ClusterMap, DataNode, NodeAddress, NodeId, Unreferenced, codec};
 use crate::wire::message::{DataReply, DataRequest, kind};
 use crate::wire::{Class, Hello, Role, RpcError};
 
@@ -53,6 +53,13 @@ struct Record {
     /// Until this time new blocks go to other servers, because this server had no room. Reads still use this
     /// server.
     full_until: Option<Instant>,
+}
+
+/// Blocks of failed uploads that data servers may have stored, until `abandoned` reports them.
+#[derive(Debug, Default)]
+pub(super) struct Abandoned {
+    pub(super) blocks: Mutex<Vec<Unreferenced>>,
+    pub(super) added: tokio::sync::Notify,
 }
 
 /// What a data server answered.
@@ -291,12 +298,21 @@ pub(in crate::client) struct DataServers {
     open: Mutex<HashMap<NodeId, Arc<DataServer>>>,
     /// A random value that makes the results of [`DataServers::draw`] differ between clients.
     seed: u64,
+    pub(super) abandoned: Arc<Abandoned>,
 }
 
 impl DataServers {
     /// Starts without connections. Connections that are opened later run their tasks in the runtime `home`.
     pub(in crate::client) fn new(label: String, key: Option<Key>, tokens: Arc<Tokens>, home: Handle) -> Self {
-        Self { label, key, tokens, home, open: Mutex::new(HashMap::new()), seed: runtime::random_u64() }
+        Self {
+            label,
+            key,
+            tokens,
+            home,
+            open: Mutex::new(HashMap::new()),
+            seed: runtime::random_u64(),
+            abandoned: Arc::default(),
+        }
     }
 
     /// A random number below 1024 that is always the same for a given block and server. Replicas are ranked

@@ -1,9 +1,10 @@
 //! Blocks on data servers: storing and reading them, and the memory that they need on the way.
 //!
 //! Reading order: `budget`, `short_reads`, `data_servers`, `upload`, `download`, `extents`, `sector_cache`,
-//! `stream`, `known_policies`, `policies`, `copy`.
+//! `stream`, `known_policies`, `policies`, `copy`, `abandoned`.
 //! Not here: when a stored block becomes part of a file (`file`).
 
+pub(super) mod abandoned;
 pub(super) mod budget;
 #[cfg(feature = "server")]
 mod copy;

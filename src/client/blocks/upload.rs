@@ -7,7 +7,7 @@
 //! nobody reads; an attempt with the same group sends the same block again.
 //! Not here: publishing the block.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,14 +18,16 @@ use parking_lot::Mutex;
 
 use crate::placement::{Demand, choose_in, coding};
 use crate::runtime::{self, Instant};
-use crate::types::{BlockId, BlockRef, Checksum, ClusterMap, FsError, GroupId, NodeId, StorageClass};
+use crate::types::{
+    BlockId, BlockRef, Checksum, ClusterMap, FsError, GroupId, NodeId, StorageClass, Unreferenced,
+};
 use crate::wire::message::{DataReply, DataRequest};
 use crate::wire::{Applied, RpcError};
 
 use super::super::connection::Core;
 use super::super::error::ClientError;
 use super::super::metadata::session::Session;
-use super::data_servers::{Answer, DataServer, Leaving, MOVING_MAX, Work};
+use super::data_servers::{Abandoned, Answer, DataServer, Leaving, MOVING_MAX, Work};
 
 /// The minimum time to wait for the remaining members once the write rule is met.
 const STRAGGLER_MIN: Duration = Duration::from_millis(250);
@@ -44,20 +46,48 @@ const FAILED_PAUSE: Duration = Duration::from_millis(5);
 const NO_GROUP_PAUSE: Duration = Duration::from_millis(100);
 
 /// The block id that was used with each group. Further attempts to store the same bytes reuse it. With new
-/// ids, a server that accepted every attempt would keep one copy per attempt until the session ends.
+/// ids, a server that accepted every attempt would keep one copy per attempt.
 #[derive(Clone, Debug, Default)]
-pub(in crate::client) struct BlockIds(Arc<Mutex<HashMap<GroupId, BlockId>>>);
+pub(in crate::client) struct BlockIds(Arc<Mutex<BTreeMap<GroupId, Attempted>>>);
+
+/// A block that was sent. It is abandoned when its id is forgotten, unless an upload has returned it.
+#[derive(Debug)]
+struct Attempted {
+    sent: Unreferenced,
+    abandoned: Option<Arc<Abandoned>>,
+}
+
+impl Drop for Attempted {
+    fn drop(&mut self) {
+        if let Some(abandoned) = &self.abandoned {
+            abandoned.blocks.lock().push(self.sent);
+            abandoned.added.notify_one();
+        }
+    }
+}
 
 impl BlockIds {
     /// The block id for `group`. An id from an earlier session is replaced by a new one, because unpublished
     /// blocks are lost when their session ends.
-    fn id(&self, group: GroupId, session: &Session) -> BlockId {
+    fn id(&self, group: GroupId, session: &Session, abandoned: &Arc<Abandoned>) -> BlockId {
+        let new = || Attempted {
+            sent: Unreferenced { block: session.next_block(), group },
+            abandoned: Some(abandoned.clone()),
+        };
         let mut ids = self.0.lock();
-        let id = ids.entry(group).or_insert_with(|| session.next_block());
-        if id.session != session.id() {
-            *id = session.next_block();
+        let attempted = ids.entry(group).or_insert_with(new);
+        if attempted.sent.block.session != session.id() {
+            attempted.abandoned = None;
+            *attempted = new();
         }
-        *id
+        attempted.sent.block
+    }
+
+    /// Notes that the block in `group` is durable, and may be published.
+    fn keep(&self, group: GroupId) {
+        if let Some(attempted) = self.0.lock().get_mut(&group) {
+            attempted.abandoned = None;
+        }
     }
 }
 
@@ -150,12 +180,13 @@ impl Core {
             }
             self.may_store(session, deadline).await?;
             if let Some(target) = self.target(demand, u64::from(len), &full) {
-                let id = ids.id(target.group, session);
+                let id = ids.id(target.group, session, &self.data.abandoned);
                 let block = BlockRef { id, group: target.group, len, checksum };
                 let durable_min = demand.durable_min(&self.map());
                 let shards = shards(&target, block, &bytes).await?;
                 let attempt = store(&target, block, &bytes, &shards, durable_min, deadline).await;
                 if attempt.durable_count >= durable_min {
+                    ids.keep(block.group);
                     return Ok(block);
                 }
                 last = attempt.last_error.unwrap_or(last);

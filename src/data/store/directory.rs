@@ -1,20 +1,8 @@
-//! One directory of a block store: writes, reads and unlinks the files of blocks.
+//! One directory of a block store: whether it is in use, how much room it has, and the calls to its disk.
 //!
 //! `BlockStore` decides which directories get a block, and calls this module. The threads of the directory
-//! (`crew`) do everything that touches the disk. A write takes five steps. The right column says what is on
-//! disk after a crash at each step:
-//!
-//! ```text
-//! create NAME.tmp        nothing, or a leftover that the next open removes
-//! write header and data  the same
-//! fdatasync              the same; from here on the contents are durable
-//! rename to NAME         nothing, the leftover, or the whole block: never part of it
-//! fsync the folder       the whole block; only now is the put answered
-//! ```
-//!
-//! Holds: a file gets the name of a block only when it is whole and durable. Writers in a folder share
-//! fsyncs: a writer that arrives during an fsync waits for the next fsync. Unlinking is not synced: a block
-//! that a crash brings back is still unreferenced, and is deleted again.
+//! (`crew`) do everything that touches the disk (`files`). Holds: every call has a timeout; an error of the
+//! disk takes the directory out of use.
 //! Not here: which blocks there are (`index`), what becomes of a put when a directory fails, and whether a
 //! failed directory may be used again (`take_back`).
 
@@ -25,31 +13,24 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::{Condvar, FairMutex, Mutex};
+use parking_lot::Mutex;
 use rustix::io::Errno;
 
+use super::aside::Aside;
 use super::crew::{Crew, Silent, Ticket, start_watchdog};
 use super::error::{CopyFault, StoreError};
-use super::format::{
-    BLOCKS, FANOUT_COUNT, HEAD_LEN, Head, TEMP_SUFFIX, block_name, fanout, fanout_name, file_len, parse_name,
-};
+use super::files::{Files, SYNC_FOLDER};
+use super::format::{FANOUT_COUNT, HEAD_LEN, Head, file_len};
 use super::identity::{self, LOCK, Record};
 use super::space::Taken;
-use super::status::{DirectoryState, count};
-use super::{StoredBlock, checksums, format, pages};
-use crate::runtime::disk::{Disk, DiskFile, DiskLock, DiskSpace, Way};
-use crate::runtime::{BUFFER_KEPT_MIN, Buffer, Instant, now};
-use crate::types::{PAGE_LEN, SECTOR_LEN};
+use super::status::DirectoryState;
+use super::{StoredBlock, format, pages};
+use crate::runtime::disk::{Disk, DiskLock, DiskSpace, Way};
+use crate::runtime::{Instant, now};
+use crate::types::BLOCK_LEN_MAX;
 
-/// Names the last step of a write in error messages. That step makes the name of the new file durable.
-const SYNC_FOLDER: &str = "fsync of the folder";
 /// The reason that is shown for a *silent* directory: one that has not answered in time.
 pub(super) const NO_ANSWER: &str = "does not answer: check its disk, or the program that serves its mount";
-/// A direct read of a whole block waits at most this long for its turn, and then runs anyway. Such reads take
-/// turns so that one block is checked and sent while the disk reads the next. Without turns, they would all
-/// end together, and the disk would be idle while their blocks are sent. The wait is short because turns do
-/// not help a slower disk: that disk is the bottleneck in any case, or it works better with parallel reads.
-const TURN_PATIENCE: Duration = Duration::from_millis(10);
 /// The timeout for a filesystem to report its space. It can be short, because a filesystem answers this from
 /// memory, or only has to ask the program that serves its mount.
 const SPACE_PATIENCE: Duration = Duration::from_secs(3);
@@ -72,6 +53,7 @@ const AGAIN_MAX: Duration = Duration::from_secs(3600);
 pub(super) struct Directory {
     pub path: PathBuf,
     pub(super) files: Arc<Files>,
+    pub(super) aside: Mutex<Aside>,
     crew: Crew,
     reserve_bytes: u64,
     condition: Mutex<Condition>,
@@ -98,19 +80,6 @@ struct Condition {
     again: Duration,
 }
 
-/// The part of a [`Directory`] that its threads share and use for their work on the disk.
-#[derive(Debug)]
-pub(super) struct Files {
-    path: PathBuf,
-    disk: Arc<dyn Disk>,
-    folders: Vec<Folder>,
-    sync_count: AtomicU64,
-    /// Bytes of unfinished puts into this directory: they count against its free space.
-    pending_bytes: AtomicU64,
-    /// Held during a direct read of a whole block, so that only one such read runs at a time.
-    pub(super) turn: FairMutex<()>,
-}
-
 /// A guard that keeps the bytes of one write counted in `pending_bytes`. The guard is dropped when the write
 /// ends, or when the write is given up before it has begun.
 struct Pending {
@@ -126,70 +95,6 @@ impl Drop for Pending {
 
 /// A write that has begun: see [`Directory::end_write`].
 pub(super) type Writing = Ticket<Result<(), (&'static str, io::Error)>>;
-
-/// A subdirectory with block files, such as `blocks/3f`. The writers in a folder share its fsyncs.
-#[derive(Debug)]
-struct Folder {
-    path: PathBuf,
-    state: Mutex<FolderState>,
-    changed: Condvar,
-}
-
-#[derive(Debug, Default)]
-struct FolderState {
-    /// Renames done in this folder.
-    renamed: u64,
-    /// How many of the renames in `renamed` are durable.
-    synced: u64,
-    running: bool,
-    /// The errno of an fsync that failed. The renames before that fsync may be lost, even if a later fsync
-    /// succeeds.
-    failed: Option<i32>,
-}
-
-impl Folder {
-    /// Makes the caller's rename durable, together with those of other writers.
-    fn sync(&self, disk: &dyn Disk, sync_count: &AtomicU64) -> io::Result<()> {
-        let mut state = self.state.lock();
-        state.renamed += 1;
-        let mine = state.renamed;
-        loop {
-            if let Some(errno) = state.failed {
-                return Err(io::Error::from_raw_os_error(errno));
-            }
-            if state.synced >= mine {
-                return Ok(());
-            }
-            if state.running {
-                self.changed.wait(&mut state);
-                continue;
-            }
-            state.running = true;
-            let covered = state.renamed;
-            drop(state);
-            count(sync_count, 1);
-            let result = disk.sync_dir(&self.path);
-            state = self.state.lock();
-            state.running = false;
-            match result {
-                Ok(()) => state.synced = covered,
-                Err(e) => state.failed = Some(e.raw_os_error().unwrap_or(Errno::IO.raw_os_error())),
-            }
-            self.changed.notify_all();
-        }
-    }
-}
-
-/// Reads up to `len` bytes of a file. Long reads go into recycled memory.
-fn read_bytes(file: &dyn DiskFile, offset: u64, len: usize, way: Way) -> io::Result<Bytes> {
-    if len < BUFFER_KEPT_MIN {
-        return Ok(file.read_at(offset, len)?.into());
-    }
-    // Direct reads need whole pages, so round the length up. `freeze` cuts off the extra bytes.
-    let mut room = Buffer::new(len.next_multiple_of(PAGE_LEN as usize), 0, 0);
-    let read = file.read_into(&mut room, offset, way)?;
-    Ok(room.freeze(read.min(len)))
-}
 
 /// True if the disk is full, which is no failure of the disk.
 pub(super) fn is_full(error: &io::Error) -> bool {
@@ -211,19 +116,7 @@ fn is_silence(error: &io::Error) -> bool {
 impl Directory {
     /// A configured directory that has not been opened yet.
     pub(super) fn new(path: PathBuf, disk: Arc<dyn Disk>, reserve_bytes: u64, crew: Crew) -> Self {
-        let folder = |index| Folder {
-            path: path.join(BLOCKS).join(fanout_name(index)),
-            state: Mutex::default(),
-            changed: Condvar::new(),
-        };
-        let files = Files {
-            folders: (0..FANOUT_COUNT).map(folder).collect(),
-            path: path.clone(),
-            disk,
-            sync_count: AtomicU64::new(0),
-            pending_bytes: AtomicU64::new(0),
-            turn: FairMutex::new(()),
-        };
+        let files = Files::new(path.clone(), disk);
         let now = now();
         let condition = Condition {
             state: DirectoryState::Missing,
@@ -235,6 +128,7 @@ impl Directory {
         Self {
             path,
             files: Arc::new(files),
+            aside: Mutex::default(),
             crew,
             reserve_bytes,
             condition: Mutex::new(condition),
@@ -343,7 +237,10 @@ impl Directory {
         Ok(self.with_room(space.inspect_err(|error| self.note_error("statvfs", error))?))
     }
 
-    fn with_room(&self, space: DiskSpace) -> (DiskSpace, u64) {
+    /// Blocks that are set aside count as free space: [`Directory::make_room`] deletes them when needed.
+    fn with_room(&self, mut space: DiskSpace) -> (DiskSpace, u64) {
+        space.free =
+            space.free.saturating_add(self.aside.lock().file_bytes()).min(space.total.max(space.free));
         let taken = self.reserve_bytes.saturating_add(self.files.pending_bytes.load(Relaxed));
         (space, space.free.saturating_sub(taken))
     }
@@ -437,6 +334,15 @@ impl Directory {
         is_new
     }
 
+    /// Notes that the directory, which is not in use, serves reads.
+    pub(super) fn serve_reads(&self) {
+        let mut condition = self.condition.lock();
+        if condition.state == DirectoryState::Missing {
+            condition.state = DirectoryState::ReadOnly;
+        }
+        self.distrusted.store(false, Relaxed);
+    }
+
     /// Puts the directory into use.
     pub(super) fn take(&self) {
         let mut condition = self.condition.lock();
@@ -481,22 +387,27 @@ impl Directory {
         written
     }
 
-    /// Begins to store a block.
-    pub(super) fn begin_write(&self, head: &Head, data: &Bytes) -> Writing {
+    /// Begins to store a block. `replaces` says that this directory has a copy of the block already.
+    pub(super) fn begin_write(&self, head: &Head, data: &Bytes, replaces: bool) -> Writing {
         let len = file_len(data.len());
         self.files.pending_bytes.fetch_add(len, Relaxed);
         self.given_bytes.fetch_add(len, Relaxed);
         let pending = Pending { files: self.files.clone(), len };
+        self.make_room();
         let (head, data) = (head.clone(), data.clone());
-        self.crew.begin(BLOCK_PATIENCE, move || pending.files.write(&head, &data))
+        self.crew.begin(BLOCK_PATIENCE, move || pending.files.write(&head, &data, replaces))
     }
 
     /// Waits for a write. On success the block is durable, and has replaced any earlier copy in this
-    /// directory. A failed write leaves nothing behind, unless the directory fell silent. In that case the
+    /// directory. A failed write adds no copy, unless the directory fell silent. In that case the
     /// block may have been stored, and the store finds it when it uses the directory again.
     pub(super) fn end_write(&self, writing: Writing) -> io::Result<()> {
         let written = self.crew.wait(writing).map_err(|Silent| self.fall_silent())?;
         written.map_err(|(what, error)| {
+            // A disk that shows free space may still be full: of inodes, or by a quota.
+            if is_full(&error) {
+                self.free_aside(BLOCK_LEN_MAX.into());
+            }
             // After a failed fsync of a folder, nobody knows which of its names would survive a crash.
             if what == SYNC_FOLDER {
                 self.condemn(what, &error)
@@ -507,9 +418,9 @@ impl Directory {
         })
     }
 
-    /// Stores a block durably. Replaces any earlier copy of the block in this directory.
+    /// Replaces the copy of a block in this directory, durably.
     pub(super) fn write(&self, head: &Head, data: &Bytes) -> io::Result<()> {
-        self.end_write(self.begin_write(head, data))
+        self.end_write(self.begin_write(head, data, true))
     }
 
     /// Begins a read; see [`Directory::read`].
@@ -551,24 +462,89 @@ impl Directory {
         has_table && self.call(BLOCK_PATIENCE, look).unwrap_or(false)
     }
 
-    /// Removes a block; it is no error if the block is not there. Also succeeds if the directory does not
-    /// answer. The block may then remain, and the store finds it when it uses the directory again.
+    /// Removes a block; it is no error if the block is not there. Also succeeds if the directory is out of
+    /// use. The block may then remain, and the store finds it when it uses the directory again.
     pub(super) fn unlink(&self, block: &StoredBlock) -> io::Result<()> {
-        if self.crew.is_silent() {
+        self.unlink_at(self.files.block_path(block), *block)
+    }
+
+    /// As [`Directory::unlink`], for any file of `block`.
+    pub(super) fn unlink_at(&self, path: PathBuf, block: StoredBlock) -> io::Result<()> {
+        // A directory that was read-only from the start is not locked, and so must not be changed.
+        if self.crew.is_silent() || self.state().0 == DirectoryState::ReadOnly {
             return Ok(());
         }
-        let (files, path) = (self.files.clone(), self.files.block_path(block));
-        match self.crew.run(BLOCK_PATIENCE, move || files.disk.unlink(&path)) {
-            Err(Silent) => {
-                self.fall_silent();
+        match self.with_files(BLOCK_PATIENCE, move |files| files.unlink(&path, block)) {
+            Err(error) if is_silence(&error) => Ok(()),
+            unlinked => unlinked.inspect_err(|error| self.note_error("unlink", error)),
+        }
+    }
+
+    /// As [`Directory::unlink`], but keeps the file among those that are set aside.
+    pub(super) fn set_aside(&self, block: StoredBlock) -> io::Result<()> {
+        if !self.takes_writes() {
+            return Ok(());
+        }
+        match self.with_files(BLOCK_PATIENCE, move |files| files.set_aside(&block)) {
+            Ok(()) => {
+                self.aside.lock().add(block);
                 Ok(())
             }
-            Ok(Err(error)) if error.kind() != io::ErrorKind::NotFound => {
-                self.note_error("unlink", &error);
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            // A disk without room for one more name needs the space now.
+            Err(error) if is_full(&error) => self.unlink(&block),
+            Err(error) => {
+                self.note_error("rename", &error);
                 Err(error)
             }
-            Ok(_) => Ok(()),
         }
+    }
+
+    /// Makes a block that is set aside here a durable copy again. False if it is not here, or the disk fails.
+    pub(super) fn bring_back(&self, block: StoredBlock) -> bool {
+        if !self.takes_writes() || !self.aside.lock().has(block) {
+            return false;
+        }
+        let (what, error) = match self.with_files(BLOCK_PATIENCE, move |files| Ok(files.bring_back(&block))) {
+            Ok(Ok(())) => return true,
+            Ok(Err(failed)) => failed,
+            Err(silence) => ("rename", silence),
+        };
+        tracing::warn!(block = %block.id, step = what, reason = %error, "cannot bring back a block that was set aside");
+        if what == SYNC_FOLDER {
+            self.condemn(what, &error);
+        } else if error.kind() == io::ErrorKind::NotFound {
+            self.aside.lock().remove(block);
+        }
+        false
+    }
+
+    /// Deletes as many blocks that are set aside as the reserve and the unfinished writes need.
+    pub(super) fn make_room(&self) {
+        let aside = self.aside.lock().file_bytes();
+        if aside > 0
+            && let Ok(room) = self.room_for(aside)
+        {
+            self.free_aside(aside.saturating_sub(room));
+        }
+    }
+
+    fn free_aside(&self, mut len: u64) {
+        while len > 0
+            && let Some(block) = self.delete_aside(Aside::pop)
+        {
+            len = len.saturating_sub(file_len(block.len as usize));
+        }
+    }
+
+    /// Deletes the block that `pop` takes from those that are set aside, and returns it.
+    pub(super) fn delete_aside(
+        &self,
+        pop: impl FnOnce(&mut Aside) -> Option<StoredBlock>,
+    ) -> Option<StoredBlock> {
+        let block = pop(&mut self.aside.lock())?;
+        // After an error the file is a leftover, which the status names.
+        self.unlink_at(self.files.aside_path(&block), block).is_ok().then_some(block)
     }
 
     /// True if the header of this block's file is intact. Used to choose between two files with one block id.
@@ -584,116 +560,28 @@ impl Directory {
     /// Lists all blocks of the directory, removes leftovers, and makes the listed names durable: an earlier
     /// process may have renamed a file without syncing its folder, and a power cut could undo that rename.
     pub(super) fn scan(&self) -> io::Result<Vec<StoredBlock>> {
+        self.files.leftovers.lock().clear();
         let mut blocks = Vec::new();
         for index in 0..FANOUT_COUNT {
-            let files = self.files.clone();
-            let found = self.crew.run(OPEN_PATIENCE, move || files.scan_folder(index));
-            blocks.extend(found.map_err(|Silent| self.fall_silent())??);
+            blocks.extend(self.with_files(OPEN_PATIENCE, move |files| files.scan_folder(index))?);
         }
+        let aside = self.with_files(OPEN_PATIENCE, Files::list_aside)?;
+        *self.aside.lock() = Aside::of(aside);
         Ok(blocks)
     }
-}
 
-impl Files {
-    /// Stores a block, durably. A failure leaves nothing behind.
-    fn write(&self, head: &Head, data: &[u8]) -> Result<(), (&'static str, io::Error)> {
-        let folder = &self.folders[fanout(head.block.id)];
-        let name = block_name(&head.block);
-        let (path, temp) = (folder.path.join(&name), folder.path.join(name + TEMP_SUFFIX));
-        let written = self.write_temp(&temp, head, data);
-        if let Err(error) = written {
-            self.drop_debris(&temp);
-            return Err(error);
-        }
-        if let Err(error) = self.disk.rename(&temp, &path) {
-            self.drop_debris(&temp);
-            return Err(("rename", error));
-        }
-        folder.sync(&*self.disk, &self.sync_count).map_err(|error| {
-            self.drop_debris(&path);
-            (SYNC_FOLDER, error)
-        })
+    /// Lists the blocks of a directory that takes no writes, folder by folder.
+    pub(super) fn list(&self) -> impl Iterator<Item = io::Result<Vec<StoredBlock>>> {
+        (0..FANOUT_COUNT).map(|index| self.with_files(OPEN_PATIENCE, move |files| files.list_folder(index)))
     }
 
-    fn write_temp(&self, temp: &Path, head: &Head, data: &[u8]) -> Result<(), (&'static str, io::Error)> {
-        let mut file = self.disk.create(temp).map_err(|e| ("create", e))?;
-        file.write(&[&head.encode(), data, &head.tail(data)]).map_err(|e| ("write", e))?;
-        file.sync().map_err(|e| ("fsync", e))
-    }
-
-    /// Removes the file that a failed write left. If the removal fails too, no harm is done. A temporary file
-    /// is removed when the store next opens, and a file that already has its final name is complete.
-    fn drop_debris(&self, path: &Path) {
-        if let Err(error) = self.disk.unlink(path)
-            && error.kind() != io::ErrorKind::NotFound
-        {
-            tracing::warn!(file = %path.display(), reason = %error, "cannot delete the leftover of a failed write");
-        }
-    }
-
-    fn block_path(&self, block: &StoredBlock) -> PathBuf {
-        self.folders[fanout(block.id)].path.join(block_name(block))
-    }
-
-    fn read(&self, block: &StoredBlock, start: u32, end: u32, way: Way) -> Result<(Head, Bytes), CopyFault> {
-        let path = self.block_path(block);
-        let fault = |error: io::Error| {
-            if error.kind() == io::ErrorKind::NotFound {
-                return CopyFault::Missing;
-            }
-            tracing::warn!(block = %block.id, file = %path.display(), reason = %error, "cannot read a block");
-            CopyFault::Io
-        };
-        let file = self.disk.open(&path).map_err(fault)?;
-        if let Some(read) = pages::read(&*file, block, start, end) {
-            return Ok(read);
-        }
-        let first = start / SECTOR_LEN;
-        let (from, to) = (first * SECTOR_LEN, end.next_multiple_of(SECTOR_LEN).min(block.len));
-        let len = (to - from) as usize;
-        let (head, sectors) = if first == 0 {
-            let turn = if way == Way::Direct { self.turn.try_lock_for(TURN_PATIENCE) } else { None };
-            // Header and data are next to each other in the file, so one read gets both.
-            let bytes = read_bytes(&*file, 0, HEAD_LEN + len, way).map_err(fault)?;
-            drop(turn);
-            let head = Head::decode(&bytes, block)?;
-            (head, bytes.slice(HEAD_LEN..))
-        } else {
-            let head = Head::decode(&file.read_at(0, HEAD_LEN).map_err(fault)?, block)?;
-            (head, read_bytes(&*file, HEAD_LEN as u64 + u64::from(from), len, way).map_err(fault)?)
-        };
-        if sectors.len() != len {
-            return Err(CopyFault::Short);
-        }
-        let mut wanted = head.sectors.iter().skip(first as usize);
-        for sector in sectors.chunks(SECTOR_LEN as usize) {
-            if wanted.next() != Some(&crc32c::crc32c(sector)) {
-                return Err(CopyFault::Checksum);
-            }
-        }
-        if (start, end) == (0, block.len) && checksums::of_whole(&head.sectors, len) != block.checksum {
-            return Err(CopyFault::Checksum);
-        }
-        Ok((head, sectors.slice((start - from) as usize..(end - from) as usize)))
-    }
-
-    fn scan_folder(&self, index: usize) -> io::Result<Vec<StoredBlock>> {
-        let folder = &self.folders[index];
-        let mut blocks = Vec::new();
-        let entries = self.disk.list(&folder.path)?;
-        for entry in &entries {
-            let name = entry.name.to_string_lossy();
-            match parse_name(&name) {
-                Some(block) if fanout(block.id) == index => blocks.push(block),
-                None if name.ends_with(TEMP_SUFFIX) => self.disk.unlink(&folder.path.join(&entry.name))?,
-                _ => tracing::warn!(dir = %folder.path.display(), file = %name,
-                    "ignoring a file that does not belong in this folder of blocks; it is not deleted"),
-            }
-        }
-        if !entries.is_empty() {
-            self.disk.sync_dir(&folder.path)?;
-        }
-        folder.state.lock().failed = None;
-        Ok(blocks)
+    /// Runs `work` on a thread of the directory. If that takes too long, the directory is silent.
+    pub(super) fn with_files<T: Send + 'static>(
+        &self,
+        patience: Duration,
+        work: impl FnOnce(&Files) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let files = self.files.clone();
+        self.crew.run(patience, move || work(&files)).map_err(|Silent| self.fall_silent())?
     }
 }

@@ -5,25 +5,29 @@
 //!
 //! Holds:
 //! - After a successful put, the block is durable: its file was fsynced and renamed, and its folder was
-//!   fsynced (`directory` lists the steps).
+//!   fsynced (`files` lists the steps).
 //! - Returned bytes were verified against the checksum of each sector they come from.
 //! - A block never changes: other bytes under the same id are refused.
 //! - With `Mirror(n)` each block is kept in n directories; a bad copy is rewritten from a good one.
 //! - A directory that fails or does not answer takes no more writes and delays no other directory. It is
 //!   taken back when it works again.
 //!
-//! Files in reading order: `format` (the bytes of a block's file), `crew` (the threads of a directory),
-//! `directory` (one directory: write, read, shared fsync), `identity` and `open` (which server the
-//! directories belong to), `index` (which blocks are stored), `recent_reads` (which blocks were read
-//! recently), this file (open, adopt, list), `space` (how much room there is), `put` (put, delete), `read`
-//! (get, verify, repair), `take_back` (a directory that was away), `shift` (moves copies between
-//! directories). `crate::runtime::disk` defines the interface to a disk.
+//! Files in reading order: `format` (the bytes of a block's file), `files` (write, read, shared fsync),
+//! `crew` (the threads of a directory), `aside` (blocks that can come back), `directory` (one directory),
+//! `identity` and `open` (which server the directories belong to), `index` (which blocks are stored),
+//! `recent_reads` (which blocks were read recently), this file (open, adopt, list), `space` (how much room
+//! there is), `put`, `delete`, `read` (get, verify, repair), `take_back` (a directory that was away), `shift`
+//! (moves copies between directories), `witness` (the newest metadata seen). `crate::runtime::disk` defines
+//! the interface to a disk.
 //! Not here: sockets, which blocks should be stored, and when to scrub.
 
+mod aside;
 mod checksums;
 mod crew;
+mod delete;
 mod directory;
 mod error;
+mod files;
 mod format;
 pub(crate) mod fuzz;
 mod identity;
@@ -39,11 +43,12 @@ mod status;
 mod take_back;
 #[cfg(test)]
 mod tests;
+mod witness;
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU16;
+use std::sync::atomic::{AtomicU16, Ordering::SeqCst};
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
@@ -51,15 +56,17 @@ use serde::{Deserialize, Serialize};
 
 pub use error::{CopyFault, StoreError};
 pub use index::INDEX_BYTES_PER_BLOCK;
+pub(crate) use open::Survey;
 pub use read::Verified;
 pub use shift::Shift;
 pub use status::{DirectoryState, DirectoryUsage, StoreCounters};
+pub(crate) use witness::Witness;
 
 use crate::runtime;
 pub use crate::runtime::disk::{
     CrashKeeps, Disk, DiskEntry, DiskFile, DiskLock, DiskSpace, MemoryDisk, RealDisk, Way,
 };
-use crate::types::{BlockId, Checksum, ClusterId, NodeId};
+use crate::types::{BlockId, BlockRef, Checksum, ClusterId, NodeId};
 use directory::Directory;
 use identity::Record;
 use index::{DirectorySet, Entry, Index};
@@ -156,6 +163,12 @@ pub struct StoredBlock {
     pub len: u32,
     /// Checksum of the whole block.
     pub checksum: Checksum,
+}
+
+impl From<BlockRef> for StoredBlock {
+    fn from(BlockRef { id, len, checksum, .. }: BlockRef) -> Self {
+        Self { id, len, checksum }
+    }
 }
 
 /// The outcome of a put.
@@ -260,7 +273,17 @@ impl BlockStore {
     /// # Errors
     /// As [`BlockStore::open`].
     pub fn open_on(disk: Arc<dyn Disk>, config: StoreConfig, identity: Identity) -> Result<Self, StoreError> {
-        let opened = open::open(&disk, &config, &identity)?;
+        let survey = Survey::take(&disk, &config, &identity)?;
+        Self::open_surveyed(disk, config, survey)
+    }
+
+    /// The second half of [`BlockStore::open_on`], and the first step that changes the directories.
+    pub(crate) fn open_surveyed(
+        disk: Arc<dyn Disk>,
+        config: StoreConfig,
+        survey: Survey,
+    ) -> Result<Self, StoreError> {
+        let opened = survey.open()?;
         let store = Self {
             config,
             disk,
@@ -285,14 +308,14 @@ impl BlockStore {
                     blocks.into_iter().for_each(|block| store.add_copy(index, block));
                     store.note_listed(index);
                 }
-                // Take the directory out of use, and enter none of its blocks into the index, not even those
-                // found before the error. The scan may not have fsynced their folder, so they may not be
-                // durable.
                 Some(Err(error)) => store.directories[index].condemn("scan", &error),
                 None => {}
             }
+            if store.records.lock()[index].is_some() {
+                store.salvage(index);
+            }
         }
-        if !store.directories.iter().any(Directory::takes_writes) {
+        if store.listed.load(SeqCst) == 0 && store.block_count() == 0 {
             return Err(StoreError::NoDirectory);
         }
         let block_count = store.index.lock().len();
@@ -306,6 +329,30 @@ impl BlockStore {
             );
         }
         Ok(store)
+    }
+
+    /// Serves the blocks of a directory that takes no writes, unless they are in the index already. Their
+    /// names may not be durable, so the copies count as bad, and the blocks get new copies elsewhere.
+    fn salvage(&self, index: usize) {
+        if self.is_listed(index) {
+            return;
+        }
+        let directory = &self.directories[index];
+        let mut failure = None;
+        for folder in directory.list() {
+            for block in folder.map_err(|error| failure = Some(error)).unwrap_or_default() {
+                let _guard = self.busy.enter(block.id);
+                self.add_copy(index, block);
+            }
+        }
+        self.index.lock().distrust(index);
+        directory.serve_reads();
+        match failure {
+            None => self.note_listed(index),
+            Some(error) => {
+                tracing::error!(dir = %directory.path.display(), reason = %error, "some folders of a data directory cannot be listed")
+            }
+        }
     }
 
     /// Notes a copy of a block that was found in a directory.

@@ -1,9 +1,9 @@
 //! Opens the directories of a store: checks that they belong to this server and are complete, and locks them.
 //!
-//! `BlockStore::open_on` calls [`open`] once. Holds: nothing is written to a directory before it is known to
-//! be new or to belong to this server. Nothing new is created while a known directory is missing: an empty
-//! path is then most likely the mount point of a disk that is not mounted. Every refusal names the directory
-//! and says what to do.
+//! [`Survey::take`] makes all checks, and changes nothing; [`Survey::open`] then writes. So a start that is
+//! refused leaves the directories as they were. Holds: nothing new is created while a known directory is
+//! missing: an empty path is then most likely the mount point of a disk that is not mounted. Every refusal
+//! names the directory and says what to do.
 //! Not here: what the directories store.
 
 use std::collections::BTreeMap;
@@ -40,7 +40,7 @@ pub(super) enum Found {
     /// No data directory yet. The path does not exist, is empty, or has only the leftovers of an interrupted
     /// first start.
     New { exists: bool },
-    /// The disk does not answer, or takes no writes.
+    /// The disk fails, or does not answer.
     Failed(String),
 }
 
@@ -48,119 +48,194 @@ fn refuse(dir: &Path, problem: impl Into<String>) -> StoreError {
     StoreError::Directory { dir: dir.to_owned(), problem: problem.into() }
 }
 
-pub(super) fn open(disk: &Arc<dyn Disk>, config: &StoreConfig, who: &Identity) -> Result<Opened, StoreError> {
-    let directories = distinct(disk, config)?;
-    let paths: Vec<PathBuf> = directories.iter().map(|directory| directory.path.clone()).collect();
-    let mut found = Vec::new();
-    for directory in &directories {
-        let mut state = look_at(directory)?;
-        if let Found::Known(record) = state {
-            state = match lock(directory)? {
-                Err(error) => Found::Failed(error),
-                Ok(()) => Found::Known(record),
-            };
-        }
-        found.push(state);
-    }
-    let known: Vec<(usize, &Record)> = found
-        .iter()
-        .enumerate()
-        .filter_map(|(i, f)| if let Found::Known(r) = f { Some((i, r)) } else { None })
-        .collect();
-    let (node, cluster, formerly) = agree(&paths, &known, who)?;
-
-    let mut members: Vec<Member> = Vec::new();
-    for member in known.iter().flat_map(|(_, record)| &record.members) {
-        if !members.iter().any(|m| m.directory == member.directory) {
-            members.push(member.clone());
-        }
-    }
-    let is_here = |member: &Member| known.iter().any(|(_, record)| record.directory == member.directory);
-    let mut missing: Vec<Lacking> = Vec::new();
-    if config.forget_missing {
-        members.retain(is_here);
-    } else {
-        for Member { directory, path } in members.iter().filter(|member| !is_here(member)) {
-            let reason = "not among the directories that answer; mount it, or start once with --set \
-                          forget_missing=true if it is lost for good";
-            missing.push(Lacking { directory: *directory, path: path.clone(), reason: reason.into() });
-        }
-    }
-
-    let mut fresh = Vec::new();
-    // Configured directories that are not used, and why.
-    let mut away: BTreeMap<usize, String> = BTreeMap::new();
-    for (index, (path, state)) in paths.iter().zip(&found).enumerate() {
-        match state {
-            Found::Known(_) => {}
-            Found::Failed(error) if known.is_empty() => return Err(refuse(path, error.clone())),
-            Found::Failed(error) => {
-                away.insert(index, error.clone());
-            }
-            Found::New { .. } if !missing.is_empty() || !away.is_empty() => {
-                away.insert(index, NOT_MOUNTED.into());
-            }
-            Found::New { exists } if config.create => fresh.push((index, *exists)),
-            Found::New { exists: true } => {
-                return Err(refuse(
-                    path,
-                    "is empty, and is not a data directory yet; mount the disk that belongs there, or \
-                    allow a new one with create",
-                ));
-            }
-            Found::New { exists: false } => {
-                return Err(refuse(path, "does not exist; make or mount it, or allow a new one with create"));
-            }
-        }
-    }
-    missing.retain(|member| !away.keys().any(|index| Path::new(&member.path) == paths[*index]));
-    let told = missing.iter().map(|member| (member.path.clone(), &member.reason));
-    for (path, reason) in told.chain(away.iter().map(|(i, why)| (paths[*i].display().to_string(), why))) {
-        tracing::error!(dir = %path, %reason, "starting without a data directory; its blocks come from other servers");
-    }
-
-    let mut records: BTreeMap<usize, Record> =
-        known.iter().map(|&(index, record)| (index, record.clone())).collect();
-    // First write the identity record of a new directory. Only then list the new directory in the identity
-    // records of the others. So after a crash between two writes, no record lists a directory that was never
-    // created.
-    for &(index, exists) in &fresh {
-        let directory = &directories[index];
-        let path = &directory.path;
-        let made = directory.call(OPEN_PATIENCE, move |disk, path| make(disk, path, exists));
-        made.map_err(|Silent| refuse(path, NO_ANSWER))??;
-        lock(directory)?.map_err(|error| refuse(path, error))?;
-        let seed = [who.random.to_le_bytes(), (index as u128).to_le_bytes()].concat();
-        let id = xxh3_128(&seed);
-        members.push(Member { directory: id, path: path.display().to_string() });
-        let (members, formerly) = (members.clone(), formerly.clone());
-        let record = Record { cluster, node, directory: id, members, formerly };
-        directory.write_identity(&record)?;
-        records.insert(index, record);
-    }
-    if records.is_empty() {
-        return Err(StoreError::NoDirectory);
-    }
-    for (&index, record) in &mut records {
-        if record.members != members || record.cluster != cluster || record.formerly != formerly {
-            record.members = members.clone();
-            record.cluster = cluster;
-            record.formerly = formerly.clone();
-            directories[index].write_identity(record)?;
-        }
-    }
-
-    for (index, directory) in directories.iter().enumerate() {
-        match away.remove(&index) {
-            None => directory.take(),
-            Some(reason) => {
-                directory.stay_away(&reason);
-            }
-        }
-    }
-    let records = (0..directories.len()).map(|index| records.remove(&index)).collect();
-    Ok(Opened { directories, records, node, missing })
+/// Directories that have passed all checks. Those that exist and take writes are locked.
+pub(crate) struct Survey {
+    pub node: NodeId,
+    pub cluster: Option<ClusterId>,
+    formerly: Vec<ClusterId>,
+    random: u128,
+    directories: Vec<Directory>,
+    records: BTreeMap<usize, Record>,
+    members: Vec<Member>,
+    missing: Vec<Lacking>,
+    /// The directories to make, and whether their paths exist.
+    fresh: Vec<(usize, bool)>,
+    /// Configured directories that take no writes, and why.
+    away: BTreeMap<usize, String>,
 }
+
+impl Survey {
+    pub(crate) fn take(
+        disk: &Arc<dyn Disk>,
+        config: &StoreConfig,
+        who: &Identity,
+    ) -> Result<Self, StoreError> {
+        let directories = distinct(disk, config)?;
+        let paths: Vec<PathBuf> = directories.iter().map(|directory| directory.path.clone()).collect();
+        let (mut found, mut read_only) = (Vec::new(), Vec::new());
+        for (index, directory) in directories.iter().enumerate() {
+            let mut state = look_at(directory)?;
+            if matches!(state, Found::Known(_)) {
+                match lock(directory)? {
+                    Ok(()) => {}
+                    Err(reason) if reason == READ_ONLY => read_only.push(index),
+                    Err(reason) => state = Found::Failed(reason),
+                }
+            }
+            found.push(state);
+        }
+        let known: Vec<(usize, &Record)> = found
+            .iter()
+            .enumerate()
+            .filter_map(|(i, f)| if let Found::Known(r) = f { Some((i, r)) } else { None })
+            .collect();
+        let (node, cluster, formerly) = agree(&paths, &known, who)?;
+
+        let mut members: Vec<Member> = Vec::new();
+        for member in known.iter().flat_map(|(_, record)| &record.members) {
+            if !members.iter().any(|m| m.directory == member.directory) {
+                members.push(member.clone());
+            }
+        }
+        let is_here = |member: &Member| known.iter().any(|(_, record)| record.directory == member.directory);
+        let mut missing: Vec<Lacking> = Vec::new();
+        if config.forget_missing {
+            members.retain(is_here);
+        } else {
+            for Member { directory, path } in members.iter().filter(|member| !is_here(member)) {
+                let reason = "not among the directories that answer; mount it, or start once with --set \
+                          forget_missing=true if it is lost for good";
+                missing.push(Lacking { directory: *directory, path: path.clone(), reason: reason.into() });
+            }
+        }
+
+        let mut fresh = Vec::new();
+        let mut away: BTreeMap<usize, String> = BTreeMap::new();
+        for (index, (path, state)) in paths.iter().zip(&found).enumerate() {
+            match state {
+                Found::Known(_) => {}
+                Found::Failed(error) if known.is_empty() => return Err(refuse(path, error.clone())),
+                Found::Failed(error) => {
+                    away.insert(index, error.clone());
+                }
+                Found::New { .. } if !missing.is_empty() || !away.is_empty() => {
+                    away.insert(index, NOT_MOUNTED.into());
+                }
+                &Found::New { exists } => {
+                    may_make(&directories[index], exists, config.create)?;
+                    fresh.push((index, exists));
+                }
+            }
+        }
+        missing.retain(|member| !away.keys().any(|index| Path::new(&member.path) == paths[*index]));
+        let told = missing.iter().map(|member| (member.path.clone(), &member.reason));
+        for (path, reason) in told.chain(away.iter().map(|(i, why)| (paths[*i].display().to_string(), why))) {
+            tracing::error!(dir = %path, %reason, "starting without a data directory; its blocks come from other servers");
+        }
+
+        away.extend(read_only.into_iter().map(|index| (index, READ_ONLY.to_owned())));
+        let records = known.iter().map(|&(index, record)| (index, record.clone())).collect();
+        Ok(Self {
+            node,
+            cluster,
+            formerly,
+            random: who.random,
+            directories,
+            records,
+            members,
+            missing,
+            fresh,
+            away,
+        })
+    }
+
+    /// Makes the new directories, updates the identity files, and puts the directories into use.
+    pub(super) fn open(self) -> Result<Opened, StoreError> {
+        let Self {
+            node,
+            cluster,
+            formerly,
+            random,
+            directories,
+            mut records,
+            mut members,
+            missing,
+            fresh,
+            away,
+        } = self;
+        // First write the identity record of a new directory. Only then list the new directory in the identity
+        // records of the others. So after a crash between two writes, no record lists a directory that was never
+        // created.
+        for &(index, exists) in &fresh {
+            let directory = &directories[index];
+            let path = &directory.path;
+            let made = directory.call(OPEN_PATIENCE, move |disk, path| make(disk, path, exists));
+            made.map_err(|Silent| refuse(path, NO_ANSWER))??;
+            lock(directory)?.map_err(|error| refuse(path, error))?;
+            let seed = [random.to_le_bytes(), (index as u128).to_le_bytes()].concat();
+            let id = xxh3_128(&seed);
+            members.push(Member { directory: id, path: path.display().to_string() });
+            let (members, formerly) = (members.clone(), formerly.clone());
+            let record = Record { cluster, node, directory: id, members, formerly };
+            directory.write_identity(&record)?;
+            records.insert(index, record);
+        }
+        if records.is_empty() {
+            return Err(StoreError::NoDirectory);
+        }
+        for (index, directory) in directories.iter().enumerate() {
+            if let Some(reason) = away.get(&index) {
+                directory.stay_away(reason);
+                continue;
+            }
+            directory.take();
+            let Some(record) = records.get_mut(&index) else { continue };
+            let new =
+                Record { members: members.clone(), cluster, formerly: formerly.clone(), ..record.clone() };
+            if new != *record {
+                match directory.write_identity(&new) {
+                    Ok(()) => *record = new,
+                    Err(StoreError::Io { what, source, .. }) => directory.condemn(what, &source),
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        let records = (0..directories.len()).map(|index| records.remove(&index)).collect();
+        Ok(Opened { directories, records, node, missing })
+    }
+}
+
+/// Checks that a new data directory may be made at a path that is empty or does not exist.
+fn may_make(directory: &Directory, exists: bool, create: bool) -> Result<(), StoreError> {
+    let path = &directory.path;
+    if !create {
+        let problem = if exists {
+            "is empty, and is not a data directory yet; mount the disk that belongs there"
+        } else {
+            "does not exist; make or mount it"
+        };
+        return Err(refuse(path, format!("{problem}, or allow a new one with create")));
+    }
+    let allowed = directory.call(BLOCK_PATIENCE, move |disk, path| {
+        let place = if exists { path } else { path.parent().unwrap_or(path) };
+        disk.may_write(&Path::new(".").join(place))
+    });
+    allowed.map_err(|Silent| refuse(path, NO_ANSWER))?.map_err(|error| not_made(path, "make", path, error))
+}
+
+/// The error for the new data directory `dir`, if the step `what` has failed for the path `at`.
+fn not_made(dir: &Path, what: &'static str, at: &Path, source: io::Error) -> StoreError {
+    match source.kind() {
+        io::ErrorKind::ReadOnlyFilesystem => refuse(dir, "is read-only; mount it writable"),
+        io::ErrorKind::PermissionDenied => {
+            refuse(dir, "may not be written by this user; change its owner or the user of this server")
+        }
+        _ => StoreError::Io { what, path: at.to_owned(), source },
+    }
+}
+
+/// The reason shown for a directory that cannot be locked because its disk is read-only.
+pub(super) const READ_ONLY: &str = "is read-only: mount it writable";
 
 /// The reason shown for an empty directory that is left unused because a directory of the store is missing.
 const NOT_MOUNTED: &str = "empty, while a directory of this store is missing: probably a disk that is not mounted, so \
@@ -282,7 +357,7 @@ pub(super) fn lock(directory: &Directory) -> Result<Result<(), String>, StoreErr
             the user of this server",
         )),
         io::ErrorKind::TimedOut => Ok(Err(NO_ANSWER.into())),
-        _ if read_only => Ok(Err("is read-only: mount it writable".into())),
+        _ if read_only => Ok(Err(READ_ONLY.into())),
         _ => Ok(Err(format!("cannot be locked: {error}"))),
     }
 }
@@ -353,19 +428,11 @@ pub(super) fn agree(
 /// Creates the folders of a new directory, durably. The caller writes the identity file afterwards. So a
 /// directory with an identity file always has all its folders.
 fn make(disk: &dyn Disk, path: &Path, exists: bool) -> Result<(), StoreError> {
-    let read_only = |e: &io::Error| e.raw_os_error() == Some(Errno::ROFS.raw_os_error());
-    let io_error = |what, at: &Path, e: io::Error| match e.kind() {
-        _ if read_only(&e) => refuse(path, "is read-only; mount it writable"),
-        io::ErrorKind::PermissionDenied => {
-            refuse(path, "may not be written by this user; change its owner or the user of this server")
-        }
-        _ => StoreError::Io { what, path: at.to_owned(), source: e },
-    };
     let make_dir = |at: &Path| match disk.make_dir(at) {
-        Err(e) if e.kind() != io::ErrorKind::AlreadyExists => Err(io_error("make", at, e)),
+        Err(e) if e.kind() != io::ErrorKind::AlreadyExists => Err(not_made(path, "make", at, e)),
         _ => Ok(()),
     };
-    let sync = |at: &Path| disk.sync_dir(at).map_err(|e| io_error("fsync", at, e));
+    let sync = |at: &Path| disk.sync_dir(at).map_err(|e| not_made(path, "fsync", at, e));
     if !exists {
         make_dir(path)?;
         if let Some(parent) = path.parent() {

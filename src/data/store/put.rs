@@ -1,9 +1,9 @@
-//! Stores and deletes blocks.
+//! Stores blocks.
 //!
-//! The data server calls this module for uploads, repair and reclaim. Holds: a put verifies the bytes before
+//! The data server calls this module for uploads and repair. Holds: a put verifies the bytes before
 //! it writes them, and enters the block into the index once the block is durable; puts and deletes of the
 //! same block run one after the other.
-//! Not here: the steps of a write (`directory`).
+//! Not here: the steps of a write (`files`).
 
 use bytes::Bytes;
 
@@ -111,11 +111,14 @@ impl BlockStore {
         let mut failure = None;
         let mut candidates = self.candidates(len, except, &mut failure);
         candidates.reverse();
+        let held = self.index.lock().get(head.block.id).map_or(0, |entry| entry.copies);
         let mut copies: DirectorySet = 0;
         while (copies.count_ones() as usize) < wanted && !candidates.is_empty() {
             let missing = wanted - copies.count_ones() as usize;
             let batch = candidates.split_off(candidates.len().saturating_sub(missing));
-            let begin = |index: usize| (index, self.directories[index].begin_write(head, data));
+            let begin = |index: usize| {
+                (index, self.directories[index].begin_write(head, data, held & 1 << index != 0))
+            };
             let begun: Vec<_> = batch.into_iter().map(begin).collect();
             for (index, writing) in begun {
                 match self.directories[index].end_write(writing) {
@@ -154,24 +157,5 @@ impl BlockStore {
         }
         ranked.sort_unstable();
         ranked.into_iter().map(|(.., index)| index).collect()
-    }
-
-    /// Deletes a block, and returns true if it was here. A crash may undo the deletion. The caller then finds
-    /// the block in the store's listing, and deletes it again.
-    ///
-    /// # Errors
-    /// If a directory fails to delete its copy. Even then the block is no longer served.
-    pub fn delete(&self, id: BlockId) -> Result<bool, StoreError> {
-        let _guard = self.busy.enter(id);
-        let Some(entry) = self.index.lock().remove(id) else { return Ok(false) };
-        count(&self.counters.delete_count, 1);
-        let mut result = Ok(true);
-        for (_, directory) in self.holders(entry.copies) {
-            if let Err(source) = directory.unlink(&entry.block(id)) {
-                result =
-                    Err(StoreError::Io { what: "delete a block in", path: directory.path.clone(), source });
-            }
-        }
-        result
     }
 }

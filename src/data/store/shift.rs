@@ -84,7 +84,7 @@ impl BlockStore {
         self.listed.fetch_or(1 << index, SeqCst);
     }
 
-    fn is_listed(&self, index: usize) -> bool {
+    pub(super) fn is_listed(&self, index: usize) -> bool {
         self.listed.load(SeqCst) & 1 << index != 0
     }
 

@@ -36,6 +36,7 @@ impl BlockStore {
             // This call only tests the directory: if the directory does not answer, `space` takes it out of
             // use.
             let _ = directory.space();
+            self.delete_leftovers(directory_index);
             return false;
         }
         if !directory.is_due() {
@@ -80,7 +81,15 @@ impl BlockStore {
         let paths: Vec<PathBuf> = self.directories.iter().map(|directory| directory.path.clone()).collect();
         let who = Identity { cluster: self.cluster(), node: Some(self.node), random: 0 };
         let (_, cluster, formerly) = open::agree(&paths, &known, &who).map_err(told)?;
-        open::lock(directory).map_err(told)??;
+        if let Err(reason) = open::lock(directory).map_err(told)? {
+            if reason == open::READ_ONLY {
+                self.missing.lock().retain(|member| member.directory != record.directory);
+                self.records.lock()[directory_index] = Some(record);
+                drop(changing);
+                self.salvage(directory_index);
+            }
+            return Err(reason);
+        }
         // The store may have gained directories while the returning directory was away. List them in the
         // identity file of the returning directory.
         for member in known.iter().flat_map(|(_, record)| &record.members) {

@@ -8,6 +8,7 @@
 //! Not here: the steps of a query and of an update (`queries`, `updates`), namespace rules,
 //! batching (`proposer`), how the leader watches over others (`leader`, `leading`).
 
+mod blocks;
 mod dumps;
 mod queries;
 mod updates;
@@ -50,6 +51,7 @@ use crate::net::{Handler, PeerInfo, Proof, Reply, Request};
 use crate::runtime::{self, Instant};
 use crate::types::{ClusterId, ClusterMap, Epoch, InodeId, Level, LogIndex, MetaNode, NodeId, Token, codec};
 use crate::wire::dump::BackupRequest;
+use crate::wire::history::HistoryRequest::{Look, Published, Sign};
 use crate::wire::message::{
     BLOCKS_MAX, ChangeRequest, Introduction, KeepAlive, MetaReply, MetaRequest, PeerRequest, kind,
 };
@@ -272,11 +274,7 @@ impl Service {
             MetaRequest::Status => self.cluster_status().await,
             MetaRequest::Accepted => self.accepted(),
             MetaRequest::Show(topic) => Ok(report_reply(self.status()?.report(topic).await)),
-            MetaRequest::Check => {
-                self.linearize(deadline).await?;
-                self.read(|_, _| Ok(()))?;
-                check::check(self.state.clone()).await
-            }
+            MetaRequest::Check => self.check(deadline).await,
             MetaRequest::Blocks { node, after, limit } => {
                 self.linearize(deadline).await?;
                 self.data_servers.blocks(node, after, limit)
@@ -305,6 +303,8 @@ impl Service {
             MetaRequest::Rights(ask) if !ask.changes() => self.trustee.tell(caller, &ask, deadline).await,
             MetaRequest::Dump(request) => Box::pin(self.dump(request, deadline)).await,
             MetaRequest::Backup(request) => Box::pin(self.backup(request, deadline)).await,
+            MetaRequest::History(Look(node)) => self.mark(node, deadline).await,
+            MetaRequest::History(Published { node, after }) => self.published(node, after, deadline).await,
             MetaRequest::Policy(inode) => self.policy(inode, deadline).await,
             MetaRequest::Update(_)
             | MetaRequest::KeepAlive(_)
@@ -322,9 +322,17 @@ impl Service {
             | MetaRequest::Order(_)
             | MetaRequest::Claims(_)
             | MetaRequest::Owner(_)
+            | MetaRequest::History(Sign { .. })
+            | MetaRequest::Abandon(_)
             | MetaRequest::Troubles { .. }
             | MetaRequest::Reclaimed { .. } => self.through_leader(bytes, request, deadline).await,
         }
+    }
+
+    async fn check(&self, deadline: Instant) -> Result<MetaReply, RpcError> {
+        self.linearize(deadline).await?;
+        self.read(|_, _| Ok(()))?;
+        check::check(self.state.clone()).await
     }
 
     async fn cluster_status(&self) -> Result<MetaReply, RpcError> {
@@ -491,6 +499,8 @@ impl Service {
             MetaRequest::Troubles { node, troubles } => {
                 self.data_servers.has_troubles(&leader, node, troubles)
             }
+            MetaRequest::History(Sign { node, from, to }) => self.sign(node, from, to).await,
+            MetaRequest::Abandon(blocks) => self.abandon(blocks).await,
             MetaRequest::Report(report) => self.upkeep()?.report(report).map(MetaReply::Duties),
             MetaRequest::Order(order) => {
                 self.allowed(Level::UPKEEP)?;

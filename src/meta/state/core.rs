@@ -34,7 +34,7 @@ use super::snapshot::{SnapshotWriter, verify};
 use super::snapshots::Snapshots;
 use super::writer::{self, Ended, Queue};
 use crate::namespace::rewrite::Changed;
-use crate::namespace::{ChangeSet, Memo, ViewError};
+use crate::namespace::{ChangeSet, Memo, Published, ViewError};
 
 /// Shared by all clones of the state and its writer.
 pub(super) struct Core {
@@ -51,6 +51,8 @@ pub(super) struct Core {
     pub locks: LockWatch,
     /// The changes since the rewriter last took them; `None` unless this server leads.
     pub changed: Mutex<Option<Changed>>,
+    /// The blocks that were published lately. Never behind `memory`, except after a snapshot.
+    pub published: Mutex<Published>,
     pub queue: Queue,
     pub manifest: Mutex<Manifest>,
     /// Why nothing more can be applied.
@@ -80,6 +82,7 @@ impl Core {
             memory: RwLock::new(memory),
             locks: LockWatch::default(),
             changed: Mutex::default(),
+            published: Mutex::default(),
             queue,
             manifest: Mutex::new(manifest),
             failure: Mutex::default(),
@@ -176,6 +179,7 @@ impl Core {
             }
             record::follow(&mut stamp.tally, change);
         }
+        self.published.lock().note(stamp.position.index, position.index, &changes);
         stamp.position = position;
         self.memory.write().merge(self.queue.next_number(), stamp.clone(), &changes);
         self.locks.changed(&changes);

@@ -282,6 +282,11 @@ impl State {
         self.core().changed.lock()
     }
 
+    /// Locks the list of the blocks that were published lately. Apply waits while this lock is held.
+    pub(super) fn published(&self) -> parking_lot::MutexGuard<'_, namespace::Published> {
+        self.core().published.lock()
+    }
+
     /// Hash of the state in memory, and its log index.
     pub fn hash(&self) -> (LogIndex, StateHash) {
         let memory = self.core().memory.read();

@@ -213,6 +213,7 @@ impl Fate {
                 | keys::REPLY
                 | keys::META_NODE
                 | keys::RECLAIMED
+                | keys::SIGNATURE
                 | keys::LOCK
                 | keys::LOCK_COUNT,
             ) => Ok(Self::Dropped),

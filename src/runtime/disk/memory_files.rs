@@ -162,12 +162,14 @@ impl Disk for MemoryDisk {
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut state = enter(&self.state, &self.changed, from);
         state.call(from)?;
-        state.file(from)?;
-        if from.parent() != to.parent() {
-            return Err(errno(Errno::XDEV));
-        }
+        let file = state.file(from)?;
         let name = |path: &Path| path.file_name().map(OsString::from).unwrap_or_default();
-        state.change(from, Change::Rename(name(from), name(to)))?;
+        if from.parent() == to.parent() {
+            state.change(from, Change::Rename(name(from), name(to)))?;
+        } else {
+            state.change(to, Change::Add(name(to), Node::File(file)))?;
+            state.change(from, Change::Remove(name(from)))?;
+        }
         state.renames += 1;
         self.changed.notify_all();
         Ok(())

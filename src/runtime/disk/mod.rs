@@ -236,6 +236,14 @@ pub trait Disk: Send + Sync + fmt::Debug + 'static {
     /// Any I/O error.
     fn canonical(&self, path: &Path) -> io::Result<PathBuf>;
 
+    /// Checks that this process may make files in the directory `path`, without making any.
+    ///
+    /// # Errors
+    /// If the directory is missing, read-only, or closed to this user.
+    fn may_write(&self, path: &Path) -> io::Result<()> {
+        self.list(path).map(drop)
+    }
+
     /// Locks the file at `path`, and makes that file first if it is missing.
     ///
     /// # Errors

@@ -6,6 +6,8 @@ mod compaction;
 mod directories;
 mod domains;
 mod drain;
+mod failing;
+mod images;
 mod older;
 mod policies;
 mod repair;
@@ -105,6 +107,25 @@ async fn pause(cluster: &Cluster, name: &str) {
         })
         .await;
     }
+}
+
+async fn healthy(cluster: &Cluster) {
+    until("health", async || {
+        let status = cluster.cluster_status().await?;
+        if status.health == Health::Ok { Ok(()) } else { Err(format!("{:?}", status.reasons)) }
+    })
+    .await;
+}
+
+/// Waits until the cluster is not healthy, for a reason that contains `words`.
+async fn reason(cluster: &Cluster, words: &str) {
+    until(words, async || {
+        let reasons = cluster.cluster_status().await?.reasons;
+        let is_named =
+            reasons.iter().any(|reason| reason.health != Health::Ok && reason.what.contains(words));
+        if is_named { Ok(()) } else { Err(format!("{reasons:?}")) }
+    })
+    .await;
 }
 
 /// Waits until the cluster is healthy although the server `index` is down.

@@ -146,7 +146,7 @@ fn every_kind_of_request_is_documented_and_tried() {
         ("metadata", "wire/claims", "ClaimsRequest", "Claims::"),
         ("metadata", "wire/rights", "RightsRequest", "Rights::"),
         ("peer", "wire/message", "PeerRequest", ""),
-        ("data", "wire/message", "DataRequest", ""),
+        ("data", "wire/data", "DataRequest", ""),
         ("update", "types/update", "Update", ""),
         ("query", "types/update", "Query", ""),
     ] {

@@ -2,6 +2,7 @@
 
 mod crash;
 mod damage;
+mod deleting;
 mod faults;
 mod group_commit;
 mod model;

@@ -152,22 +152,27 @@ fn a_disk_that_fails_at_open_is_left_out() {
 }
 
 /// After errors, the system may remount a disk read-only. A directory on such a disk can be listed and read,
-/// but not locked. The server then starts without that directory.
+/// but not locked. Its blocks are served, and can move to other directories.
 #[test]
-fn a_disk_that_is_read_only_at_open_is_left_out() {
-    let disk = Arc::new(MemoryDisk::new());
-    drop(open(&disk, config(Spread::Spread, 2)).unwrap());
+fn a_disk_that_is_read_only_at_open_is_read_and_drained() {
+    let disk = plain_disk();
+    let (block, data) = (id(1, 1), bytes_of(id(1, 1), 100));
+    put(&open(&disk, config(Spread::Spread, 1)).unwrap(), block, &data).unwrap();
     disk.fail_below(Path::new("/a/pohmelfs-data.lock"), Some(rustix::io::Errno::ROFS));
-    let store = open(&disk, config(Spread::Spread, 2)).unwrap();
-    let usage = store.usage();
-    assert_eq!((usage[0].path.as_str(), usage[0].state), ("/b", DirectoryState::Healthy));
-    assert_eq!((usage[1].path.as_str(), usage[1].state), ("/a", DirectoryState::Missing));
-    let way_out = "is read-only: mount it writable";
-    assert_eq!(usage[1].error.as_deref(), Some(way_out));
+    let before = disk.files_below(Path::new("/a"));
+    let store = open(&disk, config(Spread::Spread, 1)).unwrap();
+    assert_eq!(store.usage()[0].state, DirectoryState::ReadOnly);
+    assert_eq!(store.get_all(block).unwrap().1, data);
+    assert!(put(&store, block, &data).is_err(), "the copy is not known to be durable");
     drop(store);
-    disk.fail_below(Path::new("/b/pohmelfs-data.lock"), Some(rustix::io::Errno::ROFS));
-    let error = refusal(&disk, config(Spread::Spread, 2), WHO);
-    assert!(error.contains("/a") && error.contains(way_out), "{error}");
+
+    let store = open(&disk, config(Spread::Spread, 2)).unwrap();
+    store.set_leaving(0, true).unwrap();
+    store.shift(block, store.shifts()[0]).unwrap();
+    store.retire(0).unwrap();
+    assert!(store.is_retired(0) && !store.is_corrupt(block));
+    assert_eq!(store.get_all(block).unwrap().1, data);
+    assert_eq!(disk.files_below(Path::new("/a")), before);
 }
 
 #[test]

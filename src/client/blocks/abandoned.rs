@@ -1,0 +1,50 @@
+//! Tells the cluster which blocks of failed uploads will never be published.
+//!
+//! Data servers keep an unpublished block as long as its session lives, which for a mount may be months.
+//! Holds: a block is given up only if no upload has returned it, and none can use its id again (`upload`).
+//! If the cluster does not get the message, the space comes back when the session ends.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::super::connection::Core;
+use super::super::error::ClientError;
+use super::super::metadata::retry::Patience;
+use crate::runtime::{self, StopSignal};
+use crate::types::Unreferenced;
+use crate::wire::message::{BLOCKS_MAX, MetaRequest};
+
+/// Pause before each message, in which more blocks gather.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// Sends the abandoned blocks until the client closes.
+pub(in crate::client) async fn report(core: Arc<Core>, stop: StopSignal) {
+    let reports = async {
+        loop {
+            core.data.abandoned.added.notified().await;
+            runtime::sleep(PAUSE).await;
+            let blocks = std::mem::take(&mut *core.data.abandoned.blocks.lock());
+            // One session at a time, because a request that names an ended session may be refused as a whole.
+            for of_session in blocks.chunk_by(have_one_session) {
+                for page in of_session.chunks(BLOCKS_MAX) {
+                    if let Err(error) = send(&core, page).await {
+                        tracing::debug!(%error, "the blocks of failed uploads stay until the session ends");
+                    }
+                }
+            }
+        }
+    };
+    // The session ends with the client, which frees the blocks that were not reported.
+    tokio::select! {
+        () = stop.stopped() => {}
+        () = reports => {}
+    }
+}
+
+fn have_one_session(a: &Unreferenced, b: &Unreferenced) -> bool {
+    a.block.session == b.block.session
+}
+
+async fn send(core: &Core, blocks: &[Unreferenced]) -> Result<(), ClientError> {
+    core.request(&MetaRequest::Abandon(blocks.to_vec()), Patience::Short, core.deadline()).await.map(drop)
+}

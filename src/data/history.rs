@@ -1,0 +1,204 @@
+//! Recognizes metadata that went back: metadata servers that run on an older copy of their directories.
+//!
+//! ```text
+//! blocks change -> raise this server's signature in the state -> look at the state -> write the witness file
+//! before a deletion, and every second: look at the state, and compare it with the witness
+//! ```
+//!
+//! Holds: while the state is older than the witness, this server only serves reads, and does not sign. So the
+//! older state never catches up. The alarm ends when the newer state is back, or when an operator accepts the
+//! older one. If only the log index has shown that the state is older, only an operator ends the alarm,
+//! because that index does catch up. (Decision 0038.)
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::core::Core;
+use super::meta_servers::unexpected;
+use super::store::{StoreError, Witness};
+use crate::runtime::{self, Failures, StopSignal};
+use crate::types::{Cred, Epoch, LogIndex, Query};
+use crate::wire::RpcError;
+use crate::wire::history::{HistoryReply, HistoryRequest, Mark};
+use crate::wire::message::{MetaReply, MetaRequest, Reading, Trouble};
+
+/// Time between two looks, and shortest time between two signatures. Each signature costs a command and two
+/// fsyncs.
+const PERIOD: Duration = Duration::from_secs(1);
+/// Only one witness in this many goes into all directories, because later directories may be slow or hang.
+const IN_ALL_EVERY: u64 = 32;
+
+const HINT: &str = "stop the metadata servers, and start them with their newest directories. If they have those, or \
+                    if the newer files are to be given up, run `pohmelfs cluster accept-older-state`";
+
+/// Runs this task until the server stops.
+pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
+    let failures = Failures::new();
+    let rounds = async {
+        loop {
+            let signs = runtime::timeout(PERIOD, core.blocks_changed.notified()).await.is_ok();
+            if core.standing.lock().registered_with.is_none() {
+                continue;
+            }
+            if let Err(error) = round(&core, signs).await {
+                if let Some(failures) = failures.failed(&error) {
+                    tracing::info!(%error, failures, "cannot note how far the metadata has come; trying again");
+                }
+                if signs {
+                    core.blocks_changed.notify_one();
+                }
+            }
+            if signs {
+                runtime::sleep(PERIOD).await;
+            }
+        }
+    };
+    // An interrupted round leaves a witness that is older than the state, which raises no alarm.
+    tokio::select! {
+        () = stop.stopped() => {}
+        () = rounds => {}
+    }
+}
+
+async fn round(core: &Core, signs: bool) -> Result<(), RpcError> {
+    let witness = &mut *core.witness.lock().await;
+    if signs && !core.went_back() {
+        sign(core, witness.mark.signature, witness.mark.signature).await?;
+    }
+    compare(core, witness).await?;
+    if signs && !core.went_back() {
+        let in_all = (witness.serial + 1).is_multiple_of(IN_ALL_EVERY);
+        keep(core, witness, in_all).await;
+    }
+    Ok(())
+}
+
+/// Compares the state with the witness, raises or ends the alarm, and returns the log index of the state.
+pub(super) async fn look(core: &Core) -> Result<LogIndex, RpcError> {
+    compare(core, &mut *core.witness.lock().await).await
+}
+
+/// Succeeds if the state has not gone back. Call this between an answer and the deletion that rests on it.
+pub(super) async fn confirm(core: &Core) -> Result<(), RpcError> {
+    refuse_if_back(core)?;
+    look(core).await?;
+    refuse_if_back(core)
+}
+
+/// Fails while the alarm lasts.
+pub(super) fn refuse_if_back(core: &Core) -> Result<(), RpcError> {
+    trouble(core).map_or(Ok(()), |Trouble { what, hint }| {
+        Err(RpcError::StoreFailed { reason: format!("{what}: {hint}") })
+    })
+}
+
+/// The alarm, for the status.
+pub(super) fn trouble(core: &Core) -> Option<Trouble> {
+    let index = (*core.alarm.lock())?;
+    let what = format!(
+        "the metadata went back to an older state: data server {} has seen a newer one (log index {index}), and neither deletes nor takes blocks",
+        core.config.name
+    );
+    Some(Trouble { what, hint: HINT.into() })
+}
+
+/// Takes the present state as the right one. False if it was not in question.
+pub(super) async fn accept(core: &Core) -> Result<bool, RpcError> {
+    let witness = &mut *core.witness.lock().await;
+    compare(core, witness).await?;
+    if !core.went_back() {
+        return Ok(false);
+    }
+    // Sign above the state that is given up, so that its return raises the alarm in turn. That state may have
+    // one signature more than the witness.
+    sign(core, 0, witness.mark.signature.saturating_add(1)).await?;
+    let accepted =
+        Witness { serial: witness.serial + 1, mark: ask(core, witness.mark).await?, is_in_doubt: false };
+    match core.with_store("witness", move |store| store.keep_witness(accepted, true)).await {
+        // A server whose disks are all read-only must still be able to hand its blocks over.
+        Ok(()) | Err(StoreError::NoDirectory) => *witness = accepted,
+        Err(error) => return Err(RpcError::StoreFailed { reason: error.to_string() }),
+    }
+    tracing::warn!(index = %accepted.mark.index, "an operator has accepted the older state of the metadata");
+    set_alarm(core, None);
+    Ok(true)
+}
+
+/// The caller holds the lock of the witness from before the question, so answers cannot overtake each other.
+async fn compare(core: &Core, witness: &mut Witness) -> Result<LogIndex, RpcError> {
+    let cluster = core.store.cluster().unwrap_or_default();
+    if witness.mark.cluster != cluster {
+        // A restore from a dump begins a new history, and has a grace of its own.
+        (witness.mark, witness.is_in_doubt) = (Mark { cluster, ..Mark::default() }, false);
+    }
+    let (seen, now) = (witness.mark, ask(core, witness.mark).await?);
+    if now.signature < seen.signature || witness.is_in_doubt {
+        set_alarm(core, Some(seen.index));
+    } else if now.index < seen.index {
+        witness.is_in_doubt = true;
+        set_alarm(core, Some(seen.index));
+        keep(core, witness, true).await;
+    } else {
+        witness.mark = now;
+        set_alarm(core, None);
+    }
+    Ok(now.index)
+}
+
+fn set_alarm(core: &Core, alarm: Option<LogIndex>) {
+    if std::mem::replace(&mut *core.alarm.lock(), alarm) == alarm {
+        return;
+    }
+    match trouble(core) {
+        Some(Trouble { what, hint }) => tracing::error!("{what}: {hint}"),
+        None => tracing::info!("this server relies on the metadata again"),
+    }
+    core.forget_state();
+}
+
+async fn keep(core: &Core, witness: &mut Witness, in_all: bool) {
+    static FAILURES: Failures = Failures::new();
+    witness.serial += 1;
+    let witness = *witness;
+    // A full or failed disk must not stop deletions. The witness in memory still holds.
+    if let Err(error) = core.with_store("witness", move |store| store.keep_witness(witness, in_all)).await
+        && let Some(failures) = FAILURES.failed(&error)
+    {
+        tracing::warn!(%error, failures, "cannot store how far the metadata has come");
+    }
+}
+
+/// Raises the signature in the state past `above`, if it is at least `from`.
+async fn sign(core: &Core, from: u64, above: u64) -> Result<(), RpcError> {
+    let sign = HistoryRequest::Sign { node: core.node, from, to: above.saturating_add(1) };
+    match core.meta.ask(&MetaRequest::History(sign)).await {
+        // The next look shows the outcome. Older programs refuse the request.
+        Ok(_) | Err(RpcError::Refused { .. }) => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+async fn ask(core: &Core, seen: Mark) -> Result<Mark, RpcError> {
+    match core.meta.ask(&MetaRequest::History(HistoryRequest::Look(core.node))).await {
+        Ok((MetaReply::History(HistoryReply::Mark(mark)), _)) if mark.cluster == seen.cluster => Ok(mark),
+        Ok((other, _)) => Err(unexpected(&other)),
+        Err(RpcError::Refused { .. }) if seen.signature == 0 => ask_older_program(core, seen).await,
+        Err(RpcError::Refused { reason }) => Err(RpcError::NotReady {
+            reason: format!(
+                "a metadata server runs a program that is too old for the newest state: upgrade it ({reason})"
+            ),
+        }),
+        Err(error) => Err(error),
+    }
+}
+
+/// Release 0.2 tells its log index with the answer to any query. Release 0.1 does not, and is believed.
+async fn ask_older_program(core: &Core, seen: Mark) -> Result<Mark, RpcError> {
+    let query = Query::Map { newer_than: Epoch(u64::MAX) };
+    let request =
+        MetaRequest::Query { cred: Cred::root(), query, epoch: core.map().epoch, reading: Reading::Exact };
+    match core.meta.ask(&request).await?.0 {
+        MetaReply::Answered { as_of, .. } => Ok(Mark { index: as_of.unwrap_or(seen.index), ..seen }),
+        other => Err(unexpected(&other)),
+    }
+}
