@@ -1,7 +1,7 @@
 //! Makes one block durable: chooses a group and sends the block to all its members, without waiting long for
 //! slow ones.
 //!
-//! `file` and `file/put_and_get` call [`Core::upload`]. Holds: an upload returns a [`BlockRef`] only after as
+//! `file` and `file/contents` call [`Core::upload`]. Holds: an upload returns a [`BlockRef`] only after as
 //! many members of the group as the write rule asks (`durable_min`) have confirmed that the block is durable.
 //! An attempt with another group uses a new block id, so the copies of an abandoned attempt are garbage that
 //! nobody reads; an attempt with the same group sends the same block again.

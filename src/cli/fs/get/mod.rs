@@ -188,7 +188,7 @@ impl Copier<'_> {
             bars.files.inc(1);
             errors.into_iter().for_each(|error| failures.note::<()>(Err(error)));
         }
-        // From the bottom up, because the mode of a directory may keep the caller out. Only the fsyncs overlap.
+        // From the bottom up, because the mode of a directory may keep the caller out.
         let mut finishing =
             stream::iter(dirs.iter().rev())
                 .map(|(local, source)| (local, source, open_dir(local)))
