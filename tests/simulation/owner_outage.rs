@@ -1,14 +1,15 @@
 //! The story of an owner that is cut off for longer than its session lives, with changes in its log.
 //!
-//! The rule: nobody else touches its files, so each change takes effect exactly once, and the owner never sees
-//! its files without them. In one round the last batch arrives and its answer is lost; in the other it is lost.
+//! The rule: nobody else touches its files, so each change takes effect exactly once, and the owner never
+//! sees its files without them. In one round the last batch arrives and its answer is lost; in the other it
+//! is lost.
 
 use std::time::Duration;
 
-use pohmelfs::client::{Client, OpenOptions};
+use pohmelfs::client::{Client, ClientError, OpenOptions};
 use pohmelfs::net::simulated::{HostId, Network};
 use pohmelfs::runtime;
-use pohmelfs::types::ROOT_INODE;
+use pohmelfs::types::{FsError, InodeId, ROOT_INODE};
 
 use super::cluster::meta_addresses;
 use super::owner_stories::{Held, PACKED, mkdir, name};
@@ -16,6 +17,8 @@ use super::workload;
 
 /// Longer than a session lives.
 const OUTAGE: Duration = Duration::from_secs(14);
+/// The story proves nothing if the client owns none of this many new directories.
+const ATTEMPTS: u32 = 20;
 
 /// Runs on the host `own`, which comes after those of all servers. Returns the rules that were broken.
 pub async fn run(network: Network, own: HostId) -> Vec<String> {
@@ -43,19 +46,27 @@ pub async fn run(network: Network, own: HostId) -> Vec<String> {
 }
 
 async fn play(owner: &Client, arrives: bool, cut: &impl Fn(bool, bool)) -> Held {
-    let top = format!("outage-{arrives}");
-    let dir = mkdir(owner, ROOT_INODE, &top).await?;
-    let append = async |text: &'static str, bytes: &'static [u8]| {
-        owner.create_open_at(dir, name(text), OpenOptions::writing()).await?.file.append(bytes.into()).await
-    };
-    append("log", PACKED).await?;
-    owner.store_changes().await;
+    let (mut top, mut dir) = (String::new(), ROOT_INODE);
+    // A grant ends whenever the cluster map changes, as it does in a new cluster and during faults.
+    for attempt in 0..ATTEMPTS {
+        top = format!("outage-{arrives}-{attempt}");
+        dir = mkdir(owner, ROOT_INODE, &top).await?;
+        append(owner, dir, "log", PACKED).await?;
+        owner.store_changes().await;
+        runtime::sleep(Duration::from_millis(500)).await;
+        if owner.owns(dir) {
+            break;
+        }
+    }
+    if !owner.owns(dir) {
+        return Err(FsError::Busy.into());
+    }
     cut(true, !arrives);
-    append("log", b"one").await?;
+    append(owner, dir, "log", b"one").await?;
     runtime::sleep(Duration::from_millis(300)).await;
     cut(true, true);
-    append("log", b"two").await?;
-    append("new", PACKED).await?;
+    append(owner, dir, "log", b"two").await?;
+    append(owner, dir, "new", PACKED).await?;
     runtime::sleep(OUTAGE).await;
     cut(false, false);
     let new = match owner.read(format!("/{top}/new")).await {
@@ -63,4 +74,8 @@ async fn play(owner: &Client, arrives: bool, cut: &impl Fn(bool, bool)) -> Held 
         other => other?,
     };
     Ok(new == PACKED && owner.read(format!("/{top}/log")).await? == [PACKED, b"onetwo"].concat())
+}
+
+async fn append(owner: &Client, dir: InodeId, text: &str, bytes: &'static [u8]) -> Result<u64, ClientError> {
+    owner.create_open_at(dir, name(text), OpenOptions::writing()).await?.file.append(bytes.into()).await
 }

@@ -11,8 +11,8 @@ use super::File;
 use super::unpublished::State;
 
 impl File {
-    /// A publish with the time that was set, or else with that of the last write. An append is published within
-    /// its call, and gets the time of its command.
+    /// A publish with the time that was set, or else with that of the last write. An append is published
+    /// within its call, and gets the time of its command.
     pub(super) fn stamped(&self, state: &State, extents: Vec<Extent>, append: bool) -> Publish {
         let publish = Publish { inode: self.inode(), extents, grow_to: None, append, mtime: state.mtime };
         match self.overlay().written_at() {

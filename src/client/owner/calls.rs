@@ -80,8 +80,8 @@ impl Client {
     /// directory that the caller syncs.
     ///
     /// # Errors
-    /// If no server answers. Also fails once with EIO in each of these cases, where the changes of a directory
-    /// include those of its files, and the changes of the root include all:
+    /// If no server answers. Also fails once with EIO in each of these cases, where the changes of a
+    /// directory include those of its files, and the changes of the root include all:
     ///
     /// - Changes of `inode` were lost since `mark` was made.
     /// - Changes of `inode` were lost earlier, and no sync of `inode` has reported that yet.

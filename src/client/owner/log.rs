@@ -39,7 +39,8 @@ pub(super) struct Entry {
     /// `packed_len` is the number of file bytes that these stand-ins represent.
     pub(super) packed: Range<usize>,
     pub(super) packed_len: usize,
-    /// The bytes of each stand-in. They outlast the upload, because an unpublished block ends with its session.
+    /// The bytes of each stand-in. They outlast the upload, because an unpublished block ends with its
+    /// session.
     pub(super) contents: Vec<Bytes>,
     /// When the step was done; the step is not sent before this moment. For a release, the moment may be in
     /// the future: a release counts as done only when no kernel caches the inode any more.

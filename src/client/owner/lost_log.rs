@@ -1,8 +1,8 @@
 //! Reports to programs that changes of the owner's log have not reached their place. By then, the calls that
 //! made these changes have long returned, so later calls must fail instead.
 //!
-//! Holds: calls on other inodes do not fail. For each inode that lacks a change, for its directory, and for the
-//! root, which stands for the whole filesystem, each of these calls fails once:
+//! Holds: calls on other inodes do not fail. For each inode that lacks a change, for its directory, and for
+//! the root, which stands for the whole filesystem, each of these calls fails once:
 //!
 //! - the next sync;
 //! - the next sync through each descriptor that was open at the time of the loss.

@@ -165,8 +165,8 @@ impl MountFs {
         if set.atime.is_some() {
             self.shared.accesses.forget(inode).await;
         }
-        // Bytes that were written through a mapping would set the time again when they arrive. During a truncate,
-        // the kernel writes no page back.
+        // Bytes that were written through a mapping would set the time again when they arrive. During a
+        // truncate, the kernel writes no page back.
         if set.mtime.is_some() && set.size.is_none() && self.shared.inodes.may_be_dirty(inode) {
             self.shared.notifier.drop_pages(self.number(inode)).await?;
         }

@@ -76,8 +76,8 @@ impl Resender<'_> {
         Ok(())
     }
 
-    /// Call this when contents are lost. The rest of the log then leaves all older files alone, because one of
-    /// them may be the original of the lost file.
+    /// Call this when contents are lost. The rest of the log then leaves all older files alone, because one
+    /// of them may be the original of the lost file.
     pub(super) fn spare_old_files(&mut self) {
         let inodes = self.changes.iter().flat_map(|change| change.basis.inodes());
         self.detours.spoiled.extend(inodes.filter(|inode| !self.made.contains(inode)));

@@ -187,7 +187,8 @@ impl<'c> Resender<'c> {
         }
     }
 
-    /// Checks the conditions of a change by queries, and sends it as an ordinary update. False if it conflicts.
+    /// Checks the conditions of a change by queries, and sends it as an ordinary update. False if it
+    /// conflicts.
     async fn send_plainly(&mut self, resent: &Resent) -> Result<bool, ClientError> {
         let update: Update = codec::decode(&resent.update).map_err(|e| unfit(&e))?;
         // The lock has ended with the session, and another client may hold it now.
