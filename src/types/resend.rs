@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Attr, Cred, FileKind, InodeId, SessionId, Timestamp, Update, Version, codec};
+use super::{Attr, Cred, FileKind, InodeId, SessionId, Timestamp, Version};
 
 /// Changes of a grant that has ended with its session. They run in order, up to the first one that conflicts.
 #[doc(hidden)]
@@ -20,11 +20,6 @@ pub struct Resend {
 impl Resend {
     /// Maximum number of changes. The leader recalls the leases for all of them at once.
     pub(crate) const CHANGES_MAX: usize = 256;
-
-    /// The updates that may run.
-    pub(crate) fn updates(&self) -> impl Iterator<Item = Update> {
-        self.changes.iter().take(Self::CHANGES_MAX).map_while(Resent::update)
-    }
 }
 
 /// One change of a [`Resend`].
@@ -32,17 +27,12 @@ impl Resend {
 pub(crate) struct Resent {
     pub(crate) at: Timestamp,
     pub(crate) cred: Cred,
-    /// The encoded [`Update`]. It is kept as bytes, so that updates cannot nest without a bound.
+    /// The encoded `Update`. It is kept as bytes, so that updates cannot nest without a bound.
     pub(crate) update: Bytes,
     pub(crate) expected: Expected,
 }
 
 impl Resent {
-    /// `None` if the bytes are no update that an owner may log.
-    pub(crate) fn update(&self) -> Option<Update> {
-        codec::decode(&self.update).ok().filter(Update::can_be_logged)
-    }
-
     /// Maximum number of bytes that the change takes in a message.
     pub(crate) fn weight(&self) -> usize {
         64 + 20 * self.expected.targets.len() + 5 * self.cred.groups.len() + self.update.len()

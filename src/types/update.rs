@@ -218,6 +218,20 @@ impl Update {
     }
 }
 
+impl super::Resend {
+    /// The updates that may run.
+    pub(crate) fn updates(&self) -> impl Iterator<Item = Update> {
+        self.changes.iter().take(Self::CHANGES_MAX).map_while(super::Resent::update)
+    }
+}
+
+impl super::Resent {
+    /// `None` if the bytes are no update that an owner may log.
+    pub(crate) fn update(&self) -> Option<Update> {
+        super::codec::decode(&self.update).ok().filter(Update::can_be_logged)
+    }
+}
+
 /// Answer to an [`Update`] that succeeded. New variants go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UpdateReply {
