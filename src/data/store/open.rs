@@ -72,18 +72,7 @@ impl Survey {
     ) -> Result<Self, StoreError> {
         let directories = distinct(disk, config)?;
         let paths: Vec<PathBuf> = directories.iter().map(|directory| directory.path.clone()).collect();
-        let (mut found, mut read_only) = (Vec::new(), Vec::new());
-        for (index, directory) in directories.iter().enumerate() {
-            let mut state = look_at(directory)?;
-            if matches!(state, Found::Known(_)) {
-                match lock(directory)? {
-                    Ok(()) => {}
-                    Err(reason) if reason == READ_ONLY => read_only.push(index),
-                    Err(reason) => state = Found::Failed(reason),
-                }
-            }
-            found.push(state);
-        }
+        let (found, read_only) = look_and_lock(&directories)?;
         let known: Vec<(usize, &Record)> = found
             .iter()
             .enumerate()
@@ -163,9 +152,9 @@ impl Survey {
             fresh,
             away,
         } = self;
-        // First write the identity record of a new directory. Only then list the new directory in the identity
-        // records of the others. So after a crash between two writes, no record lists a directory that was never
-        // created.
+        // First write the identity record of a new directory. Only then list the new directory in the
+        // identity records of the others. So after a crash between two writes, no record lists a directory
+        // that was never created.
         for &(index, exists) in &fresh {
             let directory = &directories[index];
             let path = &directory.path;
@@ -203,6 +192,24 @@ impl Survey {
         let records = (0..directories.len()).map(|index| records.remove(&index)).collect();
         Ok(Opened { directories, records, node, missing })
     }
+}
+
+/// Locks the data directories among `directories`. Returns what is at each path, and the indexes of the data
+/// directories that are read-only.
+fn look_and_lock(directories: &[Directory]) -> Result<(Vec<Found>, Vec<usize>), StoreError> {
+    let (mut found, mut read_only) = (Vec::new(), Vec::new());
+    for (index, directory) in directories.iter().enumerate() {
+        let mut state = look_at(directory)?;
+        if matches!(state, Found::Known(_)) {
+            match lock(directory)? {
+                Ok(()) => {}
+                Err(reason) if reason == READ_ONLY => read_only.push(index),
+                Err(reason) => state = Found::Failed(reason),
+            }
+        }
+        found.push(state);
+    }
+    Ok((found, read_only))
 }
 
 /// Checks that a new data directory may be made at a path that is empty or does not exist.

@@ -25,10 +25,14 @@ async fn a_skipped_replica_counts_as_missing_and_is_made() {
 
     pause(&cluster, "catch_up").await;
     cluster.nodes[1].pause();
-    Files(5, 30_000).write(&cluster).await;
+    let client = cluster.client().await;
+    for name in ["/a", "/b", "/c"] {
+        write_file(&client, name, vec![7; 20_000].into()).await.unwrap();
+    }
     cluster.nodes[1].resume();
     reason(&cluster, "data-1 lacks").await;
     run(&cluster, "workers resume catch_up").unwrap();
+    stored(&cluster, 24).await;
     healthy(&cluster).await;
 }
 
