@@ -12,7 +12,8 @@ use crate::common::node::program;
 use crate::mounts::{blocking, possible};
 
 /// Gives a container its own `/sbin`, which has no helpers until `helpers` is called. `save DIR PID` stops
-/// the process PID, and then closes the file `DIR/result`, which stays in the write-back log.
+/// the process PID, and then closes the file `DIR/result`, which stays in the write-back log. With a
+/// third argument, the process continues after so many seconds.
 const PRELUDE: &str = r#"
     mount -t tmpfs tmpfs /sbin
     helpers() { ln -s "$P" /sbin/mount.pohmelfs; ln -s "$P" /sbin/umount.fuse.pohmelfs; }
@@ -22,7 +23,9 @@ const PRELUDE: &str = r#"
     program_of() { "$P" stats --json "$1" | sed -n 's/.*"pid": *\([0-9]*\).*/\1/p'; }
     save() {
         mkdir "$1"; for n in 1 2 3 4 5 6; do printf %9000s . >"$1/$n"; done; sync "$1"
-        kill -STOP "$2"; dd if=/dev/zero of="$1/result" bs=100000 count=1
+        kill -STOP "$2"
+        if [ -n "$3" ]; then (sleep "$3"; kill -CONT "$2") & fi
+        dd if=/dev/zero of="$1/result" bs=100000 count=1
     }
     mkdir m n
     trap 'kill -CONT $META $DATA; umount -i -l m n 2>/dev/null || true' EXIT
@@ -66,8 +69,7 @@ async fn every_unmount_waits_for_a_slow_cluster_and_shows_progress() {
         for way in umount own lazy shared read_only; do
             "$P" mount -o writeback,log=log m; pid=$(program_of m)
             [ $way != shared ] || "$P" mount -o log=log n
-            save m/$way $DATA
-            (sleep 3; kill -CONT $DATA) &
+            save m/$way $DATA 3
             $way "$PWD/m" 2>>progress
             kill -KILL $pid || true
             wait; fails is_mounted m
