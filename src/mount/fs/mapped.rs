@@ -93,6 +93,15 @@ impl Pages {
 }
 
 impl MountFs {
+    /// Notes a read request that fills the kernel's cache. Only a request from read(2) has a lock owner.
+    pub(super) fn note_page_read(&self, handle: u64, lock_owner: Option<u64>) {
+        if lock_owner.is_none()
+            && let Some(open) = self.shared.files.get(handle)
+        {
+            open.pages.read();
+        }
+    }
+
     /// Answers the request with the number `unique`, which comes from write(2).
     pub(super) async fn write_call(
         &self,

@@ -231,13 +231,7 @@ impl MountFs {
             }
             Op::Tmpfile { mode, umask, flags } => Box::pin(self.tmpfile(caller, inode, mode, umask, flags)),
             Op::Read { handle, offset, len, flags, lock_owner } => {
-                // A request from read(2) comes with a lock owner. A read request without an owner comes from
-                // the kernel, which is filling its page cache.
-                if lock_owner.is_none()
-                    && let Some(open) = self.shared.files.get(handle)
-                {
-                    open.pages.read();
-                }
+                self.note_page_read(handle, lock_owner);
                 Box::pin(self.read(handle, offset, len, flags))
             }
             Op::Write { handle, offset, data, flags, from_cache, kill_suid_sgid, .. } => {

@@ -276,7 +276,7 @@ impl Call<'_> {
                 }
             }
             (Err(Errno::NOENT), Naming::Finds(name)) => {
-                cache.state.lock().nodes.name(name, None, arrival.at);
+                cache.state.lock().nodes.miss(name, arrival.at);
             }
             (Ok(_), Naming::Removes(name)) => {
                 cache.state.lock().nodes.name(name, None, runtime::now());

@@ -7,7 +7,7 @@
 //!
 //! Holds: the table is bounded, and never counts more references than the kernel has.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,6 +25,9 @@ const MOVES_MAX: usize = 256;
 /// If the names of an orphan cannot be dropped for this long, the mount lets the orphan go. Otherwise names
 /// that nobody uses would keep the space of their files.
 const DROP_PATIENCE: Duration = Duration::from_secs(4);
+/// Maximum number of orphans that are held for longer. Each takes room in every keep-alive, which must also
+/// answer for the orphans that can be freed.
+const HELD_MAX: usize = 1024;
 
 /// The node of a directory, and a name in it.
 pub(super) type Dentry = (u64, Arc<[u8]>);
@@ -70,6 +73,11 @@ pub(super) struct Nodes {
     /// The node of each name, and since when that is known. Lookups may overtake changes.
     names: HashMap<Dentry, (u64, Instant)>,
     moves: Vec<Move>,
+    /// Orphans that the kernel has kept without a name.
+    held: BTreeSet<u64>,
+    /// Names that were not found in directories without a name, at most [`HELD_MAX`]. The kernel remembers
+    /// such a miss, and keeps the directory for it.
+    misses: BTreeSet<Dentry>,
     /// The highest number of a file that was forgotten for lack of room.
     evicted_max: u64,
 }
@@ -171,6 +179,10 @@ impl Nodes {
                 self.names.remove(name);
             }
             self.nodes.remove(&key(id));
+            self.held.remove(&id);
+            for name in self.misses_in(id) {
+                self.misses.remove(&name);
+            }
         }
     }
 
@@ -202,6 +214,7 @@ impl Nodes {
     /// Notes that a name led to a node at the moment `at`, or to nothing. Returns the node that lost the
     /// name.
     pub(super) fn name(&mut self, name: Dentry, id: Option<u64>, at: Instant) -> Option<u64> {
+        self.misses.remove(&name);
         let before = match self.names.get_mut(&name) {
             Some((known, since)) if Some(*known) == id || *since > at => {
                 *since = at.max(*since);
@@ -226,6 +239,20 @@ impl Nodes {
         before
     }
 
+    /// Notes that a lookup did not find a name.
+    pub(super) fn miss(&mut self, name: Dentry, at: Instant) {
+        self.name(name.clone(), None, at);
+        let is_nameless = self.nodes.get(&key(name.0)).is_some_and(|dir| dir.names.is_empty());
+        if is_nameless && name.0 != Request::ROOT && self.misses.len() < HELD_MAX {
+            self.misses.insert(name);
+        }
+    }
+
+    fn misses_in(&self, dir: u64) -> Vec<Dentry> {
+        let first: Dentry = (dir, Arc::default());
+        self.misses.range(first..).take_while(|name| name.0 == dir).cloned().collect()
+    }
+
     /// Notes a rename by `thread`. With `exchanges`, the two names swap their nodes.
     pub(super) fn rename(&mut self, thread: u32, [from, to]: [Dentry; 2], exchanges: bool, now: Instant) {
         self.moves.retain(|earlier| earlier.lookup.thread != thread || !earlier.has_failed);
@@ -240,22 +267,29 @@ impl Nodes {
 
     /// Notes that an inode is an orphan. Returns the nodes that hold it.
     pub(super) fn removed(&mut self, number: u64, now: Instant) -> Vec<u64> {
-        let mut ids: Vec<u64> = self.all_of(number).map(|(id, _)| id).collect();
-        ids.retain(|id| {
-            let holds = self.nodes.get_mut(&key(*id)).is_some_and(|node| {
-                now < *node.removed.get_or_insert(now) + DROP_PATIENCE || node.names.is_empty()
-            });
-            if !holds {
-                self.forget(*id, u64::MAX);
+        let ids: Vec<u64> = self.all_of(number).map(|(id, _)| id).collect();
+        for id in ids {
+            let Some(node) = self.nodes.get_mut(&key(id)) else { continue };
+            if now < *node.removed.get_or_insert(now) + DROP_PATIENCE {
+                continue;
             }
-            holds
-        });
-        ids
+            if node.names.is_empty() {
+                self.held.insert(id);
+            } else {
+                self.forget(id, u64::MAX);
+            }
+        }
+        while self.held.len() > HELD_MAX
+            && let Some(oldest) = self.held.pop_first()
+        {
+            self.forget(oldest, u64::MAX);
+        }
+        self.all_of(number).map(|(id, _)| id).collect()
     }
 
-    /// The names that the kernel still has for an orphan.
+    /// The names for which the kernel keeps an orphan.
     pub(super) fn names_of_removed(&self, id: u64) -> Vec<Dentry> {
         let node = self.nodes.get(&key(id)).filter(|node| node.removed.is_some());
-        node.map(|node| node.names.clone()).unwrap_or_default()
+        node.map(|node| [node.names.clone(), self.misses_in(id)].concat()).unwrap_or_default()
     }
 }
