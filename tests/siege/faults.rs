@@ -57,6 +57,12 @@ pub enum Kind {
     SlowLink,
     /// The wall clock of the victim jumps by minutes.
     ClockJump,
+    /// The directory of a server goes back to a copy that is some seconds old.
+    OldImage,
+    /// A metadata server is started again with election timers of its own.
+    OtherTimers,
+    /// A dump cannot be written.
+    FailedDump,
     /// All servers are hit at once.
     AllKilled,
     AllPowerCut,
@@ -76,7 +82,7 @@ pub enum Victims {
 }
 
 impl Kind {
-    pub const EVERY: [Self; 29] = [
+    pub const EVERY: [Self; 32] = [
         Self::Kill,
         Self::Bounce,
         Self::Pause,
@@ -103,6 +109,9 @@ impl Kind {
         Self::Lossy,
         Self::SlowLink,
         Self::ClockJump,
+        Self::OldImage,
+        Self::OtherTimers,
+        Self::FailedDump,
         Self::AllKilled,
         Self::AllPowerCut,
         Self::AllApart,
@@ -137,6 +146,9 @@ impl Kind {
             Self::Lossy => "packets lost",
             Self::SlowLink => "slow link",
             Self::ClockJump => "clock jump",
+            Self::OldImage => "put back to an image",
+            Self::OtherTimers => "other election timers",
+            Self::FailedDump => "dump failed",
             Self::AllKilled => "all servers killed at once",
             Self::AllPowerCut => "power cut of all servers at once",
             Self::AllApart => "no two metadata servers connected",
@@ -170,7 +182,7 @@ impl Kind {
     /// up, the cluster could not keep its promises.
     pub fn may_hit(self, victims: Victims) -> bool {
         match self {
-            Self::Transfer | Self::Replace => victims == Victims::Meta,
+            Self::Transfer | Self::Replace | Self::OtherTimers | Self::FailedDump => victims == Victims::Meta,
             Self::BitRot | Self::ForgottenSyncs => victims == Victims::Data,
             Self::Lost | Self::Drain | Self::DrainCalledOff | Self::Policy => victims == Victims::Data,
             Self::AllKilled | Self::AllPowerCut | Self::AllApart => victims == Victims::All,
@@ -185,6 +197,7 @@ impl Kind {
             Self::Pause
                 | Self::Transfer
                 | Self::Policy
+                | Self::FailedDump
                 | Self::BitRot
                 | Self::SlowDisk
                 | Self::Isolated
@@ -200,6 +213,9 @@ impl Kind {
     /// True if the fault destroys acknowledged data on one disk. Such a fault may strike only while all other
     /// servers have their data. The victim must get its data back before the next such fault.
     pub fn loses_something(self) -> bool {
-        matches!(self, Self::Wipe | Self::Lost | Self::BitRot | Self::ForgottenSyncs | Self::Replace)
+        matches!(
+            self,
+            Self::Wipe | Self::Lost | Self::BitRot | Self::ForgottenSyncs | Self::Replace | Self::OldImage
+        )
     }
 }

@@ -16,9 +16,11 @@ mod judges;
 mod disk;
 mod faults;
 mod hosts;
+mod images;
 mod nemesis;
 mod report;
 mod run;
+mod unmounts;
 mod watch;
 
 use std::process::Command;

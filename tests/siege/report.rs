@@ -38,7 +38,7 @@ pub fn print(plan: &Plan, verdict: &Verdict) {
         println!("SIEGE|most memory of a {role} server, MiB|{}", mib(*bytes));
     }
     let faults: u64 = verdict.faults.iter().map(|(_, _, count)| count).sum();
-    let pairs: [(&str, String); 17] = [
+    let pairs: [(&str, String); 18] = [
         ("seed", plan.seed.to_string()),
         ("seconds", verdict.took.as_secs().to_string()),
         ("windows", verdict.windows.to_string()),
@@ -52,6 +52,7 @@ pub fn print(plan: &Plan, verdict: &Verdict) {
         ("acknowledged calls of the background load", verdict.acked.to_string()),
         ("of which failed", verdict.failed.to_string()),
         ("files compared", verdict.compared.to_string()),
+        ("files compared after an unmount", verdict.unmounted.to_string()),
         ("kept files read at the end", verdict.kept.to_string()),
         ("blocks and good replicas at the end", format!("{} and {}", verdict.blocks, verdict.replicas)),
         ("checks of metadata servers", verdict.looks.to_string()),

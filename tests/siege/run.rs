@@ -21,11 +21,12 @@ use rand::{RngExt, SeedableRng};
 use super::common::load::{read_all, write_file};
 use super::common::{Cluster, Load, content_of, until};
 use super::hosts::Hosts;
-use super::judges::invariants::{whole_namespace, whole_replicas};
+use super::judges::invariants::{true_health, whole_namespace, whole_replicas};
 use super::judges::workload::{self, Work};
 use super::judges::{Clock, judge};
 use super::nemesis::Nemesis;
 use super::watch::{Memory, Seen};
+use super::{images, unmounts};
 
 /// The reads that check the files at the end of a window are recorded under this client number.
 const JUDGE: u32 = 1_000;
@@ -79,6 +80,8 @@ pub struct Verdict {
     /// Blocks and good replicas at the end.
     pub blocks: u64,
     pub replicas: u64,
+    /// Number of files that were compared after their mount had ended.
+    pub unmounted: u64,
     pub gave_up: u64,
     pub looks: u64,
     /// Kind of fault, which servers it hit, and how often.
@@ -115,6 +118,9 @@ pub async fn run(plan: &Plan, cluster: Cluster, hosts: Hosts) -> Verdict {
     verdict.most = seen.most();
     at_the_end(&mut nemesis, &mut verdict).await;
     watching.abort();
+    if plan.length > plan.window && verdict.broken.is_empty() {
+        verdict.broken = images::put_back(&mut nemesis, plan.seed).await;
+    }
     write_back.abort();
     verdict.looks = seen.looks();
     verdict.gave_up = nemesis.gave_up;
@@ -209,8 +215,7 @@ async fn window(plan: &Plan, nemesis: &mut Nemesis, verdict: &mut Verdict) {
         })
         .collect();
 
-    nemesis.rage(plan.window).await;
-    nemesis.calm().await;
+    rage(plan.window, &top, nemesis, verdict).await;
     works.iter().for_each(Work::stop);
     for death in deaths {
         verdict.killed_clients += u64::from(death.await.unwrap());
@@ -260,6 +265,26 @@ async fn window(plan: &Plan, nemesis: &mut Nemesis, verdict: &mut Verdict) {
         owner.remove_tree(&top).await.unwrap();
         owner.close().await;
     }
+}
+
+/// Strikes for the time `span`, while the health is judged, and mounts write below `top` and end.
+async fn rage(span: Duration, top: &str, nemesis: &mut Nemesis, verdict: &mut Verdict) {
+    let (began, addresses) = (Instant::now(), nemesis.cluster.addresses());
+    let servers = Vec::from_iter(addresses.iter().map(|address| address.0.as_str())).join(",");
+    let (point, top) = (nemesis.cluster.root().join("mount"), top.to_owned());
+    let mounts = tokio::task::spawn_blocking(move || unmounts::run(&servers, &point, &top, span));
+    let health = tokio::spawn(async move { true_health::watch(&addresses, || began.elapsed() > span).await });
+    nemesis.rage(span).await;
+    nemesis.calm().await;
+    verdict.broken.extend(health.await.unwrap());
+    let reader = client(&nemesis.cluster.addresses()).await;
+    for (path, len) in mounts.await.unwrap() {
+        match read_all(&reader, &path).await.map(|bytes| bytes == content_of(&path, len)) {
+            Ok(true) => verdict.unmounted += 1,
+            other => verdict.broken.push(format!("{path} is not whole after its unmount: {other:?}")),
+        }
+    }
+    reader.close().await;
 }
 
 /// Judges the calls of a window, and what each metadata server shows now.

@@ -51,6 +51,8 @@ pub struct Shared {
     rewrites_soon: bool,
     /// See [`OLDER`].
     has_older_server: bool,
+    /// If true, a metadata server draws its election timers at each start.
+    has_unequal_timers: bool,
 }
 
 impl Shared {
@@ -101,9 +103,15 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    pub fn new(repairs_soon: bool, rewrites_soon: bool, has_older_server: bool) -> Self {
+    pub fn new(
+        repairs_soon: bool,
+        rewrites_soon: bool,
+        has_older_server: bool,
+        has_unequal_timers: bool,
+    ) -> Self {
         let network = Network::install();
-        let shared = Shared { repairs_soon, rewrites_soon, has_older_server, ..Shared::default() };
+        let shared =
+            Shared { repairs_soon, rewrites_soon, has_older_server, has_unequal_timers, ..Shared::default() };
         let mut hosts = Vec::new();
         for i in 0..META {
             let program = meta_program(i, node_of(i), shared.clone());
@@ -374,7 +382,11 @@ fn meta_program(host: HostId, node: NodeId, shared: Shared) -> Program {
         (config.timers.down_ms, config.timers.repair_ms) = (2_000, 2_000);
     }
     Box::new(move |disk| {
-        let (config, shared) = (config.clone(), shared.clone());
+        let (mut config, shared) = (config.clone(), shared.clone());
+        if shared.has_unequal_timers {
+            let min = 150 << pohmelfs::runtime::random_below(4);
+            (config.timers.election_ms_min, config.timers.election_ms_max) = (min, 2 * min);
+        }
         Box::pin(async move {
             let (name, stop) = (config.name.clone(), shared.stop_of(host));
             let error = match MetaServer::start_with_key(disk, config, keys::of(KeyRole::Server)).await {

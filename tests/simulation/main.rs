@@ -13,6 +13,7 @@
 mod judges;
 
 mod cluster;
+mod disasters;
 mod distant;
 mod faults;
 mod host;

@@ -21,13 +21,14 @@ use super::distant::DistantReader;
 use super::faults::{self, Disturbance, Fault, Timed};
 use super::host::Program;
 use super::judges::invariants::{
-    Watch, map_names_the_voters, removed_serve_nobody, whole_namespace, whole_replicas, whole_roll,
+    Watch, map_names_the_voters, removed_serve_nobody, true_health, whole_namespace, whole_replicas,
+    whole_roll,
 };
 use super::judges::{Clock, judge, keys};
 use super::owners::{self, Owners};
 use super::roll::Standing;
 use super::workload::{self, Work};
-use super::{lease_stories, members, moves, owner_outage, rewrites, rights};
+use super::{disasters, lease_stories, members, moves, owner_outage, rewrites, rights};
 
 /// Time between two checks of the metadata servers' status.
 const LOOK_EVERY: Duration = Duration::from_millis(25);
@@ -54,6 +55,11 @@ fn has_owners(seed: u64) -> bool {
 /// access times.
 fn has_access_times(seed: u64) -> bool {
     seed >= FULL_FROM && seed % 5 < 2
+}
+
+/// True for the runs in which the election timers of the metadata servers differ.
+fn has_unequal_timers(seed: u64) -> bool {
+    seed >= FULL_FROM && seed % 7 < 2
 }
 
 /// True for the runs in which all servers and clients have keys.
@@ -137,7 +143,7 @@ pub fn run(plan: &Plan) -> Verdict {
     let has_moves = plan.disturbances.iter().flatten().any(|timed| matches!(timed.fault, Fault::Moves(_)));
     let has_rewrites = plan.seed >= FULL_FROM && plan.seed % 2 == 1;
     let mut running = Running {
-        cluster: Cluster::new(has_moves, has_rewrites, plan.has_older_server),
+        cluster: Cluster::new(has_moves, has_rewrites, plan.has_older_server, has_unequal_timers(plan.seed)),
         watch: Watch::default(),
         verdict: Verdict::default(),
         trace: DefaultHasher::new(),
@@ -163,6 +169,8 @@ pub fn run(plan: &Plan) -> Verdict {
     let of_bounds = running.start_rights(plan.seed);
     let of_stories = running.start_lease_stories(plan);
     let of_outage = running.start_outage(plan.seed);
+    let is_over = Arc::new(AtomicBool::new(false));
+    let of_health = (plan.seed >= FULL_FROM).then(|| running.watch_health(is_over.clone()));
     let mut faults: Vec<Timed> = plan.disturbances.iter().flatten().cloned().collect();
     faults.sort_by_key(|timed| timed.at);
     for Timed { at, fault } in faults {
@@ -193,11 +201,15 @@ pub fn run(plan: &Plan) -> Verdict {
     of_bounds.iter().for_each(|found| running.collect("confined client", found));
     of_stories.iter().for_each(|found| running.collect("clients of the stories", found));
     of_outage.iter().for_each(|found| running.collect("cut-off owner", found));
+    is_over.store(true, Ordering::Relaxed);
+    of_health.iter().for_each(|found| running.collect("judge of health", found));
     running.judge_owners(plan.seed, owners);
     running.judge(&work);
     if plan.has_newcomers {
         running.judge_removed();
         running.judge_clients();
+    } else if plan.seed >= FULL_FROM && !has_moves && !plan.has_older_server {
+        running.verdict.broken.extend(disasters::strike(&mut running.cluster, plan.seed, has_rewrites).err());
     }
     running.end(&work)
 }
@@ -312,6 +324,13 @@ impl Running {
             self.verdict.broken.push(format!("the servers do not answer the {name}"));
         }
         self.verdict.broken.extend(found.lock().take().unwrap_or_default());
+    }
+
+    fn watch_health(&mut self, is_over: Arc<AtomicBool>) -> Found {
+        self.begin("judge of health", move || {
+            let is_over = is_over.clone();
+            async move { true_health::watch(&meta_addresses(), || is_over.load(Ordering::Relaxed)).await }
+        })
     }
 
     /// If the run has keys, starts the programs of the module `rights`: an operator who replaces the signing

@@ -1,13 +1,14 @@
 //! Rules that a cluster keeps whatever happens to it, one in each file.
 //!
-//! [`Watch`] checks every metadata server many times in a run; the other rules are checked once all faults
-//! are over.
+//! [`Watch`] checks every metadata server many times in a run, and `true_health` runs beside the faults too.
+//! The other rules are checked once all faults are over.
 
 mod ids_never_used_again;
 pub mod map_names_the_voters;
 mod one_leader_a_term;
 mod one_state_an_index;
 pub mod removed_serve_nobody;
+pub mod true_health;
 pub mod whole_namespace;
 pub mod whole_replicas;
 pub mod whole_roll;

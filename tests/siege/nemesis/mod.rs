@@ -13,6 +13,7 @@
 //! kinds and times of faults; it does not decide which server leads when a fault strikes.
 //! Not here: the load, and the verdict.
 
+mod mistakes;
 mod moves;
 
 use std::collections::BTreeMap;
@@ -267,6 +268,9 @@ impl Nemesis {
                 self.cluster.nodes[at].kill();
                 self.cluster.nodes[at].wipe();
             }
+            Kind::OldImage => self.take_image(at),
+            Kind::OtherTimers => self.change_timers(at, draw),
+            Kind::FailedDump => self.fail_dump(at),
             Kind::BitRot => return self.rot(node, draw).map(|()| true),
             Kind::PowerCut => {
                 self.cluster.nodes[at].kill();
@@ -316,6 +320,10 @@ impl Nemesis {
         match kind {
             Kind::Pause => self.cluster.nodes[at].resume(),
             Kind::Stop => self.stopped(at).await,
+            Kind::OldImage => {
+                self.put_image_back(at);
+                self.await_commit().await;
+            }
             Kind::Drain | Kind::DrainCalledOff | Kind::Lost => node = self.end_removal(kind, node).await,
             Kind::ForgottenSyncs => {
                 if self.cluster.nodes[at].is_started() {

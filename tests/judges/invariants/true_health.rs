@@ -1,0 +1,141 @@
+//! Health tells the truth: it is `ok` only if every block has its replicas, and `down` if no update succeeds.
+//!
+//! Health may lag behind the facts, so only an untruth that lasts counts. The judge lists blocks instead of
+//! verifying them, because a data server learns from a verification what it lacks.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::{join, join_all};
+use pohmelfs::client::Client;
+use pohmelfs::net::{Channel, ChannelOptions};
+use pohmelfs::runtime::{self, Instant};
+use pohmelfs::types::{
+    BlockId, Cred, KeyRole, NodeAddress, NodeId, NodeState, RequestId, SessionId, Update, codec,
+};
+use pohmelfs::wire::message::{DataReply, DataRequest, MetaReply, MetaRequest, UpdateRequest, kind};
+use pohmelfs::wire::status::{ClusterStatus, Health};
+use pohmelfs::wire::{Class, Hello, Role};
+
+use super::super::{keys, workload};
+
+/// The delays that `docs/monitoring.md` states.
+const DEGRADED_WITHIN: Duration = Duration::from_secs(10);
+const DOWN_WITHIN: Duration = Duration::from_secs(20);
+const PAUSE: Duration = Duration::from_secs(1);
+const PATIENCE: Duration = Duration::from_secs(3);
+const PAGE: u32 = 1024;
+
+/// Judges the health that each of these servers reports, until `is_over` says so and no untruth is pending.
+pub async fn watch(addresses: &[NodeAddress], is_over: impl Fn() -> bool) -> Vec<String> {
+    let client = workload::connect("judge of health", addresses).await;
+    let servers: Vec<Channel> = addresses.iter().map(channel).collect();
+    let mut deadlines = BTreeMap::<String, Instant>::new();
+    loop {
+        let (began, is_last) = (runtime::now(), is_over());
+        let before = std::mem::take(&mut deadlines);
+        for (untruth, delay) in untruths(&client, &servers).await {
+            let deadline = before.get(&untruth).copied().unwrap_or(runtime::now() + delay);
+            if began > deadline {
+                return vec![format!("for more than {delay:?}, {untruth}")];
+            }
+            deadlines.insert(untruth, deadline);
+        }
+        if is_last && deadlines.is_empty() {
+            return Vec::new();
+        }
+        runtime::sleep(PAUSE).await;
+    }
+}
+
+/// What the servers claim against the facts now, each with the time for which they may do so.
+async fn untruths(client: &Client, servers: &[Channel]) -> Vec<(String, Duration)> {
+    // The end of a session that never existed goes through the log, and changes no file.
+    let probe = MetaRequest::Update(UpdateRequest {
+        session: SessionId(u64::MAX),
+        request: RequestId(1),
+        lowest_unanswered: RequestId(1),
+        cred: Cred::root(),
+        update: Update::CloseSession,
+    });
+    let (updated, told) = join(client.request(&probe, PATIENCE), join_all(servers.iter().map(status))).await;
+    let mut told = told.into_iter().flatten();
+    if updated.is_err() {
+        let up = told.filter(|status| status.health != Health::Down);
+        return up
+            .map(|up| {
+                (format!("no update succeeds, but {} does not say `down`", up.answered_by), DOWN_WITHIN)
+            })
+            .collect();
+    }
+    if !told.any(|status| status.health == Health::Ok) {
+        return Vec::new();
+    }
+    let short = runtime::timeout(PATIENCE * 2, short_blocks(client)).await.ok().flatten().unwrap_or_default();
+    short
+        .iter()
+        .map(|block| (format!("health is `ok`, but block {block} lacks a replica"), DEGRADED_WITHIN))
+        .collect()
+}
+
+/// The blocks that too few data servers list. `None` if the metadata servers do not answer.
+async fn short_blocks(client: &Client) -> Option<Vec<BlockId>> {
+    let (mut all, mut after) = (Vec::new(), None);
+    loop {
+        let request = MetaRequest::Blocks { node: None, after, limit: PAGE };
+        let Ok(MetaReply::Blocks { blocks, next }) = client.request(&request, PATIENCE).await else {
+            return None;
+        };
+        all.extend(blocks);
+        after = next;
+        if after.is_none() {
+            break;
+        }
+    }
+    let map = client.refresh_map().await.ok()?;
+    let servers = map.data.values().filter(|server| server.state != NodeState::Removed);
+    let lists = join_all(servers.map(|server| stored(client, server.node))).await;
+    let count = |id| lists.iter().filter(|list| list.binary_search(&id).is_ok()).count();
+    Some(
+        all.iter()
+            .filter(|block| count(block.id) < map.width(block.group.class()))
+            .map(|block| block.id)
+            .collect(),
+    )
+}
+
+/// The blocks of a data server in order, as far as it answers.
+async fn stored(client: &Client, node: NodeId) -> Vec<BlockId> {
+    let mut all = Vec::new();
+    loop {
+        let request = DataRequest::List { after: all.last().copied(), limit: PAGE };
+        match client.ask_data(node, &request, PATIENCE).await {
+            Ok(DataReply::List { blocks, .. }) if !blocks.is_empty() => {
+                all.extend(blocks.iter().map(|block| block.0))
+            }
+            _ => return all,
+        }
+    }
+}
+
+/// An operator's connection to one metadata server.
+pub fn channel(address: &NodeAddress) -> Channel {
+    let options = ChannelOptions { key: keys::of(KeyRole::Admin), ..ChannelOptions::default() };
+    Channel::new(address.clone(), Hello::new(Role::Tool, "judge"), Class::Metadata, options)
+}
+
+/// The answer of one server, unless it is silent or refuses.
+pub async fn ask(server: &Channel, request: &MetaRequest) -> Option<MetaReply> {
+    let reply =
+        server.call(kind::META, codec::encode(request).unwrap(), Bytes::new(), PATIENCE).await.ok()?;
+    Some(codec::decode(&reply.meta).unwrap())
+}
+
+/// The cluster as one server sees it.
+pub async fn status(server: &Channel) -> Option<ClusterStatus> {
+    match ask(server, &MetaRequest::Status).await? {
+        MetaReply::Status(json) => Some(serde_json::from_str(&json).unwrap()),
+        other => panic!("{other:?} is no status"),
+    }
+}
