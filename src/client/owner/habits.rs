@@ -133,6 +133,10 @@ impl Habits {
         self.unpacked_until = Some(now + UNPACKED);
     }
 
+    pub(super) const fn resume_packing(&mut self) {
+        self.unpacked_until = None;
+    }
+
     pub(super) fn may_pack(&self, now: Instant) -> bool {
         self.unpacked_until.is_none_or(|until| until <= now)
     }

@@ -86,6 +86,7 @@ impl Resender<'_> {
                 Err(error) => {
                     tracing::warn!(%error, "cannot store closed files in blocks: their bytes go to the metadata servers");
                     contents.is_inline = true;
+                    core.owner.state.write().habits.stop_packing(runtime::now());
                     break;
                 }
             }
