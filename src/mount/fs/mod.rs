@@ -237,10 +237,9 @@ impl MountFs {
             Op::Write { handle, offset, data, flags, from_cache, kill_suid_sgid, .. } => {
                 let caller = caller::without_privileges(caller, kill_suid_sgid);
                 if from_cache {
-                    Box::pin(self.write_beside_pages(caller, handle, offset, data, flags, true))
-                } else {
-                    Box::pin(self.write_call(unique, caller, handle, offset, data, flags))
+                    return Box::pin(self.write_beside_pages(caller, handle, offset, data, flags, true));
                 }
+                Box::pin(self.write_call(unique, caller, handle, offset, data, flags))
             }
             Op::Statfs if storing::is_umount(&caller) => Box::pin(std::future::ready(Err(Errno::NOTSUP))),
             Op::Statfs => Box::pin(self.statfs()),
