@@ -21,6 +21,7 @@ use crate::types::{Cred, Epoch, LogIndex, Query};
 use crate::wire::RpcError;
 use crate::wire::history::{HistoryReply, HistoryRequest, Mark};
 use crate::wire::message::{MetaReply, MetaRequest, Reading, Trouble};
+use crate::wire::status::TroubleStatus;
 
 /// Time between two looks, and shortest time between two signatures. Each signature costs a command and two
 /// fsyncs.
@@ -96,7 +97,8 @@ pub(super) fn refuse_if_back(core: &Core) -> Result<(), RpcError> {
 pub(super) fn trouble(core: &Core) -> Option<Trouble> {
     let index = (*core.alarm.lock())?;
     let what = format!(
-        "the metadata went back to an older state: data server {} has seen a newer one (log index {index}), and neither deletes nor takes blocks",
+        "{}: data server {} has seen a newer one (log index {index}), and neither deletes nor takes blocks",
+        TroubleStatus::WENT_BACK,
         core.config.name
     );
     Some(Trouble { what, hint: HINT.into() })

@@ -39,10 +39,10 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
     let mut looks = 0_u32;
     loop {
         tokio::select! {
-                    () = stop.stopped() => return,
-                    () = runtime::sleep(PERIOD) => {}
-        () = core.troubles_due.notified() => {}
-                }
+            () = stop.stopped() => return,
+            () = runtime::sleep(PERIOD) => {}
+            () = core.troubles_due.notified() => {}
+        }
         if core.standing.lock().registered_with.is_none() {
             continue;
         }

@@ -70,8 +70,8 @@ impl Visitors {
         peer
     }
 
-    /// The key `own`, and the callers' keys that expire first. Of several files of one key, the one that expires
-    /// first counts.
+    /// The key `own`, and the callers' keys that expire first. Of several files of one key, the one that
+    /// expires first counts.
     #[cfg(feature = "server")]
     pub(super) fn keys(&self, own: &Key) -> Vec<KeyStatus> {
         let own = own.info();

@@ -111,6 +111,9 @@ pub struct TroubleStatus {
 }
 
 impl TroubleStatus {
+    /// The first words of the one trouble that makes a cluster `down`: newer files are missing.
+    pub(crate) const WENT_BACK: &str = "the metadata went back to an older state";
+
     /// A problem that `node` reports.
     #[must_use]
     pub fn new(node: NodeId, Trouble { what, hint }: Trouble) -> Self {

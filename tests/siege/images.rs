@@ -1,4 +1,5 @@
-//! The last fault of a siege: any subset of the servers goes back to images that were taken one after the other.
+//! The last fault of a siege: any subset of the servers goes back to images that were taken one after the
+//! other.
 //!
 //! The cluster may refuse to work then. But if its health is `ok`, its states agree and no file is missing.
 

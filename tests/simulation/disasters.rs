@@ -73,7 +73,11 @@ fn fail_dumps(cluster: &mut Cluster) -> Result<(), String> {
         set_erasure(&client, StorageClass::coded(2, 1)).await?;
         let inode = client.stat(path(0)).await.map_err(|e| e.to_string())?.inode;
         let is_coded = |place: &Place| matches!(place, Place::Block { block, .. } if block.group.class().code().is_some());
-        while !client.locate(inode).await.is_ok_and(|(_, parts)| parts.iter().all(|part| is_coded(&part.place))) {
+        while !client
+            .locate(inode)
+            .await
+            .is_ok_and(|(_, parts)| parts.iter().all(|part| is_coded(&part.place)))
+        {
             runtime::sleep(SECOND / 5).await;
         }
         for _ in 0..3 {
@@ -104,7 +108,8 @@ fn put_images_back(cluster: &mut Cluster, dice: &mut StdRng) -> Result<(), Strin
     let mut hosts: Vec<usize> = (0..META + DATA).collect();
     hosts.shuffle(dice);
     let count = dice.random_range(1..=hosts.len());
-    let moments: Vec<(usize, u8)> = hosts[..count].iter().map(|host| (*host, dice.random_range(0..FILES))).collect();
+    let moments: Vec<(usize, u8)> =
+        hosts[..count].iter().map(|host| (*host, dice.random_range(0..FILES))).collect();
     let all_stop: bool = dice.random();
     println!("disaster: hosts go back to before a file: {moments:?}; all servers stop: {all_stop}");
     let mut images = BTreeMap::new();
@@ -116,7 +121,10 @@ fn put_images_back(cluster: &mut Cluster, dice: &mut StdRng) -> Result<(), Strin
     }
     // Data servers need a moment to note the state that they have seen.
     wait(cluster, 3 * SECOND);
-    hosts.iter().filter(|host| all_stop || images.contains_key(host)).for_each(|host| cluster.power_off(*host, 0));
+    hosts
+        .iter()
+        .filter(|host| all_stop || images.contains_key(host))
+        .for_each(|host| cluster.power_off(*host, 0));
     hosts.shuffle(dice);
     for host in hosts {
         if let Some(image) = images.get(&host) {
@@ -229,7 +237,10 @@ fn healths(cluster: &mut Cluster) -> Result<Vec<Health>, String> {
     })
 }
 
-fn with_client<F>(cluster: &mut Cluster, program: impl FnOnce(Client) -> F + Send + 'static) -> Result<(), String>
+fn with_client<F>(
+    cluster: &mut Cluster,
+    program: impl FnOnce(Client) -> F + Send + 'static,
+) -> Result<(), String>
 where
     F: Future<Output = Result<(), String>> + Send,
 {
@@ -242,7 +253,10 @@ where
 }
 
 /// Runs `program` on a host of its own, and returns its result.
-fn run<T: Send + 'static>(cluster: &mut Cluster, program: impl Future<Output = T> + Send + 'static) -> Result<T, String> {
+fn run<T: Send + 'static>(
+    cluster: &mut Cluster,
+    program: impl Future<Output = T> + Send + 'static,
+) -> Result<T, String> {
     let result = Arc::new(Mutex::new(None));
     let told = result.clone();
     let program = Mutex::new(Some(async move {

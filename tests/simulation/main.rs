@@ -66,8 +66,8 @@ const BROKE_ONCE: [u64; 10] = [
 const FRESH: u64 = 6;
 /// A long run reduces at most this many of its failing seeds.
 const SHRUNK_MAX: usize = 3;
-/// Time limit of a run, in seconds: a hundred times the usual duration.
-const RUN_SECS_MAX: &str = "600";
+/// Time limit of a run, in seconds: ample even without optimisation, on a busy machine.
+const RUN_SECS_MAX: &str = "1000";
 /// Maximum number of runs that are spent on reducing one failing seed.
 const SHRINK_RUNS_MAX: usize = 60;
 

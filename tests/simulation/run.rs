@@ -171,30 +171,7 @@ pub fn run(plan: &Plan) -> Verdict {
     let of_outage = running.start_outage(plan.seed);
     let is_over = Arc::new(AtomicBool::new(false));
     let of_health = (plan.seed >= FULL_FROM).then(|| running.watch_health(is_over.clone()));
-    let mut faults: Vec<Timed> = plan.disturbances.iter().flatten().cloned().collect();
-    faults.sort_by_key(|timed| timed.at);
-    for Timed { at, fault } in faults {
-        let wait = at.saturating_sub(running.cluster.at);
-        running.go_on(wait, || false);
-        if let Fault::KillClient(number) = fault {
-            work.ended.lock().insert(number);
-        }
-        faults::strike(&mut running.cluster, &fault);
-    }
-    running.go_on(Duration::from_secs(1), || all_ended(&work, plan));
-    faults::mend_all(&mut running.cluster);
-    if !running.go_on(QUIET_WITHIN, || all_ended(&work, plan)) {
-        running
-            .verdict
-            .broken
-            .push(format!("clients hang: calls are still open {QUIET_WITHIN:?} after all was mended"));
-    }
-    let roll = running.cluster.roll.clone();
-    running.go_on(QUIET_WITHIN, || roll.open().is_empty());
-    running
-        .verdict
-        .broken
-        .extend(roll.open().iter().map(|order| format!("all is mended, and it is not done: {order}")));
+    running.strike_and_mend(plan, &work);
     if has_moves {
         running.end_moves();
     }
@@ -271,6 +248,32 @@ impl Running {
             }
         }
         is_done()
+    }
+
+    /// Carries out the faults of the plan, ends them, and waits for the open calls and orders.
+    fn strike_and_mend(&mut self, plan: &Plan, work: &Work) {
+        let mut faults: Vec<Timed> = plan.disturbances.iter().flatten().cloned().collect();
+        faults.sort_by_key(|timed| timed.at);
+        for Timed { at, fault } in faults {
+            let wait = at.saturating_sub(self.cluster.at);
+            self.go_on(wait, || false);
+            if let Fault::KillClient(number) = fault {
+                work.ended.lock().insert(number);
+            }
+            faults::strike(&mut self.cluster, &fault);
+        }
+        self.go_on(Duration::from_secs(1), || all_ended(work, plan));
+        faults::mend_all(&mut self.cluster);
+        if !self.go_on(QUIET_WITHIN, || all_ended(work, plan)) {
+            self.verdict
+                .broken
+                .push(format!("clients hang: calls are still open {QUIET_WITHIN:?} after all was mended"));
+        }
+        let roll = self.cluster.roll.clone();
+        self.go_on(QUIET_WITHIN, || roll.open().is_empty());
+        self.verdict
+            .broken
+            .extend(roll.open().iter().map(|order| format!("all is mended, and it is not done: {order}")));
     }
 
     fn look(&mut self) {

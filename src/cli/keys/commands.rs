@@ -28,7 +28,8 @@ Each key is one file, to be copied to its machine. To move a running cluster
 over: restart each server with `key_file` and `allow_keyless = true`, give all
 clients keys, then restart each server without `allow_keyless`.")]
 pub(in crate::cli) struct KeysArgs {
-    /// The directory with the authority and its keys [default: pohmelfs-keys, or else the directory of your key]
+    /// The directory with the authority and its keys [default: pohmelfs-keys, or else the directory of your
+    /// key]
     #[arg(long, global = true, env = "POHMELFS_KEYS")]
     dir: Option<PathBuf>,
     #[command(subcommand)]

@@ -1,4 +1,5 @@
-//! Whether the metadata servers work as one: they have a leader, it commits entries, and their states are equal.
+//! Whether the metadata servers work as one: they have a leader, it commits entries, and their states are
+//! equal.
 //!
 //! Holds: a server counts as the leader only if it does not deny that itself.
 

@@ -273,7 +273,9 @@ fn once_each<'t>(troubles: impl Iterator<Item = &'t TroubleStatus>) -> Vec<Healt
     let mut reasons: Vec<HealthReason> = Vec::new();
     for TroubleStatus { what, hint, .. } in troubles {
         if !reasons.iter().any(|reason| reason.what == *what) {
-            reasons.push(HealthReason { health: Health::Degraded, what: what.clone(), hint: hint.clone() });
+            let health =
+                if what.starts_with(TroubleStatus::WENT_BACK) { Health::Down } else { Health::Degraded };
+            reasons.push(HealthReason { health, what: what.clone(), hint: hint.clone() });
         }
     }
     reasons

@@ -358,8 +358,8 @@ impl MetaStatusSource {
         }
     }
 
-    /// True if a majority of the voters runs. Busy servers may be late with their status, so a read decides if
-    /// too few have answered.
+    /// True if a majority of the voters runs. Busy servers may be late with their status, so a read decides
+    /// if too few have answered.
     async fn has_majority(&self, meta: &[MetaNodeStatus]) -> bool {
         health::is_majority(meta)
             || self.parts.linearizer.linearize(runtime::now() + PEER_PATIENCE).await.is_ok()
