@@ -6,7 +6,7 @@
 //! `quorum`) and then reads the state (`reader`); a client that waits for a lock is answered when something
 //! has changed (`lock_waits`). `leader` and `leading` watch over sessions and data servers; `data_servers`
 //! answers the requests of data servers. `membership` adds and removes metadata servers, and `backup` dumps
-//! and restores the state. `leases` and `recalls` make sure that an answer stays true while a client may
+//! and restores the state. `recalls` makes sure that an answer stays true while a client may
 //! reuse it. `status` reports how the server and the cluster are, and `upkeep` moves blocks between data
 //! servers. `claims` makes a writer publish what other clients need. `rewrite` compacts and converts files.
 //!
@@ -28,7 +28,6 @@ mod guard;
 pub(crate) mod identity;
 mod leader;
 mod leading;
-mod leases;
 mod linearizer;
 mod lock_waits;
 mod machine;

@@ -133,8 +133,8 @@ pub enum MetaRequest {
         /// What the data server keeps; none: not counted yet.
         kept: Option<Kept>,
     },
-    /// Query the namespace and get a short lease on the answer. Answered by [`MetaReply::Leased`], from the
-    /// leader.
+    /// A query of an older client. Its wish for a lease is not granted. Answered by [`MetaReply::Leased`],
+    /// from the leader.
     Lease(LeaseRequest),
     /// A data server reports that it still runs, although a second server has registered under the same id.
     /// Answered by [`MetaReply::Done`].

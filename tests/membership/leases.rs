@@ -1,85 +1,31 @@
-//! An answer that comes with a lease stays true until the lease ends: a conflicting update is acknowledged
-//! only afterwards.
-//!
-//! The test compares moments on one clock, not durations: if an update changes something that is leased, it
-//! must return after the lease has ended.
+//! Which clients get leases, and what a change of leader does to them.
 
 use std::time::Duration;
 
-use pohmelfs::client::Client;
 use pohmelfs::runtime;
-use pohmelfs::types::{Cookie, ROOT_INODE, RenameMode, SetAttr};
+use pohmelfs::types::{Cookie, Cred, Query, QueryReply, ROOT_INODE, SessionId, SetAttr};
+use pohmelfs::wire::message::{LeaseRequest, MetaReply, MetaRequest};
 
-use crate::common::{Cluster, Load, rounds, until};
+use crate::common::{Cluster, LONG, until};
 use crate::done;
 
-const SPAN: Duration = Duration::from_millis(100);
-
-/// `reader` lists the root directory with a lease, and then `writer` changes one of the listed entries. The
-/// change must wait for the end of the lease. Returns false if `reader` got no lease.
-async fn round(reader: &Client, writer: &Client, round: usize) -> bool {
-    let (kept, spare) = (format!("/kept-{round}"), format!("/spare-{round}"));
-    writer.mkdir(&kept, 0o755).await.unwrap();
-    writer.mkdir(&spare, 0o755).await.unwrap();
-    let inode = reader.lstat(&kept).await.unwrap().inode;
-    let ((entries, _), lease) = reader.list_page(ROOT_INODE, Cookie(0), 1000, SPAN).await.unwrap();
-    assert!(entries.iter().any(|entry| entry.seen.attr.inode == inode));
-    let Some(lease) = lease else { return false };
-    let change = match round % 5 {
-        0 => {
-            let set = SetAttr { mode: Some(0o700), ..SetAttr::default() };
-            writer.setattr(&kept, set, false).await.unwrap();
-            "chmod"
-        }
-        1 => {
-            writer.rmdir(&kept).await.unwrap();
-            "rmdir"
-        }
-        2 => {
-            writer.rename(&kept, format!("/moved-{round}"), RenameMode::Replace).await.unwrap();
-            "rename"
-        }
-        3 => {
-            writer.rename(&spare, &kept, RenameMode::Replace).await.unwrap();
-            "rename over it"
-        }
-        _ => {
-            writer.mkdir(format!("{kept}/inner"), 0o755).await.unwrap();
-            "mkdir in it"
-        }
-    };
-    assert!(runtime::now() >= lease.until, "{change} returned while the old state could still be relied on");
-    true
-}
-
 #[tokio::test(flavor = "multi_thread")]
-async fn a_change_returns_only_after_the_leases_on_the_old_state_have_ended() {
-    let cluster = Cluster::start(3, 0).await;
-    let (reader, writer) = (cluster.client().await, cluster.client().await);
-    let all = |from: usize, count| {
-        let (reader, writer) = (reader.clone(), writer.clone());
-        tokio::spawn(async move {
-            let mut leases = 0;
-            for number in from..from + count {
-                leases += usize::from(round(&reader, &writer, number).await);
-            }
-            leases
-        })
-    };
-    let leases = all(0, rounds(20)).await.unwrap();
-    println!("{leases} leases");
-    assert!(leases > 0, "no lease was granted");
-
-    // Repeat these rounds while other clients write and the leadership moves again and again.
-    let load = Load::creators(&cluster, "/load", 4).await;
-    load.progress(10).await;
-    let (changes, mut hand_overs) = (all(1000, rounds(60)), 0);
-    while !changes.is_finished() {
-        done(&cluster, &["transfer-leader"]);
-        hand_overs += 1;
+async fn a_client_that_knows_no_recalls_gets_an_exact_answer_and_no_lease() {
+    let cluster = Cluster::start(1, 0).await;
+    cluster.at_newest_level().await;
+    let (reader, owner) = (cluster.client().await, cluster.client().await);
+    owner.start_write_back();
+    let inode = owner.mkdir("/dir", 0o755).await.unwrap().inode;
+    for number in 0..20 {
+        owner.mkdir(format!("/dir/{number}"), 0o755).await.unwrap();
     }
-    println!("{} leases beside {hand_overs} hand-overs", changes.await.unwrap());
-    load.finish(&cluster).await.assert_clean("load beside the leases");
+    let query = Query::List { inode, after: Cookie(0), limit: 100 };
+    let request = LeaseRequest { session: SessionId(0), cred: Cred::root(), query, span_ms: 100 };
+    let reply = reader.request(&MetaRequest::Lease(request), LONG).await.unwrap();
+    let MetaReply::Leased { result: Ok(QueryReply::Listed { entries, .. }), span_ms: 0 } = reply else {
+        panic!("{reply:?}")
+    };
+    assert_eq!(entries.len(), 20);
 }
 
 #[tokio::test(flavor = "multi_thread")]

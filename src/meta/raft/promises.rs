@@ -1,7 +1,7 @@
 //! How long this node is certain to lead. A lease lets a client rely on a record for a moment. The leader may
 //! give a lease only for a time in which no other node can answer updates. Such a time is a *promise*.
 //!
-//! `meta::recalls` and `meta::leases` ask for a promise. After a follower has acknowledged its leader, it
+//! `meta::recalls` asks for a promise. After a follower has acknowledged its leader, it
 //! votes for no other node for [`super::Timers::election_max`]. So if a majority has just acknowledged this
 //! node, no other node is elected for that long. A promise always ends within that time. Three things could
 //! end the term sooner, so each of them waits:
@@ -43,13 +43,6 @@ impl Timers {
     #[must_use]
     pub fn promise_max(&self) -> Duration {
         promise_max(self.election_max)
-    }
-
-    /// Longest promise for a lease that cannot be recalled (`meta::leases`). It is short, because conflicting
-    /// updates must wait until such a lease ends.
-    #[must_use]
-    pub fn unrecalled_max(&self) -> Duration {
-        self.election_min / 2
     }
 }
 
@@ -116,12 +109,6 @@ impl Consensus {
     #[must_use]
     pub fn promise_max(&self) -> Duration {
         promise_max(self.shared.network.shortest_election_max())
-    }
-
-    /// Longest promise for a lease that cannot be recalled (`meta::leases`).
-    #[must_use]
-    pub fn unrecalled_max(&self) -> Duration {
-        self.shared.config.timers.unrecalled_max().min(self.promise_max())
     }
 
     /// Facts about consensus on this node that an operator should know.

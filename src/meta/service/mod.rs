@@ -31,7 +31,6 @@ use super::data_servers::{DataServers, bounded};
 use super::failover::{LEADER_PATIENCE, LEADER_POLL, another_leader, while_leading};
 use super::guard::{Admitted, Guard};
 use super::leader::Leader;
-use super::leases::Leases;
 use super::linearizer::Linearizer;
 use super::membership::execute::{Membership, Tools};
 use super::owners::{self, Owners};
@@ -87,7 +86,6 @@ pub struct Service {
     pub(super) retention: Retention,
     guard: Guard,
     pub(super) trustee: Trustee,
-    leases: Leases,
     pub(super) recalls: Arc<Recalls>,
     pub(super) claims: Arc<Claims>,
     owners: Owners,
@@ -171,7 +169,6 @@ impl Service {
             proposer,
             peers,
             membership,
-            leases: Leases::default(),
             leader: watch::Sender::new(None),
             upkeep: Arc::default(),
             counts: Arc::default(),
@@ -494,7 +491,7 @@ impl Service {
             }
             MetaRequest::Rights(request) => self.trustee.change(&request).await,
             MetaRequest::Grace { node, kept } => self.data_servers.keeps(&leader, node, kept),
-            MetaRequest::Lease(request) => Box::pin(self.lease_past_owners(request)).await,
+            MetaRequest::Lease(request) => Box::pin(self.answer_without_lease(request)).await,
             MetaRequest::Owner(request) => self.owners.answer(request).await.map(MetaReply::Owner),
             MetaRequest::Troubles { node, troubles } => {
                 self.data_servers.has_troubles(&leader, node, troubles)

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use super::Service;
 use crate::meta::lock_waits::lock_waits;
 use crate::meta::{owners, quorum};
+use crate::namespace;
 use crate::net::PeerInfo;
 use crate::runtime::{self, Instant};
 use crate::types::{Cred, Epoch, Level, Query, QueryReply, codec};
@@ -84,17 +85,20 @@ impl Service {
         }
     }
 
-    /// Answers a query with a lease. If the query touches inodes that have an owner, recalls the grants on
-    /// them first.
-    pub(super) async fn lease_past_owners(&self, request: LeaseRequest) -> Result<MetaReply, RpcError> {
+    /// Answers an older client that asks for a lease which cannot be recalled. It gets a lease of no length.
+    /// If the query touches inodes that have an owner, recalls the grants on them first.
+    pub(super) async fn answer_without_lease(&self, request: LeaseRequest) -> Result<MetaReply, RpcError> {
         let until = runtime::now() + ClaimsRequest::WAIT_MAX;
         loop {
-            let began = runtime::now();
-            self.linearize(began + self.bounds.request_max).await?;
-            match self.leases.answer(request.clone(), began, &self.reader, &self.consensus)? {
-                Ok(reply) => return Ok(reply),
-                Err(grants) => self.claims.answer(self.owners.recall_before(until, grants)?).await?,
-            };
+            self.linearize(runtime::now() + self.bounds.request_max).await?;
+            let (result, grants) = self.read(|view, _| {
+                let finder = namespace::GrantFinder::new(view);
+                Ok((namespace::query(&finder, &request.cred, &request.query)?, finder.finish()))
+            })?;
+            if grants.is_empty() {
+                return Ok(MetaReply::Leased { result, span_ms: 0 });
+            }
+            self.claims.answer(self.owners.recall_before(until, grants)?).await?;
         }
     }
 }

@@ -9,7 +9,6 @@ use std::sync::atomic::Ordering;
 
 use super::Service;
 use crate::meta::leader::Leader;
-use crate::meta::leases::Touched;
 use crate::meta::prepare::client_op;
 use crate::meta::reader::RESTORING;
 use crate::meta::recalls::Own;
@@ -52,7 +51,7 @@ impl Service {
         if request.update.grows() && self.pulses.is_full() && self.is_new(&request)? {
             return Ok((Err(FsError::NoSpace), self.map()?.epoch));
         }
-        let (session, touched) = (request.session, Touched::by(&request.update));
+        let session = request.session;
         let _turn_at_file = match self.contested_file(&request)? {
             Some(inode) => match self.claims.take_turn(inode, session).await? {
                 None => return Ok((Err(FsError::TooManyInFlight), self.map()?.epoch)),
@@ -83,10 +82,9 @@ impl Service {
         if result == Err(FsError::Restoring) {
             return Err(RpcError::NotReady { reason: RESTORING.into() });
         }
-        if let Ok(reply) = &result {
+        if result.is_ok() {
             // Wait for leases that this server gave before its restart.
             self.consensus.old_promises_over().await;
-            self.leases.wait_until_over(session, touched, reply, &self.reader).await?;
         }
         let epoch = self.map()?.epoch;
         Ok((result, epoch))
