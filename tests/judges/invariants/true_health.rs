@@ -3,7 +3,7 @@
 //! Health may lag behind the facts, so only an untruth that lasts counts. The judge lists blocks instead of
 //! verifying them, because a data server learns from a verification what it lacks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -60,6 +60,13 @@ async fn untruths(client: &Client, servers: &[Channel]) -> Vec<(String, Duration
         update: Update::CloseSession,
     });
     let (updated, told) = join(client.request(&probe, PATIENCE), join_all(servers.iter().map(status))).await;
+    // The metadata as a whole never goes back while this judge runs.
+    let mut reasons = told.iter().flatten().flat_map(|status| &status.reasons);
+    if let Some(alarm) =
+        reasons.find(|reason| reason.what.contains("went back") || reason.what.contains(" different "))
+    {
+        return vec![(format!("the status says: {}", alarm.what), Duration::ZERO)];
+    }
     let mut told = told.into_iter().flatten();
     if updated.is_err() {
         let up = told.filter(|status| status.health != Health::Down);
@@ -96,7 +103,7 @@ async fn short_blocks(client: &Client) -> Option<Vec<BlockId>> {
     let map = client.refresh_map().await.ok()?;
     let servers = map.data.values().filter(|server| server.state != NodeState::Removed);
     let lists = join_all(servers.map(|server| stored(client, server.node))).await;
-    let count = |id| lists.iter().filter(|list| list.binary_search(&id).is_ok()).count();
+    let count = |id| lists.iter().filter(|list| list.contains(&id)).count();
     Some(
         all.iter()
             .filter(|block| count(block.id) < map.width(block.group.class()))
@@ -105,14 +112,15 @@ async fn short_blocks(client: &Client) -> Option<Vec<BlockId>> {
     )
 }
 
-/// The blocks of a data server in order, as far as it answers.
-async fn stored(client: &Client, node: NodeId) -> Vec<BlockId> {
-    let mut all = Vec::new();
+/// The blocks of which a data server has a replica or a shard, as far as it answers.
+async fn stored(client: &Client, node: NodeId) -> BTreeSet<BlockId> {
+    let (mut all, mut after) = (BTreeSet::new(), None);
     loop {
-        let request = DataRequest::List { after: all.last().copied(), limit: PAGE };
+        let request = DataRequest::List { after, limit: PAGE };
         match client.ask_data(node, &request, PATIENCE).await {
             Ok(DataReply::List { blocks, .. }) if !blocks.is_empty() => {
-                all.extend(blocks.iter().map(|block| block.0))
+                after = blocks.last().map(|block| block.0);
+                all.extend(blocks.iter().map(|block| block.0.whole()))
             }
             _ => return all,
         }
