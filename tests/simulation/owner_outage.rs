@@ -51,7 +51,9 @@ async fn play(owner: &Client, arrives: bool, cut: &impl Fn(bool, bool)) -> Held 
     for attempt in 0..ATTEMPTS {
         top = format!("outage-{arrives}-{attempt}");
         dir = mkdir(owner, ROOT_INODE, &top).await?;
-        append(owner, dir, "log", PACKED).await?;
+        // The first file makes the client fetch the policy. The log has no block, so no rewrite recalls it.
+        append(owner, dir, "first", PACKED).await?;
+        append(owner, dir, "log", b"zero").await?;
         owner.store_changes().await;
         runtime::sleep(Duration::from_millis(500)).await;
         if owner.owns(dir) {
@@ -73,7 +75,7 @@ async fn play(owner: &Client, arrives: bool, cut: &impl Fn(bool, bool)) -> Held 
         Err(error) if error.is_not_found() => return Ok(false),
         other => other?,
     };
-    Ok(new == PACKED && owner.read(format!("/{top}/log")).await? == [PACKED, b"onetwo"].concat())
+    Ok(new == PACKED && owner.read(format!("/{top}/log")).await? == b"zeroonetwo")
 }
 
 async fn append(owner: &Client, dir: InodeId, text: &str, bytes: &'static [u8]) -> Result<u64, ClientError> {
