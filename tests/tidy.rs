@@ -164,7 +164,6 @@ const LONG_FUNCTIONS: &[(&str, &str)] = &[
     ("tests/namespace_golden/main.rs", "run"),
     ("tests/namespace_model.rs", "step"),
     // Each of these functions lists samples, metrics or fields, and has little logic.
-    ("src/cli/mount/stats.rs", "prometheus"),
     ("src/golden/messages.rs", "golden_meta_messages"),
     ("src/golden/samples.rs", "updates"),
     ("src/meta/status/mod.rs", "cluster_now"),

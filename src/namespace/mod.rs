@@ -58,8 +58,6 @@ pub use keys::counting_key_len;
 pub use locks::{lock_place, still_waits_at, waiting_at};
 pub use memory::MemoryView;
 pub use ops::claim::{claim_on, claims_in};
-#[cfg(test)]
-pub(crate) use ops::fixture;
 pub use ops::rights::{Opener, is_revoked, revoked_keys, signing};
 pub(crate) use owned::Basis;
 pub use owned::{Owned, owned_records};
