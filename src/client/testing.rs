@@ -444,6 +444,11 @@ impl Fake {
         self.connect(options).await
     }
 
+    /// Raises the cluster from the first format level to the newest.
+    pub(crate) fn raise_level(&self) {
+        self.world.apply(Op::RaiseLevel(crate::types::Level::NEWEST)).unwrap();
+    }
+
     /// Ends all sessions, as if the keep-alives had stopped.
     pub(crate) fn expire_sessions(&self) {
         let sessions = namespace::sessions(&self.world.view()).unwrap();

@@ -4,7 +4,8 @@
 //! answered with the version that follows the last known one, no other client has changed the file in
 //! between. The mount uses this to decide whether pages that the kernel keeps are still right.
 //! Holds: a change by another client is never mistaken for a write through this file. A write through this
-//! file may be mistaken for a change by another client.
+//! file may be mistaken for a change by another client. Below format level 4 that is the rule, because the
+//! time of the write counts as a second change.
 
 use crate::types::Version;
 
@@ -65,6 +66,7 @@ mod tests {
     #[tokio::test]
     async fn own_writes_are_distinguished_from_changes_by_other_clients() {
         let fake = Fake::start(1, 0).await;
+        fake.raise_level();
         let (client, other) = (fake.client().await, fake.client().await);
         let attr = client.put(&b"text"[..], "/f", PutOptions::default()).await.unwrap();
         let file = client.open("/f", OpenOptions::writing()).await.unwrap();

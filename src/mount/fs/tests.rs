@@ -538,6 +538,7 @@ async fn publish(client: &Client, text: &'static str) {
 #[tokio::test]
 async fn pages_are_dropped_after_a_lock_if_others_have_changed_the_file() {
     let fake = Fake::start(1, 0).await;
+    fake.raise_level();
     let (kernel, fs) = Kernel::start(&fake).await;
     let other = fake.client().await;
     let (inode, handle) = create(&fs, "a").await;
