@@ -6,7 +6,7 @@ use pohmelfs::types::ROOT_INODE;
 
 use crate::common::content_of;
 use crate::retention::{assert_whole, recover, rewrite, shape, start, write};
-use crate::{dump, run};
+use crate::{dump, lose_all_metadata, restore, run};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deleted_blocks_that_no_restored_file_needs_are_not_missed() {
@@ -60,5 +60,28 @@ async fn a_data_server_that_took_over_a_name_after_the_dump_brings_its_blocks() 
     let said = run(&cluster, &["cluster", "remove", "data-1"]).unwrap_err();
     assert!(said.contains("101 (down) or 103"), "{said}");
     run(&cluster, &["cluster", "remove", "101", "--timeout=60"]).unwrap();
+    assert_whole(&cluster, "/a").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_removal_right_after_a_restore_waits_for_the_servers_that_run() {
+    let mut cluster = start(shape(1)).await;
+    let file = cluster.root().join("dump");
+    write(&cluster, "/a").await;
+    dump(&cluster, &file);
+    cluster.kill_all();
+    lose_all_metadata(&mut cluster).await;
+    restore(&cluster, &file);
+    cluster.prepare_data();
+    let mut command = crate::common::node::program();
+    command.args(["--cluster", &cluster.nodes[0].address, "cluster", "drain", "101", "--timeout=60"]);
+    let mut drain = command.spawn().unwrap();
+    // The servers register a moment after the order.
+    tokio::time::sleep(std::time::Duration::from_millis(1500)).await;
+    let new = cluster.nodes.len() - 1;
+    cluster.nodes[new].start();
+    cluster.ready_data(new).await;
+    cluster.start_all();
+    assert!(drain.wait().unwrap().success());
     assert_whole(&cluster, "/a").await;
 }

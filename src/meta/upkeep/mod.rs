@@ -116,6 +116,7 @@ impl Upkeep {
         let (groups, step) = match orders::judge(order, &map, facts.clone()) {
             Ok(Some(steps)) => steps,
             Ok(None) => return Ok(Ordered::Already),
+            Err(_) if self.table.lock().awaits_servers(&map, runtime::now()) => return Ok(Ordered::Later),
             Err(reason) => {
                 return Ok(Ordered::Refused(match census {
                     Some(census) => orders::explain(reason, order, &map, facts, &census),

@@ -15,6 +15,8 @@ use crate::wire::upkeep::{Comparison, Report};
 
 /// How long decisions wait for the first report of a server that is up. Older programs never send one.
 const FIRST_REPORT: Duration = Duration::from_secs(3);
+/// The time that running data servers need to find a new or restored cluster, and to report.
+const RETURN: Duration = Duration::from_secs(6);
 /// The wait before a repair is multiplied by this factor during an outage. An outage means that more than a
 /// third of the data servers, and at least two, do not answer. Then the network has most likely failed, and
 /// new copies would fill the remaining servers for nothing.
@@ -104,6 +106,12 @@ impl Table {
     pub(super) fn knows_all(&self, map: &ClusterMap, now: Instant) -> bool {
         let mut up = map.data.values().filter(|server| server.state == NodeState::Up);
         up.all(|server| self.reports.contains_key(&server.node) || self.in_state(server, now) > FIRST_REPORT)
+    }
+
+    /// True if this leader has seen a server down for only a moment. After a restore all servers are down,
+    /// and those that run are about to register.
+    pub(super) fn awaits_servers(&self, map: &ClusterMap, now: Instant) -> bool {
+        map.data.values().any(|server| server.state == NodeState::Down && self.in_state(server, now) < RETURN)
     }
 
     fn in_state(&self, server: &DataNode, now: Instant) -> Duration {
