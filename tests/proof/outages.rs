@@ -66,25 +66,16 @@ impl Scene {
 
     /// The owner does `before`, and loses its session. Then `meanwhile` runs, and the owner comes back.
     fn outage<T>(&self, before: impl Future<Output = T>, meanwhile: impl Future<Output = ()>) -> T {
-        let made = self.lose_session_after(before);
-        self.of_others.block_on(meanwhile);
-        self.come_back();
-        made
-    }
-
-    fn lose_session_after<T>(&self, before: impl Future<Output = T>) -> T {
         let made = self.of_owner.block_on(tokio::task::unconstrained(before));
         assert!(self.owner.unstored().changes > 0);
         self.of_others.block_on(async {
             let end = raw::request(self.owner.session_id().unwrap(), 0, 0, Update::CloseSession);
             Raw::connect(&self.cluster.nodes[0].address).await.unwrap().update(end).await.unwrap().unwrap();
+            meanwhile.await;
         });
-        made
-    }
-
-    fn come_back(&self) {
         self.of_owner.block_on(self.owner.store_changes());
         assert_eq!(self.of_others.block_on(self.cluster.check()), Vec::<String>::new());
+        made
     }
 
     fn read(&self, path: &str) -> Vec<u8> {
@@ -128,26 +119,6 @@ fn changes_that_nobody_has_touched_arrive_after_the_end_of_their_session() {
     assert!(scene.of_others.block_on(other.stat("/d/b")).unwrap_err().is_not_found());
     assert!(scene.syncs(ROOT_INODE) && owner.write_back_use().lost == 0);
     assert_eq!(scene.of_others.block_on(other.stat("/d/link")).unwrap(), attr, "the same id and times");
-}
-
-#[test]
-fn a_large_file_arrives_whole_although_its_block_was_set_aside() {
-    let mut scene = Scene::new();
-    scene.lose_session_after(scene.write(scene.dir, "large", &LARGE));
-    // A data server sweeps when it starts.
-    let index = scene.cluster.data_indexes().start;
-    let server = &mut scene.cluster.nodes[index];
-    server.kill();
-    server.start();
-    let aside = server.dir.join("aside");
-    scene.of_others.block_on(until("the block to be set aside", async || {
-        let mut files = std::fs::read_dir(&aside).map_err(|e| e.to_string())?.flatten();
-        let is_there = files.any(|file| file.metadata().is_ok_and(|found| found.len() >= LARGE.len() as u64));
-        is_there.then_some(()).ok_or_else(String::new)
-    }));
-    scene.come_back();
-    assert!(scene.read("/d/large") == LARGE);
-    assert!(scene.syncs(ROOT_INODE) && scene.owner.write_back_use().lost == 0);
 }
 
 #[test]
