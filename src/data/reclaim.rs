@@ -108,7 +108,8 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
                 });
                 worker.say(format!(
                     "waits; deleted {deleted} blocks in the last pass, {} since the start{kept}; {} are set aside",
-core.reclaimed.load(Relaxed), core.store.aside_count()
+                    core.reclaimed.load(Relaxed),
+                    core.store.aside_count()
                 ));
                 if deleted == 0 { IDLE_PAUSE } else { HINT_PAUSE }
             }

@@ -171,3 +171,13 @@ fn files_of_a_removed_directory_go_to_lost_and_found() {
     let found = format!("/lost+found/{}", scene.owner.cred().uid);
     assert!(["new", "a"].map(|text| scene.copy_of(&found, text)) == [PACKED, b"mine"]);
 }
+
+/// The client no longer has the bytes of such a file, and an unpublished block ends with its session.
+#[test]
+fn a_file_with_a_block_of_its_own_never_waits_in_the_log() {
+    let scene = Scene::new();
+    let inode = scene.of_owner.block_on(scene.write(scene.dir, "large", &LARGE));
+    assert_eq!((scene.owner.owns(inode), scene.owner.unstored().changes), (false, 0));
+    // The owner stands still for good, so this read waits for the end of its session.
+    assert!(scene.read("/d/large") == LARGE);
+}
