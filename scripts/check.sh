@@ -19,7 +19,7 @@ has() { command -v "$1" >/dev/null 2>&1; }
 [ -x "$HOME/.cargo/bin/cargo" ] && PATH=$PATH:$HOME/.cargo/bin
 
 step formatting
-cargo fmt --check
+cargo fmt --all --check
 
 step scripts
 if has shellcheck; then
@@ -33,7 +33,7 @@ step "broken builds"
 cat tests/simulation/broken/*.patch | git apply --check || { echo "a broken build does not fit the sources any more" >&2; exit 1; }
 
 step lints
-cargo clippy --all-targets --all-features --locked -- -D warnings
+cargo clippy --workspace --all-targets --all-features --locked -- -D warnings
 # Lint the program as it ships, without the feature `simulation`. `--examples` gives the dependencies the same
 # features as in the command above, so cargo does not check them again.
 cargo clippy --lib --bins --examples --locked -- -D warnings

@@ -38,26 +38,15 @@ pub use client::{Client, ClientError, ClientOptions, File, FileCursor, OpenOptio
 pub use net::Key;
 pub use types::NodeAddress;
 
-pub mod types;
-
-pub mod namespace;
-pub mod placement;
-
-pub mod wire;
-
+#[doc(inline)]
+pub use pohmelfs_base::{namespace, placement, types, wire};
+#[doc(inline)]
+pub use pohmelfs_client as client;
+#[doc(inline)]
+pub use pohmelfs_transport::{net, runtime};
 #[cfg(feature = "server")]
-pub mod config;
-pub mod net;
-pub mod runtime;
-
-pub mod client;
-#[cfg(feature = "server")]
-pub mod data;
-#[cfg(feature = "server")]
-pub mod meta;
-
-#[cfg(feature = "server")]
-pub mod mount;
+#[doc(inline)]
+pub use {pohmelfs_config as config, pohmelfs_data as data, pohmelfs_meta as meta, pohmelfs_mount as mount};
 
 #[cfg(feature = "server")]
 pub mod http;
@@ -70,4 +59,4 @@ pub mod cli;
 pub mod fuzz;
 
 #[cfg(test)]
-mod golden;
+use pohmelfs_base::golden;

@@ -5,6 +5,7 @@
 //! of this program.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+use std::collections::BTreeSet;
 use std::iter::Peekable;
 use std::process::Command;
 
@@ -133,13 +134,23 @@ fn all_dependencies_are_allowed() {
 /// them. Any other dependency belongs in the feature `server`.
 #[test]
 fn the_client_alone_has_few_dependencies() {
-    let manifest: toml::Table = include_str!("../Cargo.toml").parse().unwrap();
-    let all = manifest["dependencies"].as_table().unwrap();
-    let needed = all.iter().filter(|(_, how)| how.get("optional").is_none()).map(|(name, _)| name.as_str());
+    let (mut folders, mut needed) = (vec![".".to_owned()], BTreeSet::new());
+    let workspace: toml::Table = include_str!("../Cargo.toml").parse().unwrap();
+    while let Some(folder) = folders.pop() {
+        let path = format!("{}/{folder}/Cargo.toml", env!("CARGO_MANIFEST_DIR"));
+        let manifest: toml::Table = std::fs::read_to_string(path).unwrap().parse().unwrap();
+        let all = manifest["dependencies"].as_table().unwrap();
+        for (name, _) in all.iter().filter(|(_, how)| how.get("optional").is_none()) {
+            match workspace["workspace"]["dependencies"][name].get("path") {
+                Some(ours) => folders.push(ours.as_str().unwrap().to_owned()),
+                None => drop(needed.insert(name.clone())),
+            }
+        }
+    }
     assert_eq!(
-        needed.collect::<Vec<_>>().join(" "),
+        needed.into_iter().collect::<Vec<_>>().join(" "),
         "bincode bytes crc32c futures memmap2 parking_lot quick_cache rand reed-solomon-simd ring rustix rustls \
-         serde socket2 thiserror tokio tokio-rustls tokio-util tracing xxhash-rust"
+         serde socket2 thiserror tokio tokio-util tracing xxhash-rust"
     );
 }
 

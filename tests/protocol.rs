@@ -1,7 +1,7 @@
 //! docs/protocol.md agrees with the code: constants, positions of variants, codes of errors.
 //!
 //! Positions are read from the sources, because the compiler does not tell the order of an enum's variants.
-//! Not here: the frozen bytes of each type (`src/golden.rs`).
+//! Not here: the frozen bytes of each type (`src/base/golden/mod.rs`).
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -58,9 +58,9 @@ fn table(document: &str, head: &str) -> Vec<(String, String)> {
 #[test]
 fn positions_of_variants_are_those_of_the_sources() {
     let document = document();
-    let (message, update) = (read("src/wire/message.rs"), read("src/types/update.rs"));
-    let (members, data) = (read("src/wire/members.rs"), read("src/wire/data.rs"));
-    let (dump, steps) = (read("src/wire/dump.rs"), read("src/types/dump.rs"));
+    let (message, update) = (read("src/base/wire/message.rs"), read("src/base/types/update.rs"));
+    let (members, data) = (read("src/base/wire/members.rs"), read("src/base/wire/data.rs"));
+    let (dump, steps) = (read("src/base/wire/dump.rs"), read("src/base/types/dump.rs"));
     let enums = [
         (&message, "MetaRequest", "| position | `MetaRequest` |"),
         (&message, "MetaReply", "| position | `MetaReply` |"),
@@ -141,7 +141,7 @@ fn documented_error_codes_and_classes_match_the_sources() {
         RpcError::LevelTooLow { active: Level(1), needed: Level(2), reason: reason() },
         RpcError::TooMany { peer: peer(), reason: reason() },
     ];
-    let mut names = variants(&read("src/wire/error.rs"), "RpcError");
+    let mut names = variants(&read("src/base/wire/error.rs"), "RpcError");
     assert_eq!(names.pop().as_deref(), Some("Other"), "the one without a code of its own");
     assert_eq!(names.len(), exchange.len(), "{names:?}: a variant is not in this test");
     for (error, name) in exchange.iter().zip(&names) {
@@ -210,7 +210,7 @@ fn constants_are_those_of_the_code() {
     says(&document, &format!("| {:#05x} | anybody a data server", kind::DATA));
     // Private constants are compared with their source text.
     let limit = |path: &str, line: &str| assert!(read(path).contains(line), "{path} no longer says {line}");
-    limit("src/wire/message.rs", "pub const META_REQUEST_LEN_MAX: u32 = 1 << 20;");
+    limit("src/base/wire/message.rs", "pub const META_REQUEST_LEN_MAX: u32 = 1 << 20;");
     says(&document, &format!("| meta of {} bytes, no payload |", 1 << 20));
     limit("src/data/service.rs", "const REQUEST_META_MAX: u32 = 256 << 10;");
     says(&document, &format!("| meta of {} bytes, payload", 256 << 10));

@@ -16,6 +16,7 @@ use source::{Source, blank, folders_used, functions, lines_with, paths_used, sou
 /// Each folder of `src`, with the folders that it may use. A folder may use only folders that come earlier in
 /// this list.
 const MAY_USE: &[(&str, &[&str])] = &[
+    ("logs", &[]),
     ("types", &[]),
     ("namespace", &["types"]),
     ("placement", &["types"]),
@@ -82,34 +83,40 @@ const IMPURE: &[&str] = &[
 
 /// Words that may appear only in some places, and why.
 const CONFINED: &[(&str, &[&str], &str)] = &[
-    ("tokio::spawn", &["src/runtime/"], "tasks have names and owners"),
-    ("tokio::task", &["src/runtime/"], "tasks have names and owners"),
-    ("tokio::time", &["src/runtime/"], "a simulation owns the clock"),
-    ("Instant::now", &["src/runtime/"], "a simulation owns the clock"),
-    ("SystemTime", &["src/runtime/"], "a simulation owns the clock"),
-    ("rand", &["src/runtime/"], "a simulation owns the dice"),
-    // `src/http` and the sockets of a mount may bypass `src/net`: they serve people and Prometheus, and
+    ("tokio::spawn", &["src/transport/runtime/"], "tasks have names and owners"),
+    ("tokio::task", &["src/transport/runtime/"], "tasks have names and owners"),
+    ("tokio::time", &["src/transport/runtime/"], "a simulation owns the clock"),
+    ("Instant::now", &["src/transport/runtime/"], "a simulation owns the clock"),
+    ("SystemTime", &["src/transport/runtime/"], "a simulation owns the clock"),
+    ("rand", &["src/transport/runtime/"], "a simulation owns the dice"),
+    // `src/http` and the sockets of a mount may bypass `src/transport/net`: they serve people and Prometheus, and
     // never run in a simulation.
     (
         "tokio::net",
-        &["src/net/", "src/http/", "src/mount/status.rs", "src/mount/ending.rs"],
+        &["src/transport/net/", "src/http/", "src/mount/status.rs", "src/mount/ending.rs"],
         "a simulation owns the network",
     ),
-    ("std::net::TcpStream", &["src/net/"], "a simulation owns the network"),
-    ("std::net::TcpListener", &["src/net/"], "a simulation owns the network"),
+    ("std::net::TcpStream", &["src/transport/net/"], "a simulation owns the network"),
+    ("std::net::TcpListener", &["src/transport/net/"], "a simulation owns the network"),
     (
         "std::thread",
-        &["src/runtime/", "src/meta/state/", "src/meta/raft/log/", "src/data/store/", "src/mount/fuse/"],
+        &[
+            "src/transport/runtime/",
+            "src/meta/state/",
+            "src/meta/raft/log/",
+            "src/data/store/",
+            "src/mount/fuse/",
+        ],
         "threads belong to storage on disks that have them, and to the kernel's queues",
     ),
     (
         "std::fs",
         &[
-            "src/runtime/",
+            "src/transport/runtime/",
             // The names of Unix sockets are files.
-            "src/net/unix.rs",
+            "src/transport/net/unix.rs",
             // A simulation needs no key files: it has its keys in memory.
-            "src/net/keys/file.rs",
+            "src/transport/net/keys/file.rs",
             // sled opens its files by itself.
             "src/meta/state/engine.rs",
             // These folders access files of the user or of the kernel, not the files of a server.
@@ -127,16 +134,23 @@ const CONFINED: &[(&str, &[&str], &str)] = &[
     ("openraft", &["src/meta/raft/"], "its traits move: one folder follows them"),
     ("raft_log", &["src/meta/raft/"], "its format is the log's business"),
     ("sled", &["src/meta/state/"], "a view that can be rebuilt, behind a small trait"),
-    ("bincode", &["src/types/codec.rs"], "one encoding, bounded in one place"),
+    ("bincode", &["src/base/types/codec.rs"], "one encoding, bounded in one place"),
     ("io_uring", &["src/mount/fuse/"], "unsafe, in one place"),
     ("zerocopy", &["src/mount/fuse/"], "the kernel's layouts are its business"),
     ("axum", &["src/http/"], "one folder speaks HTTP"),
+    (
+        "tracing",
+        &["src/logs/", "src/cli/logging.rs"],
+        "the macros of `logs` give the targets that users know",
+    ),
     ("maud", &["src/http/"], "one folder makes pages"),
 ];
 
 /// Exceptions: (file, word, reason). A reviewer checks each.
-const ALLOWED: &[(&str, &str, &str)] =
-    &[("src/cli/logging.rs", "SystemTime", "the library of the log writes the time of its other lines so")];
+const ALLOWED: &[(&str, &str, &str)] = &[
+    ("src/cli/logging.rs", "SystemTime", "the library of the log writes the time of its other lines so"),
+    ("src/mount/ending.rs", "tracing", "it wraps a field, and logs nothing"),
+];
 
 /// A file must have fewer lines than this. A longer file contains more than one idea.
 const LINES_MAX: usize = 700;
@@ -155,7 +169,7 @@ const LONG_FUNCTIONS: &[(&str, &str)] = &[
     ("src/data/store/tests/model.rs", "run"),
     ("src/data/testing.rs", "answer"),
     ("src/mount/fuse/parse.rs", "op"),
-    ("src/namespace/query.rs", "answer"),
+    ("src/base/namespace/query.rs", "answer"),
     ("tests/fuse/memory.rs", "call"),
     ("tests/fuse/memory.rs", "names"),
     ("tests/judges/workload.rs", "call"),
@@ -164,12 +178,12 @@ const LONG_FUNCTIONS: &[(&str, &str)] = &[
     ("tests/namespace_golden/main.rs", "run"),
     ("tests/namespace_model.rs", "step"),
     // Each of these functions lists samples, metrics or fields, and has little logic.
-    ("src/golden/messages.rs", "golden_meta_messages"),
-    ("src/golden/samples.rs", "updates"),
+    ("src/base/golden/messages.rs", "golden_meta_messages"),
+    ("src/base/golden/samples.rs", "updates"),
     ("src/meta/status/mod.rs", "cluster_now"),
     ("src/meta/status/mod.rs", "server_now"),
-    ("src/namespace/golden.rs", "of_files_and_servers"),
-    ("src/namespace/records/tests.rs", "record_bytes_are_frozen"),
+    ("src/base/namespace/golden.rs", "of_files_and_servers"),
+    ("src/base/namespace/records/tests.rs", "record_bytes_are_frozen"),
     // A loop of attempts, whose branches all change the same local state.
     ("src/client/blocks/download.rs", "read_replica"),
     ("src/client/blocks/upload.rs", "store"),
@@ -177,7 +191,7 @@ const LONG_FUNCTIONS: &[(&str, &str)] = &[
     // Each of these functions is a sequence of checks and steps whose order matters. Such a sequence is best
     // read in one piece.
     ("src/cli/check/mod.rs", "check_page"),
-    ("src/namespace/ops/rename.rs", "rename"),
+    ("src/base/namespace/ops/rename.rs", "rename"),
     // One scenario of a test or benchmark, told from start to end.
     ("benches/view.rs", "main"),
     ("src/client/tests.rs", "an_update_takes_effect_exactly_once"),
@@ -209,8 +223,8 @@ const CIRCLES: &[(&str, &[&str], &str)] = &[
         &["answer", "dir_page", "encode"],
         "a page of a directory is encoded while it is filled",
     ),
-    ("src/namespace", &["dentry", "txn"], "a run finds names among its own changes"),
-    ("src/net", &["origin", "serve", "server"], "a server, its connections, and their limits"),
+    ("src/base/namespace", &["dentry", "txn"], "a run finds names among its own changes"),
+    ("src/transport/net", &["origin", "serve", "server"], "a server, its connections, and their limits"),
 ];
 
 fn rule_order(source: &Source) -> Vec<String> {
@@ -353,16 +367,24 @@ fn rule_function_length(source: &Source) -> Vec<String> {
     .collect()
 }
 
-/// The path of the module of `source`, from the root of the crate.
+/// The path of the module of `source`, from `src`.
 fn module_of(source: &Source) -> Vec<String> {
     let path = source.path.trim_start_matches("src/").trim_end_matches(".rs").trim_end_matches("/mod");
+    let path = path.trim_end_matches("/lib");
     if path == "lib" { Vec::new() } else { path.split('/').map(str::to_owned).collect() }
 }
 
-/// Turns a `path` that is written in `module` into a path from the root of the crate.
+fn is_crate(folder: &str) -> bool {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("src").join(folder).join("Cargo.toml").exists()
+}
+
+/// Turns a `path` that is written in `module` into a path from `src`.
 fn from_root(module: &[String], path: &[String]) -> Option<Vec<String>> {
     let ups = path.iter().take_while(|part| *part == "super").count();
     match path.first()?.as_str() {
+        "crate" if module.first().is_some_and(|folder| is_crate(folder)) => {
+            Some([&module[..1], &path[1..]].concat())
+        }
         "crate" => Some(path[1..].to_vec()),
         "self" => Some([module, &path[1..]].concat()),
         _ => Some([&module[..module.len().checked_sub(ups)?], &path[ups..]].concat()),
@@ -370,7 +392,7 @@ fn from_root(module: &[String], path: &[String]) -> Option<Vec<String>> {
 }
 
 /// Maps each name that a module imports or re-exports to the path that the name stands for. Both are paths
-/// from the root of the crate.
+/// from `src`.
 type Imports = BTreeMap<Vec<String>, Vec<String>>;
 
 fn imports(source: &Source) -> Imports {
@@ -460,8 +482,8 @@ fn breaks(rule: fn(&Source) -> Vec<String>, path: &str, text: &str) -> bool {
 fn a_folder_uses_only_the_folders_above_it() {
     assert!(breaks(rule_order, "src/meta/x.rs", "use crate::data::Store;"));
     assert!(breaks(rule_order, "src/data/x.rs", "fn f() { crate::meta::g() }"));
-    assert!(breaks(rule_order, "src/wire/x.rs", "use crate::{types::Attr, namespace::View};"));
-    assert!(breaks(rule_order, "src/placement/x.rs", "use crate::namespace::View;"));
+    assert!(breaks(rule_order, "src/base/wire/x.rs", "use crate::{types::Attr, namespace::View};"));
+    assert!(breaks(rule_order, "src/base/placement/x.rs", "use crate::namespace::View;"));
     assert!(breaks(
         rule_order,
         "src/client/x.rs",
@@ -485,10 +507,10 @@ fn namespace_and_placement_are_pure() {
         "x.await",
         "std::fs::read(p)",
     ] {
-        assert!(breaks(rule_purity, "src/namespace/x.rs", bad), "{bad}");
+        assert!(breaks(rule_purity, "src/base/namespace/x.rs", bad), "{bad}");
         assert!(!breaks(rule_purity, "src/meta/x.rs", bad), "{bad}");
     }
-    assert!(!breaks(rule_purity, "src/placement/x.rs", "let brand = \"tokio\"; // rand"));
+    assert!(!breaks(rule_purity, "src/base/placement/x.rs", "let brand = \"tokio\"; // rand"));
     hold(rule_purity);
 }
 
@@ -510,7 +532,7 @@ fn clocks_randomness_tasks_and_libraries_are_used_only_where_allowed() {
         assert!(breaks(rule_confined, "src/client/x.rs", bad), "{bad}");
     }
     assert!(breaks(rule_confined, "src/meta/state/x.rs", "std::fs::read(p)"));
-    assert!(!breaks(rule_confined, "src/runtime/x.rs", "tokio::spawn(f); rand::rng()"));
+    assert!(!breaks(rule_confined, "src/transport/runtime/x.rs", "tokio::spawn(f); rand::rng()"));
     assert!(!breaks(rule_confined, "src/client/x.rs", "let sled_bytes = self.sled; runtime::spawn(f)"));
     assert!(!breaks(
         rule_confined,
@@ -617,7 +639,8 @@ fn the_order_of_dependency_has_no_cycle_and_names_real_folders() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut seen = BTreeSet::new();
     for (folder, uses) in MAY_USE {
-        assert!(root.join(folder).is_dir(), "{folder} is no folder");
+        let exists = ["", "base", "transport"].iter().any(|parent| root.join(parent).join(folder).is_dir());
+        assert!(exists, "{folder} is no folder");
         assert!(uses.iter().all(|u| seen.contains(u)), "{folder} uses one that comes later");
         seen.insert(*folder);
     }

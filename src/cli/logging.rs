@@ -154,7 +154,7 @@ pub(super) fn start_to(global: &Global, level: &str, file: Option<&Path>) -> Res
             .unwrap_or("(no message)");
         let place = info.location().map(ToString::to_string).unwrap_or_default();
         let backtrace = std::backtrace::Backtrace::force_capture();
-        tracing::error!(%place, %backtrace, "panic: {message}");
+        logs::error!(%place, %backtrace, "panic: {message}");
     }));
     Ok(())
 }
@@ -167,7 +167,7 @@ pub(super) fn raise_file_limit() {
         return;
     }
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
-        tracing::warn!(%error, from = ?limit.current, to = ?limit.maximum, "cannot raise the limit of open files");
+        logs::warn!(%error, from = ?limit.current, to = ?limit.maximum, "cannot raise the limit of open files");
     }
 }
 

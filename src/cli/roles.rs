@@ -42,7 +42,7 @@ pub(super) fn start_meta(
                 Ok(server) => return Ok(Box::new(server.with_history()) as Box<dyn Role>),
                 Err(error) if error.is_full => {
                     if !std::mem::replace(&mut is_waiting, true) {
-                        tracing::error!(%error, "the disk is full: this server starts as soon as there is space");
+                        logs::error!(%error, "the disk is full: this server starts as soon as there is space");
                     }
                     runtime::sleep(FULL_PAUSE).await;
                 }

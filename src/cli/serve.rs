@@ -81,7 +81,7 @@ fn pretend(mut config: config::MetaConfig) -> Result<config::MetaConfig, Failure
     let levels = LevelRange { first: Level(levels.0), last: Level(levels.1) };
     config.program = Program { version: version.to_owned(), levels };
     config.versions = VersionRange { first, last };
-    tracing::warn!(program = %config.program, protocol = %config.versions, "this server pretends to be another program");
+    logs::warn!(program = %config.program, protocol = %config.versions, "this server pretends to be another program");
     Ok(config)
 }
 
@@ -124,14 +124,14 @@ fn serve(
     logging::raise_file_limit();
     let config: &Path = &args.config;
     let (role, name) = (identity.role, identity.name.clone());
-    tracing::info!(%role, %name, version = %identity.version, config = %config.display(), "server starts");
+    logs::info!(%role, %name, version = %identity.version, config = %config.display(), "server starts");
     let runtime = runtime(global)?;
     let ended = runtime.block_on(run(identity, http, start));
     // A thread may wait for a disk that does not answer. After `THREADS_END_MAX`, stop waiting for it.
     runtime.shutdown_timeout(THREADS_END_MAX);
     match &ended {
-        Ok(_) => tracing::info!(%role, %name, "server stopped"),
-        Err(failure) => tracing::error!(%role, %name, reason = %failure.message, "server failed"),
+        Ok(_) => logs::info!(%role, %name, "server stopped"),
+        Err(failure) => logs::error!(%role, %name, reason = %failure.message, "server failed"),
     }
     ended
 }

@@ -22,6 +22,6 @@ impl Stop {
             _ = self.term.recv() => "SIGTERM",
             _ = self.int.recv() => "SIGINT",
         };
-        tracing::info!(signal = name, "asked to stop");
+        logs::info!(signal = name, "asked to stop");
     }
 }

@@ -155,7 +155,7 @@ impl Core {
     }
 
     /// The deadline of a call that begins now.
-    pub(in crate::client) fn deadline(&self) -> Instant {
+    pub(crate) fn deadline(&self) -> Instant {
         runtime::now() + self.servers.patience()
     }
 
@@ -442,7 +442,7 @@ impl Core {
                         let applied = Applied::Maybe;
                         return Err(ClientError::SessionExpired { session: session.id(), applied });
                     }
-                    tracing::debug!(error = %last, "an update of a file has no answer yet");
+                    logs::debug!(error = %last, "an update of a file has no answer yet");
                     runtime::sleep(UNSETTLED_PAUSE).await;
                 }
                 settled => return settled,
@@ -541,7 +541,7 @@ impl Core {
             MetaReply::Updated { result, epoch } => match result? {
                 UpdateReply::Session { session, ttl_ms } => {
                     let ttl = Duration::from_millis(u64::from(ttl_ms));
-                    tracing::debug!(session = session.0, ?ttl, "session opened");
+                    logs::debug!(session = session.0, ?ttl, "session opened");
                     let mut current = self.session.write();
                     let session = Arc::new(Session::new(session, ttl, current.as_ref()));
                     session.confirm(sent);
@@ -558,13 +558,13 @@ impl Core {
     }
 
     /// The session, unless it is gone or was never opened.
-    pub(in crate::client) fn live_session(&self) -> Option<Arc<Session>> {
+    pub(crate) fn live_session(&self) -> Option<Arc<Session>> {
         self.session.read().as_ref().filter(|s| !s.is_gone()).cloned()
     }
 
     /// True if files are open but the client has no session. Without a session, the cluster cannot ask the
     /// client which files it has open.
-    pub(in crate::client) fn lacks_session(&self) -> bool {
+    pub(crate) fn lacks_session(&self) -> bool {
         self.session.read().as_ref().is_some_and(|last| last.is_gone() && last.is_holding())
     }
 
@@ -628,7 +628,7 @@ impl Core {
                 self.records.follow_map(map.epoch);
                 // The probing worker contacts servers that are new in the map.
                 self.probe_wanted.notify_one();
-                tracing::debug!(epoch = map.epoch.0, "got a new cluster map");
+                logs::debug!(epoch = map.epoch.0, "got a new cluster map");
                 Ok(map)
             }
             QueryReply::Map(None) => Ok(self.map()),

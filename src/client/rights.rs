@@ -94,7 +94,7 @@ pub(super) async fn renew(core: Arc<Core>, stop: StopSignal) {
             // Log a failure only at debug level: the keep-alive worker already warns of servers that do not
             // answer.
             renewed = round => if let Err(error) = renewed {
-                tracing::debug!(%error, "cannot renew tokens");
+                logs::debug!(%error, "cannot renew tokens");
             },
         }
     }

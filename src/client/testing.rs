@@ -35,7 +35,7 @@ const CLUSTER: ClusterId = ClusterId(7);
 
 /// The fault of a server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Fault {
+pub enum Fault {
     /// The server works.
     #[default]
     None,
@@ -65,27 +65,27 @@ pub(crate) enum Fault {
 }
 
 /// Draws a fault for each update.
-pub(crate) type Dice = Box<dyn FnMut() -> Fault + Send>;
+pub type Dice = Box<dyn FnMut() -> Fault + Send>;
 
 /// The namespace that all metadata servers share.
-pub(crate) struct World {
+pub struct World {
     view: Mutex<MemoryView>,
     clock: AtomicU64,
     /// The inodes that the next keep-alive reply asks about.
-    pub(crate) ask: Mutex<Vec<InodeId>>,
+    pub ask: Mutex<Vec<InodeId>>,
     /// What clients have reported in their keep-alives: an inode, and whether the client has that inode open.
-    pub(crate) told: Mutex<Vec<(InodeId, bool)>>,
+    pub told: Mutex<Vec<(InodeId, bool)>>,
     /// If set, draws the fault of each update.
-    pub(crate) dice: Mutex<Option<Dice>>,
+    pub dice: Mutex<Option<Dice>>,
     /// Updates received, including repeated ones.
-    pub(crate) update_count: AtomicU64,
+    pub update_count: AtomicU64,
     /// The leader that all servers report.
-    pub(crate) leader: Mutex<Option<NodeId>>,
+    pub leader: Mutex<Option<NodeId>>,
 }
 
 impl World {
     /// Applies a command.
-    pub(crate) fn apply(&self, op: Op) -> UpdateResult {
+    pub fn apply(&self, op: Op) -> UpdateResult {
         let at = Timestamp(self.clock.fetch_add(1_000_000, Ordering::Relaxed).cast_signed());
         let mut view = self.view.lock();
         let mut txn = Txn::new(&*view);
@@ -96,7 +96,7 @@ impl World {
     }
 
     /// The namespace as it is now.
-    pub(crate) fn view(&self) -> MemoryView {
+    pub fn view(&self) -> MemoryView {
         self.view.lock().clone()
     }
 
@@ -256,7 +256,7 @@ impl Handler for MetaHandler {
 }
 
 /// The blocks of a data server.
-pub(crate) type Blocks = Arc<Mutex<BTreeMap<BlockId, Bytes>>>;
+pub type Blocks = Arc<Mutex<BTreeMap<BlockId, Bytes>>>;
 
 struct DataHandler {
     blocks: Blocks,
@@ -310,22 +310,22 @@ impl Handler for DataHandler {
 }
 
 /// One server of the fake cluster.
-pub(crate) struct FakeServer {
-    pub(crate) address: NodeAddress,
+pub struct FakeServer {
+    pub address: NodeAddress,
     fault: Arc<Mutex<Fault>>,
     /// The stored blocks, if this is a data server.
-    pub(crate) blocks: Blocks,
+    pub blocks: Blocks,
     tasks: Tasks,
 }
 
 impl FakeServer {
     /// Sets the fault from now on.
-    pub(crate) fn set(&self, fault: Fault) {
+    pub fn set(&self, fault: Fault) {
         *self.fault.lock() = fault;
     }
 
     /// Breaks all connections and stops listening.
-    pub(crate) async fn die(&self) {
+    pub async fn die(&self) {
         self.tasks.stop_within(Duration::ZERO).await;
     }
 }
@@ -351,11 +351,11 @@ async fn carry(near: TcpStream, far: TcpStream, pause: Duration) {
 }
 
 /// The fake cluster.
-pub(crate) struct Fake {
-    pub(crate) world: Arc<World>,
-    pub(crate) meta: Vec<FakeServer>,
+pub struct Fake {
+    pub world: Arc<World>,
+    pub meta: Vec<FakeServer>,
     /// The data servers by node.
-    pub(crate) data: HashMap<NodeId, FakeServer>,
+    pub data: HashMap<NodeId, FakeServer>,
 }
 
 async fn bind<H: Handler>(role: Role, node: NodeId, handler: H) -> (NodeAddress, Tasks) {
@@ -369,7 +369,7 @@ async fn bind<H: Handler>(role: Role, node: NodeId, handler: H) -> (NodeAddress,
 impl Fake {
     /// Starts the servers. Each data server is in its own failure domain. A group has three members, or all
     /// data servers if there are fewer than three.
-    pub(crate) async fn start(meta_count: u64, data_count: u64) -> Self {
+    pub async fn start(meta_count: u64, data_count: u64) -> Self {
         let world = Arc::new(World {
             view: Mutex::default(),
             clock: AtomicU64::new(1_000_000_000),
@@ -420,22 +420,22 @@ impl Fake {
     }
 
     /// The addresses of the metadata servers.
-    pub(crate) fn addresses(&self) -> Vec<NodeAddress> {
+    pub fn addresses(&self) -> Vec<NodeAddress> {
         self.meta.iter().map(|m| m.address.clone()).collect()
     }
 
     /// Connects a client with `options`.
-    pub(crate) async fn connect(&self, options: super::ClientOptions) -> super::Client {
+    pub async fn connect(&self, options: super::ClientOptions) -> super::Client {
         super::Client::connect(&self.addresses(), options).await.unwrap()
     }
 
     /// Connects a client whose calls take at most `call_timeout`.
-    pub(crate) async fn client_within(&self, call_timeout: Duration) -> super::Client {
+    pub async fn client_within(&self, call_timeout: Duration) -> super::Client {
         self.connect(super::ClientOptions { call_timeout, ..super::ClientOptions::default() }).await
     }
 
     /// Connects a client that uses all metadata servers and whose calls take at most ten seconds.
-    pub(crate) async fn client(&self) -> super::Client {
+    pub async fn client(&self) -> super::Client {
         let options = super::ClientOptions {
             spread: super::Spread::Even,
             call_timeout: Duration::from_secs(10),
@@ -445,12 +445,12 @@ impl Fake {
     }
 
     /// Raises the cluster from the first format level to the newest.
-    pub(crate) fn raise_level(&self) {
+    pub fn raise_level(&self) {
         self.world.apply(Op::RaiseLevel(crate::types::Level::NEWEST)).unwrap();
     }
 
     /// Ends all sessions, as if the keep-alives had stopped.
-    pub(crate) fn expire_sessions(&self) {
+    pub fn expire_sessions(&self) {
         let sessions = namespace::sessions(&self.world.view()).unwrap();
         let done = self.world.apply(Op::ExpireSessions(sessions.into_iter().map(|s| s.session).collect()));
         assert_eq!(done, Ok(UpdateReply::Done));
@@ -458,7 +458,7 @@ impl Fake {
 
     /// Lets the replies of the first `count` data servers pass through a slow network, 1 KiB per `pause`.
     /// Applies to clients that connect afterwards.
-    pub(crate) async fn slow_down(&self, count: usize, pause: Duration) {
+    pub async fn slow_down(&self, count: usize, pause: Duration) {
         let nodes = namespace::map(&self.world.view()).unwrap().data.into_values().take(count);
         for DataNode { node, name, address: behind, http, domain, capacity, .. } in nodes {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -476,7 +476,7 @@ impl Fake {
     }
 
     /// Sets the free space of each data server in the cluster map.
-    pub(crate) fn set_free(&self, free: u64) {
+    pub fn set_free(&self, free: u64) {
         let map = namespace::map(&self.world.view()).unwrap();
         let report = |node: &DataNode| NodeReport {
             node: node.node,
@@ -488,7 +488,7 @@ impl Fake {
     }
 
     /// The violations that a check of the namespace finds.
-    pub(crate) fn violations(&self) -> Vec<String> {
+    pub fn violations(&self) -> Vec<String> {
         namespace::check(&self.world.view()).unwrap()
     }
 }

@@ -70,7 +70,7 @@ async fn keep_alive(core: Arc<Core>, stop: StopSignal) {
                 opened = core.session(core.deadline()) => if let Err(error) = opened
                     && let Some(failures) = opening.failed(&error)
                 {
-                    tracing::warn!(%error, failures, "files are open, but no session can be opened");
+                    logs::warn!(%error, failures, "files are open, but no session can be opened");
                 }
             }
         }
@@ -99,7 +99,7 @@ async fn keep_alive(core: Arc<Core>, stop: StopSignal) {
         let mut ticket = Ticket::take(&session, &Cred::root(), Update::CloseSession, &core.settle).await;
         let deadline = runtime::now() + CLOSE_TIMEOUT;
         if let Err(error) = core.run(&mut ticket, deadline).await {
-            tracing::debug!(session = session.id().0, %error, "cannot close the session: it will expire");
+            logs::debug!(session = session.id().0, %error, "cannot close the session: it will expire");
         }
         // Give the session up even if the cluster did not answer. The client then makes no attempt to settle
         // the `CloseSession` request.
@@ -117,7 +117,7 @@ async fn keep_once(core: &Core, session: &Session, failures: &Failures) -> bool 
             Ok(MetaReply::KeptAlive { ask, epoch }) => {
                 session.confirm(sent);
                 if let Some((failures, lasted)) = failures.ended() {
-                    tracing::info!(
+                    logs::info!(
                         session = session.id().0,
                         failures,
                         ?lasted,
@@ -138,24 +138,24 @@ async fn keep_once(core: &Core, session: &Session, failures: &Failures) -> bool 
                 handles.extend(ask.into_iter().map(|inode| (inode, holds(inode))));
             }
             Ok(MetaReply::SessionGone) => {
-                tracing::warn!(session = session.id().0, "session has expired: its locks are gone");
+                logs::warn!(session = session.id().0, "session has expired: its locks are gone");
                 session.set_gone();
                 return true;
             }
             // The servers refuse the key, and the session may have expired. Give the session up. Otherwise
             // later updates would wait for earlier updates that can never be settled.
             Err(error) if error.is_about_key() && !session.surely_lives() => {
-                tracing::warn!(session = session.id().0, %error, "session has ended: the key is refused");
+                logs::warn!(session = session.id().0, %error, "session has ended: the key is refused");
                 session.set_gone();
                 return true;
             }
             Ok(other) => {
-                tracing::warn!(answer = ?other, "unexpected answer to a keep-alive");
+                logs::warn!(answer = ?other, "unexpected answer to a keep-alive");
                 return true;
             }
             Err(error) => {
                 if let Some(failures) = failures.failed(&error) {
-                    tracing::warn!(session = session.id().0, %error, failures, "keep-alive failed");
+                    logs::warn!(session = session.id().0, %error, failures, "keep-alive failed");
                 }
                 return false;
             }
@@ -183,7 +183,7 @@ async fn follow_map(core: Arc<Core>, stop: StopSignal) {
                 return;
             }
             if let Some(failures) = failures.failed(&error) {
-                tracing::warn!(%error, failures, "cannot refresh the cluster map");
+                logs::warn!(%error, failures, "cannot refresh the cluster map");
             }
             runtime::sleep(RETRY_PAUSE).await;
             core.map_wanted.notify_one();
@@ -211,7 +211,7 @@ async fn settle_one(core: &Core, mut ticket: Ticket) {
     while !ticket.session().is_gone() {
         match core.run(&mut ticket, core.deadline()).await {
             Err(super::ClientError::Rpc { last, .. }) => {
-                tracing::debug!(error = %last, "a dropped call is not settled yet");
+                logs::debug!(error = %last, "a dropped call is not settled yet");
                 runtime::sleep(RETRY_PAUSE).await;
             }
             // Any answer settles the call.

@@ -222,7 +222,7 @@ fn unknown_variable(name: &str, prefix: &str, path: &str, keys: &[Key]) -> Resul
         return Err(ConfigError::UnknownKey { key: name.to_owned(), nearest });
     }
     let nearest = nearest.unwrap_or_default();
-    tracing::warn!(variable = %name, %nearest, "environment variable matches no key of this server");
+    logs::warn!(variable = %name, %nearest, "environment variable matches no key of this server");
     Ok(())
 }
 
@@ -237,8 +237,8 @@ fn variable(path: &str) -> String {
 }
 
 /// True for a variable with the prefix that is never a key of a server's configuration.
-#[cfg(test)]
-pub(crate) fn is_reserved(name: &str) -> bool {
+#[doc(hidden)]
+pub fn is_reserved(name: &str) -> bool {
     path_of(name).is_some_and(|path| ENV_RESERVED.contains(&path.as_str()))
 }
 

@@ -89,7 +89,7 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
         pause = match outcome {
             Ok(Pass { compared, fetched, failed }) => {
                 if fetched + failed > 0 {
-                    tracing::info!(compared, fetched, failed, "catch-up pass ended");
+                    logs::info!(compared, fetched, failed, "catch-up pass ended");
                 }
                 worker.say(format!(
                     "waits; last pass compared {compared} blocks, fetched {fetched}, {failed} failed"
@@ -319,7 +319,7 @@ async fn store(core: &Core, block: BlockRef, data: Bytes, from: &str) -> Result<
     });
     match futures::join!(stored, runtime::sleep_until(due)).0 {
         Ok(_) => {
-            tracing::info!(block = %block.id, replica = %from, step = "catch_up", "block fetched");
+            logs::info!(block = %block.id, replica = %from, step = "catch_up", "block fetched");
             Ok(())
         }
         Err(error) => Err(format!("block={} step=store reason={error}", block.id)),

@@ -94,7 +94,7 @@ impl Guard {
                 }
             }
             // No warning here: `membership` already warns if the metadata servers do not answer.
-            Err(error) => tracing::debug!(%error, "cannot ask the metadata servers for revoked keys"),
+            Err(error) => logs::debug!(%error, "cannot ask the metadata servers for revoked keys"),
         }
     }
 

@@ -43,7 +43,7 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
             }
             if let Err(error) = round(&core, signs).await {
                 if let Some(failures) = failures.failed(&error) {
-                    tracing::info!(%error, failures, "cannot note how far the metadata has come; trying again");
+                    logs::info!(%error, failures, "cannot note how far the metadata has come; trying again");
                 }
                 if signs {
                     core.blocks_changed.notify_one();
@@ -121,7 +121,7 @@ pub(super) async fn accept(core: &Core) -> Result<bool, RpcError> {
         Ok(()) | Err(StoreError::NoDirectory) => *witness = accepted,
         Err(error) => return Err(RpcError::StoreFailed { reason: error.to_string() }),
     }
-    tracing::warn!(index = %accepted.mark.index, "an operator has accepted the older state of the metadata");
+    logs::warn!(index = %accepted.mark.index, "an operator has accepted the older state of the metadata");
     set_alarm(core, None);
     Ok(true)
 }
@@ -152,8 +152,8 @@ fn set_alarm(core: &Core, alarm: Option<LogIndex>) {
         return;
     }
     match trouble(core) {
-        Some(Trouble { what, hint }) => tracing::error!("{what}: {hint}"),
-        None => tracing::info!("this server relies on the metadata again"),
+        Some(Trouble { what, hint }) => logs::error!("{what}: {hint}"),
+        None => logs::info!("this server relies on the metadata again"),
     }
     core.forget_state();
 }
@@ -166,7 +166,7 @@ async fn keep(core: &Core, witness: &mut Witness, in_all: bool) {
     if let Err(error) = core.with_store("witness", move |store| store.keep_witness(witness, in_all)).await
         && let Some(failures) = FAILURES.failed(&error)
     {
-        tracing::warn!(%error, failures, "cannot store how far the metadata has come");
+        logs::warn!(%error, failures, "cannot store how far the metadata has come");
     }
 }
 

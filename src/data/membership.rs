@@ -65,12 +65,12 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
         pause = match outcome {
             Ok(()) => {
                 if let Some((failures, lasted)) = failures.ended() {
-                    tracing::info!(failures, ?lasted, "metadata servers answer again");
+                    logs::info!(failures, ?lasted, "metadata servers answer again");
                 }
                 period
             }
             Err(problem @ Problem::Replaced { .. }) => {
-                tracing::error!(reason = %problem, "another data server has taken the id of this one");
+                logs::error!(reason = %problem, "another data server has taken the id of this one");
                 *core.standing.lock() =
                     Standing { problem: Some(problem.to_string()), ..Standing::default() };
                 tokio::select! {
@@ -100,7 +100,7 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
 /// Logs the problem, and keeps it for the status.
 fn note(core: &Core, problem: &Problem, failures: &Failures) {
     if let Some(failures) = failures.failed(problem) {
-        tracing::warn!(reason = %problem, failures, "metadata servers cannot be reached, or refuse this server; trying again");
+        logs::warn!(reason = %problem, failures, "metadata servers cannot be reached, or refuse this server; trying again");
     }
     core.standing.lock().problem = Some(problem.to_string());
 }
@@ -128,7 +128,7 @@ async fn register(core: &Core) -> Result<(), Problem> {
     match core.meta.register(&spec, cluster, &core.store.formerly()).await? {
         (MetaReply::Registered { cluster: theirs, map }, with) => {
             if cluster.is_some_and(|ours| ours != theirs) {
-                tracing::warn!(from = ?cluster, to = %theirs, "this server's cluster was restored from a dump; switching to the restored cluster");
+                logs::warn!(from = ?cluster, to = %theirs, "this server's cluster was restored from a dump; switching to the restored cluster");
                 core.with_store("move", move |store| store.move_to(theirs)).await?;
                 core.forget_peers();
                 *core.kept.lock() = None;
@@ -142,7 +142,7 @@ async fn register(core: &Core) -> Result<(), Problem> {
             let index = history::look(core).await?;
             *core.published_until.lock() = index;
             core.learn(*map);
-            tracing::info!(%cluster, %with, "registered");
+            logs::info!(%cluster, %with, "registered");
             note_absence(core);
             core.standing.lock().registered(with);
             core.blocks_changed.notify_one();
@@ -166,7 +166,7 @@ async fn take_back(core: &Core) {
     let two = MetaRequest::Replaced { node: core.node, address: core.address.clone() };
     loop {
         if let Err(error) = core.meta.ask(&two).await {
-            tracing::debug!(%error, "cannot tell the cluster that two data servers have one id");
+            logs::debug!(%error, "cannot tell the cluster that two data servers have one id");
         }
         runtime::sleep(REGISTER_PAUSE_MAX).await;
         // The map's entry for this server's id now describes the other data server. Trust a `Down` in that
@@ -215,12 +215,12 @@ async fn heartbeat(core: &Core) -> Result<(), Problem> {
         other => return Err(unexpected(&other).into()),
     };
     if state.is_none() {
-        tracing::warn!("the cluster does not know this server any more; registering again");
+        logs::warn!("the cluster does not know this server any more; registering again");
     }
     let before = core.standing.lock().heard(state);
     let was_away = |state| matches!(state, Some(NodeState::Suspect | NodeState::Down));
     if before != state {
-        tracing::info!(from = ?before, to = ?state, "the cluster changed the state of this server");
+        logs::info!(from = ?before, to = ?state, "the cluster changed the state of this server");
         // While this server was `Suspect` or `Down`, writers may have stored blocks without it.
         if was_away(before) || was_away(state) {
             note_absence(core);

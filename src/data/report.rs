@@ -38,7 +38,7 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
                     runtime::sleep(REFUSED_PAUSE).await;
                 }
                 // No warning here: heartbeats fail for the same reason, and `membership` warns of that.
-                Err(error) => tracing::debug!(%error, "the leader did not get the report"),
+                Err(error) => logs::debug!(%error, "the leader did not get the report"),
             }
         }
     };

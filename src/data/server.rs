@@ -170,7 +170,7 @@ impl DataServer {
         }
 
         spawn_tasks(&core, tasks);
-        tracing::info!(node = %core.node, name = %core.config.name, address = %core.address,
+        logs::info!(node = %core.node, name = %core.config.name, address = %core.address,
             block_count = core.store.block_count(), "data server listens");
         Ok(Self { core, local, tasks: tasks.clone() })
     }
@@ -194,7 +194,7 @@ impl DataServer {
         self.tasks.stop().await;
         let store = self.core.store.clone();
         for dir in runtime::blocking("close-store", move || store.close()).await {
-            tracing::error!(dir = %dir.display(),
+            logs::error!(dir = %dir.display(),
                 "this process cannot end before the data directory answers: calls to it have not returned. Its ports and its other directories are \
                  free already. To end the wait, repair the disk or the program that serves the mount, or `umount -f` the directory");
         }

@@ -200,7 +200,7 @@ pub(super) fn is_meant(stored: &StoredBlock, wanted: &BlockRef) -> bool {
 fn read(store: &BlockStore, wanted: BlockRef, start: u32, end: u32) -> Result<Bytes, StoreError> {
     let stored = store.stat(wanted.id)?;
     if !is_meant(&stored, &wanted) {
-        tracing::error!(block = %wanted.id, len = stored.len, checksum = %stored.checksum,
+        logs::error!(block = %wanted.id, len = stored.len, checksum = %stored.checksum,
             wanted_len = wanted.len, wanted_checksum = %wanted.checksum, "the stored block has another length or checksum than requested");
         return Err(StoreError::BlockCorrupt { block: wanted.id, fault: CopyFault::Head });
     }

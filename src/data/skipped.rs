@@ -42,7 +42,7 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
             }
             // No warning: either `membership` warns, or the metadata servers run an older program.
             if let Err(error) = find(&core).await {
-                tracing::debug!(%error, "cannot ask which blocks were published");
+                logs::debug!(%error, "cannot ask which blocks were published");
             }
             found.notify_one();
         }

@@ -64,7 +64,7 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
                     // the troubles as delivered then.
                     Ok(_) | Err(RpcError::Refused { .. }) => is_cleared = now.is_empty(),
                     Err(error) => {
-                        tracing::debug!(%error, "cannot report this server's troubles to the leader")
+                        logs::debug!(%error, "cannot report this server's troubles to the leader")
                     }
                 }
             }

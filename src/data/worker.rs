@@ -142,7 +142,7 @@ impl Worker {
             progress.last_error = what.to_string();
         }
         if let Some(failures) = self.failures.failed(&what) {
-            tracing::warn!(worker = self.job.name(), reason = %what, failures, "worker met an error");
+            logs::warn!(worker = self.job.name(), reason = %what, failures, "worker met an error");
         }
         self.say(format!("last error: {what}"));
     }

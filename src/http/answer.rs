@@ -30,7 +30,7 @@ pub(super) fn json<T: Serialize>(status: StatusCode, value: &T) -> Response {
             text(status, "application/json", body)
         }
         Err(e) => {
-            tracing::error!(error = %e, "cannot encode the status as JSON");
+            logs::error!(error = %e, "cannot encode the status as JSON");
             let body = format!(
                 "{{\"code\":{},\"error\":\"the answer cannot be encoded as JSON\",\"hint\":\"\"}}\n",
                 code::INTERNAL

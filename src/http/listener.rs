@@ -86,7 +86,7 @@ impl axum::serve::Listener for Bounded {
                 Err(error) => {
                     static FAILURES: Failures = Failures::new();
                     if let Some(failures) = FAILURES.failed(&error) {
-                        tracing::warn!(%error, failures, "http accept failed");
+                        logs::warn!(%error, failures, "http accept failed");
                     }
                     runtime::sleep(ACCEPT_PAUSE).await;
                 }

@@ -64,10 +64,10 @@ impl HttpServer {
                 .with_graceful_shutdown(async move { stopping.stopped().await })
                 .await;
             if let Err(error) = served {
-                tracing::error!(%error, "http server ended");
+                logs::error!(%error, "http server ended");
             }
         });
-        tracing::info!(address = %address, "http listens");
+        logs::info!(address = %address, "http listens");
         Ok(Self { address, tasks })
     }
 

@@ -172,7 +172,7 @@ async fn every_endpoint_answers() {
 /// checks the same for the JSON keys.
 #[test]
 fn words_of_a_status_never_change() {
-    let source = "src/wire/status.rs";
+    let source = "src/base/wire/status.rs";
     let all = [Health::Ok, Health::Degraded, Health::Down];
     golden::covers("Health", source, &golden::of("Health", all));
     assert_eq!(serde_json::json!(all), serde_json::json!(["ok", "degraded", "down"]));

@@ -127,7 +127,7 @@ impl DataServers {
             );
         }
         if !(unchanged && known.is_some_and(|k| k.state.takes_blocks())) {
-            tracing::info!(node = %spec.name, id = %spec.node, address = %spec.address, "data server registers");
+            logs::info!(node = %spec.name, id = %spec.node, address = %spec.address, "data server registers");
             // If the directories of an unknown server name this cluster, the state is older than the server.
             let rejoins = known.is_none() && cluster.is_some() && self.reader.level()? >= Level::SAFEGUARDS;
             let op = if rejoins { Op::Backup(BackupStep::Rejoin(spec)) } else { Op::RegisterData(spec) };

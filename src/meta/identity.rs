@@ -144,7 +144,7 @@ impl Identity {
         if let Err(error) = self.disk.unlink(&self.dir.join(FOUNDING))
             && error.kind() != io::ErrorKind::NotFound
         {
-            tracing::warn!(dir = %self.dir.display(), file = FOUNDING, %error, "cannot delete a file");
+            logs::warn!(dir = %self.dir.display(), file = FOUNDING, %error, "cannot delete a file");
         }
         Ok(())
     }
@@ -240,7 +240,8 @@ fn decode(bytes: &[u8]) -> Result<Told, String> {
 }
 
 /// Decodes any bytes: first as they are, then with a correct checksum, which a fuzzer cannot guess.
-pub(crate) fn fuzz(input: &[u8]) {
+#[doc(hidden)]
+pub fn fuzz(input: &[u8]) {
     drop(decode(input));
     for len in [BODY_LEN, BODY_LEN + LEVEL_LEN] {
         let Some(body) = input.get(..len) else { return };
@@ -252,7 +253,8 @@ pub(crate) fn fuzz(input: &[u8]) {
 }
 
 /// Valid inputs of [`fuzz`].
-pub(crate) fn fuzz_seeds() -> Vec<Vec<u8>> {
+#[doc(hidden)]
+pub fn fuzz_seeds() -> Vec<Vec<u8>> {
     let told = Told { node: NodeId(3), cluster: Some(ClusterId(9)), level: Level::FIRST };
     let others = [Told { cluster: None, ..told }, told, Told { level: Level(2), ..told }];
     others.iter().map(encode).collect()

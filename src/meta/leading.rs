@@ -81,7 +81,7 @@ async fn lead(
     // The read index of a leader covers its own first entry, and so all entries of earlier terms.
     if let Err(error) = service.linearize(runtime::now() + TAKE_OVER).await {
         if let Some(failures) = failures.failed(&error) {
-            tracing::warn!(term, %error, failures, "the new leader cannot take over yet");
+            logs::warn!(term, %error, failures, "the new leader cannot take over yet");
         }
         return;
     }
@@ -97,10 +97,10 @@ async fn lead(
     let upkeep = Arc::new(Upkeep::new(service.reader.clone(), service.proposer.clone(), patience));
     *service.upkeep.write() = Some(upkeep.clone());
     service.leader.send_replace(Some(leader.clone()));
-    tracing::info!(term, node = %service.node, "this server is now the leader");
+    logs::info!(term, node = %service.node, "this server is now the leader");
     let newest = service.state.read(namespace::superblock).ok().flatten().map(|s| s.newest);
     if let Some(note) = newest.and_then(|newest| notes::of_times(newest, runtime::wall_clock())) {
-        tracing::warn!(term, "{note}");
+        logs::warn!(term, "{note}");
     }
     *service.state.changed() = Some(Changed::default());
     let recalling = service.clone();
@@ -129,7 +129,7 @@ async fn lead(
     service.leader.send_replace(None);
     rewriter.cancel().await;
     *service.state.changed() = None;
-    tracing::info!(term, node = %service.node, "this server is no longer the leader");
+    logs::info!(term, node = %service.node, "this server is no longer the leader");
 }
 
 fn leads_in(consensus: &Consensus, node: NodeId, term: u64) -> bool {
@@ -151,7 +151,7 @@ async fn tick_through(
         if let Err(error) = tick(service, config, leader).await
             && let Some(failures) = failures.failed(&error)
         {
-            tracing::warn!(term, %error, failures, "a decision of the leader was not committed: the leader decides again at the next tick");
+            logs::warn!(term, %error, failures, "a decision of the leader was not committed: the leader decides again at the next tick");
         }
         let rests = runtime::now();
         // It is safe to cancel any of these branches. The loop also wakes up when the leader changes.
@@ -166,7 +166,7 @@ async fn tick_through(
         // leads by now. If this server is the only voter, it goes on leading with new tables. The timeouts of
         // all sessions and data servers then start afresh, as after a crash.
         if runtime::now().saturating_duration_since(rests) > STOOD_STILL {
-            tracing::warn!(term, node = %service.node, "this server was suspended: it drops the tables of the leader");
+            logs::warn!(term, node = %service.node, "this server was suspended: it drops the tables of the leader");
             break;
         }
     }
@@ -178,14 +178,14 @@ async fn tick(service: &Arc<Service>, config: &LeaderConfig, leader: &Leader) ->
     let founded = service.cluster().is_some();
     if !founded {
         let cluster = ClusterId(runtime::random_u128());
-        tracing::info!(%cluster, "this server founds the cluster");
+        logs::info!(%cluster, "this server founds the cluster");
         let op = Op::Found { cluster, hash_seed: runtime::random_u64(), layout: config.layout };
         match service.proposer.submit(op).await? {
             // Raise the format level now: the new cluster holds nothing yet that an older program would have
             // to read.
             Ok(_) => service.membership.begin_to_raise(),
             // Another leader has founded the cluster first.
-            Err(refused) => tracing::debug!(%refused, "another leader has founded the cluster"),
+            Err(refused) => logs::debug!(%refused, "another leader has founded the cluster"),
         }
     }
     service.membership.finish_change().await;
@@ -211,7 +211,7 @@ async fn tick(service: &Arc<Service>, config: &LeaderConfig, leader: &Leader) ->
     }
     for outcome in futures::future::join_all(ops.into_iter().map(|op| service.proposer.submit(op))).await {
         if let Err(refused) = outcome? {
-            tracing::warn!(%refused, "the namespace refused a decision of the leader");
+            logs::warn!(%refused, "the namespace refused a decision of the leader");
         }
     }
     Ok(())

@@ -261,7 +261,7 @@ fn answer_waiters(outcome: Result<Vec<Reply>, ConsensusError>, waiters: Waiters)
         }
         Ok(replies) => {
             let reason = format!("{} replies to {} commands", replies.len(), waiters.len());
-            tracing::error!(%reason, "a log entry did not get one reply for each command");
+            logs::error!(%reason, "a log entry did not get one reply for each command");
             answer_all(waiters, &RpcError::Internal { reason });
         }
         Err(e) => answer_all(waiters, &e.into()),

@@ -338,12 +338,12 @@ impl Pulses {
         if self.are_full.swap(are_full, Ordering::Relaxed) != are_full {
             let disks: Vec<_> = disks.rooms().collect();
             if are_full {
-                tracing::error!(
+                logs::error!(
                     ?disks,
                     "the disks of the metadata servers are full: files can be read and removed, but not made or written"
                 );
             } else {
-                tracing::info!(
+                logs::info!(
                     ?disks,
                     "the disks of the metadata servers have room again: files can be made and written"
                 );
@@ -382,7 +382,7 @@ impl Pulses {
             }
             // A debug message is enough, because the status names the servers that are silent.
             Err(error) => {
-                tracing::debug!(%node, %error, "a metadata server does not report its disk and clock");
+                logs::debug!(%node, %error, "a metadata server does not report its disk and clock");
                 self.failed(node, &error, runtime::now());
             }
         }
@@ -401,7 +401,7 @@ pub(super) async fn run(pulses: Arc<Pulses>, consensus: Consensus, peers: Arc<Pe
         }
         let ahead = pulses.odd_clocks(runtime::now()).into_iter().find(|(node, _)| *node == pulses.own.node);
         if let Some((_, ahead)) = ahead.filter(|_| !was_odd) {
-            tracing::warn!(
+            logs::warn!(
                 ahead = %seconds(ahead),
                 "the clock of this machine differs from those of the other metadata servers: set the clock \
                  (NTP). While this server leads, files get their times from this clock"
@@ -416,7 +416,7 @@ pub(super) async fn run(pulses: Arc<Pulses>, consensus: Consensus, peers: Arc<Pe
         if pulses.is_double.swap(is_double, Ordering::Relaxed) != is_double {
             consensus.let_elect(!is_double);
             if is_double {
-                tracing::error!(called_at = ?called.addresses, own = %pulses.own.address, reason = DOUBLE, "this server refuses all requests");
+                logs::error!(called_at = ?called.addresses, own = %pulses.own.address, reason = DOUBLE, "this server refuses all requests");
             }
         }
         let disks = pulses.disks(&consensus);

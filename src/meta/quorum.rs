@@ -72,7 +72,7 @@ impl Quorum {
                     missing -= 1;
                 }
                 Err(error) => {
-                    tracing::debug!(%error, "a metadata server does not say how far its log reaches");
+                    logs::debug!(%error, "a metadata server does not say how far its log reaches");
                     // Make the next round begin with the next server. If `turn` has changed meanwhile,
                     // another round has already done so.
                     let _ = self.turn.compare_exchange(

@@ -12,16 +12,16 @@ use crate::runtime::disk::RealDisk;
 use crate::types::DumpStamp;
 
 /// The state that a directory holds.
-pub(crate) struct Salvaged {
-    pub(crate) frozen: Frozen,
-    pub(crate) stamp: DumpStamp,
+pub struct Salvaged {
+    pub frozen: Frozen,
+    pub stamp: DumpStamp,
     /// What was damaged or missing.
-    pub(crate) notes: Vec<String>,
+    pub notes: Vec<String>,
 }
 
 /// Reads `directory`, and works in the empty directory `scratch`, which the caller removes. Does blocking
 /// I/O.
-pub(crate) fn salvage(directory: &Path, scratch: &Path) -> Result<Salvaged, StoreError> {
+pub fn salvage(directory: &Path, scratch: &Path) -> Result<Salvaged, StoreError> {
     let mut notes = Vec::new();
     let state = State::open_copy(StateConfig::new(scratch), &directory.join("state"), &mut notes)?;
     let doubt = raft::replay(&RealDisk, &directory.join("log"), &state)?;

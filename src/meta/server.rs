@@ -150,13 +150,13 @@ impl MetaServer {
             tokio::select! {
                 joined = consensus.bootstrap(addresses, founds) => {
                     if let Err(error) = joined {
-                        tracing::error!(%error, "cannot join the cluster");
+                        logs::error!(%error, "cannot join the cluster");
                     }
                 }
                 () = stop.stopped() => {}
             }
         });
-        tracing::info!(%node, name = %config.name, address = %local, "metadata server listens");
+        logs::info!(%node, name = %config.name, address = %local, "metadata server listens");
         Ok(Self { service, source, local, tasks: tasks.clone() })
     }
 
@@ -360,7 +360,7 @@ async fn refuse_misfits(
         ));
     }
     if !strangers.is_empty() {
-        tracing::error!(cluster = %ours, others = list.join(", "), "metadata servers of another cluster in `peers`");
+        logs::error!(cluster = %ours, others = list.join(", "), "metadata servers of another cluster in `peers`");
     }
     Ok(())
 }

@@ -105,7 +105,7 @@ async fn learn_cluster(
             () = runtime::sleep(CLUSTER_LOOK) => {}
         }
     };
-    tracing::info!(%cluster, "this server belongs to a cluster");
+    logs::info!(%cluster, "this server belongs to a cluster");
     server.set_cluster(cluster);
     peers.set_cluster(cluster);
     consensus.set_cluster(cluster);
@@ -113,12 +113,12 @@ async fn learn_cluster(
     if let (Some(layout), Ok(has)) = (layout, has)
         && let Some(note) = notes::of_layout(layout, has)
     {
-        tracing::warn!("{note}");
+        logs::warn!("{note}");
     }
     let keep = move || identity.adopt(cluster).map(|()| identity);
     match runtime::blocking("keep-cluster", keep).await {
         Ok(identity) => keep_level(&reader, &consensus, identity, last, &stop).await,
-        Err(error) => tracing::error!(%error, "cannot store the cluster id in this server's directory"),
+        Err(error) => logs::error!(%error, "cannot store the cluster id in this server's directory"),
     }
 }
 
@@ -128,7 +128,7 @@ fn allow_preallocation(consensus: &Consensus, identity: &Identity) {
     if identity.level() >= Level::PACKED
         && let Err(error) = consensus.room_ahead()
     {
-        tracing::warn!(%error, "the raft log cannot preallocate its files");
+        logs::warn!(%error, "the raft log cannot preallocate its files");
     }
 }
 
@@ -146,12 +146,12 @@ async fn keep_level(
     while identity.level() < last {
         match reader.level() {
             Ok(level) if level > identity.level() => {
-                tracing::info!(%level, "the cluster works at a new format level");
+                logs::info!(%level, "the cluster works at a new format level");
                 let keep = move || identity.keep_level(level).map(|()| identity);
                 identity = match runtime::blocking("keep-level", keep).await {
                     Ok(identity) => identity,
                     Err(error) => {
-                        return tracing::error!(%error, "cannot store the format level in this server's directory");
+                        return logs::error!(%error, "cannot store the format level in this server's directory");
                     }
                 };
                 allow_preallocation(consensus, &identity);
@@ -159,7 +159,7 @@ async fn keep_level(
             Ok(_) => {}
             Err(error) => {
                 if let Some(failures) = failures.failed(&error) {
-                    tracing::warn!(%error, failures, "the format level cannot be read now");
+                    logs::warn!(%error, failures, "the format level cannot be read now");
                 }
             }
         }

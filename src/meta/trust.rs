@@ -92,8 +92,8 @@ impl Trustee {
             Err(error) => return Err(RpcError::NotReady { reason: error.to_string() }),
         }
         match step {
-            RightsStep::Revoke(serial) => tracing::info!(%serial, "a key is revoked"),
-            RightsStep::Replace { after, .. } => tracing::info!(after, "tokens have a new signing key"),
+            RightsStep::Revoke(serial) => logs::info!(%serial, "a key is revoked"),
+            RightsStep::Replace { after, .. } => logs::info!(after, "tokens have a new signing key"),
         }
         Ok(MetaReply::Done)
     }
@@ -111,7 +111,7 @@ impl Trustee {
                 Ok(_) | Err(RpcError::NotReady { .. }) => {}
                 Err(error) => {
                     if let Some(failures) = failures.failed(&error) {
-                        tracing::warn!(%error, failures, "the revoked keys cannot be read");
+                        logs::warn!(%error, failures, "the revoked keys cannot be read");
                     }
                 }
             }
@@ -146,7 +146,7 @@ impl Trustee {
                 // If a change is dropped here, the next leader proposes it again.
                 () = stop.stopped() => return,
                 looked = look => if let Err(error) = looked {
-                    tracing::debug!(
+                    logs::debug!(
                         %error,
                         "cannot check or replace the signing key: the leader will try again"
                     );

@@ -33,7 +33,7 @@ use crate::net::{ROOT_SOCKETS, UnixSocket};
 use crate::runtime::{self, StopSignal};
 
 /// The name under which umount(8) runs this program.
-pub(crate) const HELPER: &str = "umount.fuse.pohmelfs";
+pub const HELPER: &str = "umount.fuse.pohmelfs";
 const EXTENSION: &str = "store";
 const STORE: u8 = b's';
 const GIVE_UP: u8 = b'q';
@@ -52,7 +52,7 @@ const REPORT_LEN_MAX: u64 = 4 << 20;
 
 /// Why not everything that was written is known to be durable.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum NotStored {
+pub enum NotStored {
     /// The program still has these writes. `more` counts the names that are left out.
     Unsent { backlog: Backlog, reason: String, names: Vec<String>, more: usize },
     /// So many changes have left the log without reaching their place.
@@ -79,7 +79,7 @@ impl fmt::Display for NotStored {
 }
 
 /// Whether everything is durable.
-pub(crate) type Stored = Result<(), NotStored>;
+pub type Stored = Result<(), NotStored>;
 
 #[derive(Debug, Serialize, Deserialize)]
 enum Report {
@@ -89,12 +89,12 @@ enum Report {
 }
 
 /// The path of the socket of a mount.
-pub(crate) fn socket_of(mounted: &MountEntry) -> PathBuf {
+pub fn socket_of(mounted: &MountEntry) -> PathBuf {
     status::socket_of(mounted).with_extension(EXTENSION)
 }
 
 /// The sockets of root's mounts, also of those that are detached or in other mount namespaces.
-pub(crate) fn sockets_of_root() -> Vec<PathBuf> {
+pub fn sockets_of_root() -> Vec<PathBuf> {
     // The directory is missing until root mounts.
     let paths = std::fs::read_dir(ROOT_SOCKETS).into_iter().flatten().flatten().map(|entry| entry.path());
     paths.filter(|path| path.extension().is_some_and(|found| found == EXTENSION)).collect()
@@ -148,8 +148,8 @@ impl Ending {
                 () = self.given_up() => return Err(self.unsent("the unmount was forced".to_owned())),
                 () = runtime::sleep(LOG_PERIOD) => {}
             }
-            let files = (!is_named).then(|| tracing::field::debug(self.fs.backlog_names()));
-            tracing::warn!(files, "waiting for the cluster to store {}", self.fs.backlog());
+            let files = (!is_named).then(|| logs::tracing::field::debug(self.fs.backlog_names()));
+            logs::warn!(files, "waiting for the cluster to store {}", self.fs.backlog());
             is_named = true;
         }
         match self.fs.client().write_back_use().lost.saturating_sub(told) {
@@ -161,7 +161,7 @@ impl Ending {
     /// Logs and returns what is not stored now.
     pub(super) fn unsent(&self, reason: String) -> NotStored {
         let (backlog, mut names) = (self.fs.backlog(), self.fs.backlog_names());
-        tracing::error!(reason, files = ?names, "not stored: {backlog}");
+        logs::error!(reason, files = ?names, "not stored: {backlog}");
         let more = names.len().saturating_sub(NAMED_MAX);
         names.truncate(NAMED_MAX);
         NotStored::Unsent { backlog, reason, names, more }
@@ -204,7 +204,7 @@ impl Ending {
             said = self.answer(&mut stream) => said,
         };
         if let Err(error) = said {
-            tracing::debug!(%error, "the command that unmounts has left");
+            logs::debug!(%error, "the command that unmounts has left");
         }
     }
 
@@ -241,29 +241,29 @@ async fn send(stream: &mut UnixStream, report: &Report) -> io::Result<()> {
 
 /// The command's side: a connection to the program of a mount. It outlasts the unmount.
 #[derive(Debug)]
-pub(crate) struct Program {
+pub struct Program {
     stream: BufReader<UnixStream>,
     /// The program's last report, once it has ended.
     ended: Option<Stored>,
 }
 
 impl Program {
-    pub(crate) async fn connect(socket: &Path) -> io::Result<Self> {
+    pub async fn connect(socket: &Path) -> io::Result<Self> {
         Ok(Self { stream: BufReader::new(UnixStream::connect(socket).await?), ended: None })
     }
 
     /// Lets the program store everything. Calls `waiting` each second meanwhile.
-    pub(crate) async fn store(&mut self, waiting: impl FnMut(Backlog)) -> Stored {
+    pub async fn store(&mut self, waiting: impl FnMut(Backlog)) -> Stored {
         self.ask(STORE, waiting).await
     }
 
     /// Lets the program end at once. The error names what is lost by that.
-    pub(crate) async fn give_up(&mut self) -> Stored {
+    pub async fn give_up(&mut self) -> Stored {
         self.ask(GIVE_UP, |_| ()).await
     }
 
     /// Returns when the program has ended its session.
-    pub(crate) async fn ended(&mut self) {
+    pub async fn ended(&mut self) {
         while self.next().await.is_ok() {}
     }
 

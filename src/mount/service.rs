@@ -139,12 +139,12 @@ impl Service {
         }
         let behind = if let Some(joined) = joined {
             let (with, pid) = (joined.with.display(), joined.pid);
-            tracing::info!(dir = %dir.display(), %with, pid, "mounted: joined the filesystem of another mount, whose program serves both");
+            logs::info!(dir = %dir.display(), %with, pid, "mounted: joined the filesystem of another mount, whose program serves both");
             Behind::Other(joined)
         } else {
             Behind::Own(Box::new(Server::start(client, dir, options, root.inode).await?))
         };
-        warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        warnings.iter().for_each(|warning| logs::warn!("{warning}"));
         let spare = matches!(behind, Behind::Other(_)).then(|| client.clone());
         Ok(Self { behind, spare, warnings })
     }
@@ -198,7 +198,7 @@ impl Service {
         if table::at(dir).is_some_and(|entry| entry.device == number)
             && let Err(error) = sharing::let_go(dir.to_owned()).await
         {
-            tracing::warn!(dir = %dir.display(), %error, "cannot unmount the directory");
+            logs::warn!(dir = %dir.display(), %error, "cannot unmount the directory");
         }
         true
     }
@@ -226,7 +226,7 @@ impl Service {
 /// Ends a mount that another program serves. If that program cannot store, the directory stays mounted.
 async fn leave(joined: Joined) -> Result<(), MountError> {
     let Some(mut program) = joined.connect().await else { return joined.stop().await };
-    let waiting = |backlog| tracing::info!("waiting for the cluster to store {backlog}");
+    let waiting = |backlog| logs::info!("waiting for the cluster to store {backlog}");
     let stored = program.store(waiting).await;
     if let Err(left @ NotStored::Unsent { .. }) = stored {
         return Err(not_stored(left));
@@ -275,7 +275,7 @@ impl Server {
             // for any directory.
             match Self::serve(client, dir, options, ROOT_INODE, &options.subdir).await {
                 Err(StartError::Mount(MountError::Subdir(error))) => {
-                    tracing::info!(
+                    logs::info!(
                         %error,
                         "other mounts can join this filesystem only if their subdir is the same or lies \
                          below it"
@@ -320,12 +320,12 @@ impl Server {
         let server = Self { mount, ending: Ending::new(fs.clone()), fs, tasks, last_task: Tasks::new() };
         server.tell(options, root_dir);
         if client.map().groups.is_empty() {
-            tracing::warn!(
+            logs::warn!(
                 "the cluster has no group of data servers yet: only small files can be written; see `pohmelfs status`"
             );
         }
         let mount = &server.mount;
-        tracing::info!(
+        logs::info!(
             dir = %mount.dir().display(),
             transport = mount.negotiated().transport.name(),
             io_len_max = mount.negotiated().io_len_max,
@@ -338,7 +338,7 @@ impl Server {
     fn tell(&self, options: &MountOptions, root: &Path) {
         let (mount, tasks) = (&self.mount, &self.tasks);
         let Some(mounted) = table::find(mount.dir()) else {
-            tracing::warn!("the mount is missing in the table of mounts: `pohmelfs stats` will not work");
+            logs::warn!("the mount is missing in the table of mounts: `pohmelfs stats` will not work");
             return;
         };
         match UnixSocket::listen(ending::socket_of(&mounted), 0o600) {
@@ -347,7 +347,7 @@ impl Server {
                     .spawn("mount-ending", self.ending.clone().serve(socket, self.last_task.stopping()));
             }
             Err(error) => {
-                tracing::warn!(%error, "cannot open the socket for unmounts: they will show no progress")
+                logs::warn!(%error, "cannot open the socket for unmounts: they will show no progress")
             }
         }
         let mut shares = false;
@@ -358,7 +358,7 @@ impl Server {
                     tasks.spawn("mount-share", socket.serve(mount.device(), tasks.stopping()));
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "other mounts of the cluster cannot join this one and become separate filesystems")
+                    logs::warn!(%error, "other mounts of the cluster cannot join this one and become separate filesystems")
                 }
             }
         }
@@ -381,7 +381,7 @@ impl Server {
         match StatusSocket::listen(&mounted) {
             Ok(socket) => tasks.spawn("mount-status", socket.serve(move || status.now(), tasks.stopping())),
             Err(error) => {
-                tracing::warn!(%error, "cannot open the status socket: `pohmelfs stats` will not work")
+                logs::warn!(%error, "cannot open the status socket: `pohmelfs stats` will not work")
             }
         }
     }
@@ -403,7 +403,7 @@ impl Server {
         if !matches!(stored, Err(NotStored::Unsent { .. })) {
             closing.await;
         } else if runtime::timeout(HOPELESS_CLOSE_TIMEOUT, closing).await.is_err() {
-            tracing::info!("the session is left to expire");
+            logs::info!("the session is left to expire");
         }
         self.last_task.stop().await;
         stored.map_err(not_stored).and(unmounted)

@@ -60,7 +60,7 @@ impl Turn {
             File::options().create(true).append(true).open(Path::new(ROOT_SOCKETS).join("mounting.lock"))
         };
         let given_up = |error: io::Error| {
-            tracing::warn!(%error, "cannot take the mount lock: mounts that start at the same time may become separate filesystems");
+            logs::warn!(%error, "cannot take the mount lock: mounts that start at the same time may become separate filesystems");
         };
         let file = open().map_err(given_up).ok()?;
         let deadline = runtime::now() + TURN_TIMEOUT;
@@ -113,7 +113,7 @@ impl DeviceSocket {
             });
             match sent {
                 Ok(stream) => {
-                    tracing::info!("another mount on this machine joined this filesystem");
+                    logs::info!("another mount on this machine joined this filesystem");
                     connected.push(stream);
                     // Drop the connections that the other side has closed.
                     connected.retain(|stream| {
@@ -121,7 +121,7 @@ impl DeviceSocket {
                     });
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "cannot send the descriptor of /dev/fuse to another mount");
+                    logs::warn!(%error, "cannot send the descriptor of /dev/fuse to another mount");
                     runtime::sleep(Duration::from_millis(100)).await;
                 }
             }
@@ -178,7 +178,7 @@ impl Others {
         let asked = filesystems.into_values().map(|entries| async {
             let status = status::ask(entries.first()?).await;
             let status =
-                status.inspect_err(|reason| tracing::info!(%reason, "cannot get the status of another mount: that mount is ignored")).ok()?;
+                status.inspect_err(|reason| logs::info!(%reason, "cannot get the status of another mount: that mount is ignored")).ok()?;
             Some(Other { has_same_key: status.settings.get(KEY) == key.as_ref(), entries, status })
         });
         let found = join_all(asked).await.into_iter().flatten();
@@ -352,7 +352,7 @@ impl Joined {
             watched = ended => watched,
         };
         if let Err(error) = watched {
-            tracing::warn!(
+            logs::warn!(
                 %error,
                 "cannot watch the mount: after unmounting the directory, end this program yourself"
             );
@@ -386,7 +386,7 @@ impl Joined {
 pub(super) async fn let_go(dir: PathBuf) -> Result<(), MountError> {
     let unmounted = runtime::blocking("unmount", move || match unmount(&dir, UnmountFlags::NOFOLLOW) {
         Err(Errno::BUSY) => {
-            tracing::warn!(
+            logs::warn!(
                 dir = %dir.display(),
                 "detaching the busy directory: files that are open there stay open"
             );

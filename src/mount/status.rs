@@ -198,7 +198,7 @@ impl StatusSocket {
                 stream.shutdown().await
             });
             if !matches!(sent.await, Ok(Ok(()))) {
-                tracing::debug!("the status could not be sent");
+                logs::debug!("the status could not be sent");
             }
             // Closing may take long if the other side has sent data. So use a thread that may block; then a
             // slow close delays only the next status request.

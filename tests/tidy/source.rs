@@ -22,9 +22,11 @@ impl Source {
         Self { path: path.to_owned(), text: text.to_owned(), code, test: is_test(path) }
     }
 
-    /// The folder of `src` that contains the file; none for files directly in `src`.
+    /// The module of the library that contains the file, such as `types` or `meta`.
     pub fn folder(&self) -> Option<&str> {
-        self.path.strip_prefix("src/")?.split_once('/').map(|(folder, _)| folder)
+        let roots = ["src/base/", "src/transport/", "src/"];
+        let below = roots.iter().find_map(|root| self.path.strip_prefix(root))?;
+        below.split_once('/').map(|(folder, _)| folder)
     }
 
     pub fn breach(&self, line: usize, what: impl std::fmt::Display) -> String {
@@ -40,7 +42,8 @@ fn test_modules(path: &str, text: &str) -> Vec<String> {
         _ => path.trim_end_matches(".rs").to_owned(),
     };
     let lines: Vec<&str> = text.lines().map(str::trim).collect();
-    let named = lines.windows(2).filter(|pair| pair[0] == "#[cfg(test)]").filter_map(|pair| {
+    let for_tests = ["#[cfg(test)]", r#"#[cfg(any(test, feature = "testing"))]"#];
+    let named = lines.windows(2).filter(|pair| for_tests.contains(&pair[0])).filter_map(|pair| {
         let declared = pair[1].strip_suffix(';')?;
         let at = declared.find("mod ").filter(|at| *at == 0 || declared.starts_with("pub"))?;
         Some(&declared[at + "mod ".len()..])
@@ -293,7 +296,7 @@ pub fn sources() -> Vec<Source> {
 fn files_of_test_modules_are_recognized() {
     let text =
         "#[cfg(test)]\nmod fake;\n#[cfg(test)]\npub(crate) mod x;\nmod real;\n#[cfg(test)]\nuse a::b;\n";
-    let known = test_modules("src/client/mod.rs", text);
+    let known = test_modules("src/client/lib.rs", text);
     assert_eq!(known, ["src/client/fake.rs", "src/client/fake/", "src/client/x.rs", "src/client/x/"]);
     assert_eq!(test_modules("src/a/b.rs", "    #[cfg(test)]\n    mod tests;")[0], "src/a/b/tests.rs");
 }

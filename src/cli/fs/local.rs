@@ -132,7 +132,7 @@ fn write(file: &File, bytes: &[u8], at: u64) -> io::Result<()> {
         // the kernel starts to write them to the disk. The call does not wait for the disk.
         let len = NonZeroU64::new(bytes.len() as u64);
         if let Err(error) = rustix::fs::fadvise(file, at, len, Advice::DontNeed) {
-            tracing::debug!(%error, "the system decides when to write");
+            logs::debug!(%error, "the system decides when to write");
         }
     }
     Ok(())

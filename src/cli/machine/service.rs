@@ -111,12 +111,12 @@ async fn keep_running(processes: &mut [Process]) -> Result<ExitCode, Failure> {
         for (process, schedule) in processes.iter_mut().zip(&mut schedules) {
             if let Some(status) = process.ended()? {
                 schedule.ended(now, status.code().is_some_and(|code| code != 0));
-                tracing::error!(name = %process.server.name, %status, next_start_in = ?schedule.pause, "server has ended");
+                logs::error!(name = %process.server.name, %status, next_start_in = ?schedule.pause, "server has ended");
             } else if process.id().is_none() && now >= schedule.start {
                 schedule.cannot_start = false;
                 if let Err(reason) = process.start() {
                     schedule.ended(now, true);
-                    tracing::error!(%reason, next_start_in = ?schedule.pause, "server was not started");
+                    logs::error!(%reason, next_start_in = ?schedule.pause, "server was not started");
                 }
             }
         }

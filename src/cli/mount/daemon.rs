@@ -79,7 +79,7 @@ pub(super) fn start(args: &MountArgs, log_file: Option<PathBuf>) -> Result<ExitC
 /// In the child: calls setsid(2), so that signals of the terminal do not reach the child.
 pub(super) fn detach() {
     if let Err(error) = rustix::process::setsid() {
-        tracing::warn!(%error, "cannot detach from the terminal: its signals reach this program");
+        logs::warn!(%error, "cannot detach from the terminal: its signals reach this program");
     }
     // A process whose working directory is on a mount would prevent unmounting it.
     let _ = rustix::process::chdir("/");

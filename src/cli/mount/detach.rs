@@ -122,7 +122,7 @@ async fn as_user(mounted: &MountEntry, is_forced: bool) -> Result<(), String> {
         && let Some(pid) = i32::try_from(status.pid).ok().and_then(Pid::from_raw)
         && let Err(error) = rustix::process::kill_process(pid, Signal::TERM)
     {
-        tracing::debug!(?pid, %error, "the program of the mount has already ended");
+        logs::debug!(?pid, %error, "the program of the mount has already ended");
     }
     Ok(())
 }

@@ -115,7 +115,7 @@ pub(super) fn run(global: &Global, args: &MountArgs) -> Result<ExitCode, Failure
     let timeout = args.timeout.or(given.timeout);
     let memory = args.memory.or(given.memory);
     if given.has_old_times || args.list_attr_ttl.is_some() {
-        tracing::info!(
+        logs::info!(
             "list_ttl and call_window have no effect any more: names and attributes are kept while nobody else changes them"
         );
     }
@@ -219,7 +219,7 @@ async fn serve(dir: &Path, tell: bool, options: MountOptions) -> Result<ExitCode
     loop {
         let signal = tokio::select! {
             () = service.gone() => {
-                tracing::info!(dir = %dir.display(), "unmounted");
+                logs::info!(dir = %dir.display(), "unmounted");
                 break;
             }
             _ = term.recv() => "SIGTERM",
@@ -227,14 +227,14 @@ async fn serve(dir: &Path, tell: bool, options: MountOptions) -> Result<ExitCode
             // The mount outlives its terminal.
             _ = hang_up.recv() => continue,
         };
-        tracing::info!(signal, "asked to stop");
+        logs::info!(signal, "asked to stop");
         // In the foreground mode, somebody waits for the end of this process and gets its exit code.
         if !tell {
             break;
         }
         if !has_refused && !service.store().await {
             has_refused = true;
-            tracing::error!(
+            logs::error!(
                 "the mount goes on and keeps these changes; a second signal ends it even without them"
             );
             continue;
@@ -244,7 +244,7 @@ async fn serve(dir: &Path, tell: bool, options: MountOptions) -> Result<ExitCode
         if signal != "SIGTERM" || std::mem::replace(&mut has_let_go, true) || !service.let_go().await {
             break;
         }
-        tracing::info!(
+        logs::info!(
             "this program serves the other directories until they are unmounted; a second SIGTERM unmounts them"
         );
     }

@@ -120,7 +120,7 @@ async fn unmount(mounted: &MountEntry, way: &Way) -> Result<(), String> {
             failed => failed,
         };
         if is_last && runtime::timeout(END_TIMEOUT, program.ended()).await.is_err() {
-            tracing::debug!("the program of the mount goes on");
+            logs::debug!("the program of the mount goes on");
         }
     }
     let more = if is_last { "" } else { "; its program goes on for the other directories" };

@@ -18,7 +18,7 @@ use crate::wire::message::{BLOCKS_MAX, MetaRequest};
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Sends the abandoned blocks until the client closes.
-pub(in crate::client) async fn report(core: Arc<Core>, stop: StopSignal) {
+pub(crate) async fn report(core: Arc<Core>, stop: StopSignal) {
     let reports = async {
         loop {
             core.data.abandoned.added.notified().await;
@@ -28,7 +28,7 @@ pub(in crate::client) async fn report(core: Arc<Core>, stop: StopSignal) {
             for of_session in blocks.chunk_by(have_one_session) {
                 for page in of_session.chunks(BLOCKS_MAX) {
                     if let Err(error) = send(&core, page).await {
-                        tracing::debug!(%error, "the blocks of failed uploads stay until the session ends");
+                        logs::debug!(%error, "the blocks of failed uploads stay until the session ends");
                     }
                 }
             }

@@ -17,22 +17,22 @@ const UNIT: usize = 4096;
 
 /// Returns the number of units in a budget of `bytes`. The budget has room for at least one block, because a
 /// smaller budget could never transfer a block.
-pub(in crate::client) fn units(bytes: usize) -> usize {
+pub(crate) fn units(bytes: usize) -> usize {
     bytes.max(BLOCK_LEN_MAX as usize).div_ceil(UNIT).min(Semaphore::MAX_PERMITS)
 }
 
 /// A share of the budget for the bytes of one block. Dropping the permit frees that share. `None` would mean
 /// that the semaphore is closed, which never happens.
-pub(in crate::client) type Permit = Option<OwnedSemaphorePermit>;
+pub(crate) type Permit = Option<OwnedSemaphorePermit>;
 
 /// Waits until the budget has room for `len` bytes (at most a block).
-pub(in crate::client) async fn take(budget: &Arc<Semaphore>, len: usize) -> Permit {
+pub(crate) async fn take(budget: &Arc<Semaphore>, len: usize) -> Permit {
     let units = u32::try_from(len.clamp(1, BLOCK_LEN_MAX as usize).div_ceil(UNIT)).unwrap_or(1);
     budget.clone().acquire_many_owned(units).await.ok()
 }
 
 /// Takes budget for `len` bytes (at most a block), if it is free now.
-pub(in crate::client) fn try_take(budget: &Arc<Semaphore>, len: usize) -> Option<OwnedSemaphorePermit> {
+pub(crate) fn try_take(budget: &Arc<Semaphore>, len: usize) -> Option<OwnedSemaphorePermit> {
     let units = u32::try_from(len.clamp(1, BLOCK_LEN_MAX as usize).div_ceil(UNIT)).unwrap_or(1);
     budget.clone().try_acquire_many_owned(units).ok()
 }
@@ -40,29 +40,29 @@ pub(in crate::client) fn try_take(budget: &Arc<Semaphore>, len: usize) -> Option
 /// Total bytes of the blocks that a client holds because they could not be stored. These bytes do not count
 /// against any budget.
 #[derive(Clone, Debug, Default)]
-pub(in crate::client) struct FailedLen(Arc<AtomicUsize>);
+pub(crate) struct FailedLen(Arc<AtomicUsize>);
 
 impl FailedLen {
     /// The total in bytes.
-    pub(in crate::client) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.0.load(Ordering::Relaxed)
     }
 }
 
 /// The bytes of a block that could not be stored. They count in [`FailedLen`] until this value is dropped.
 #[derive(Debug)]
-pub(in crate::client) struct Failed {
+pub(crate) struct Failed {
     bytes: Bytes,
     len: FailedLen,
 }
 
 impl Failed {
-    pub(in crate::client) fn new(bytes: Bytes, len: &FailedLen) -> Self {
+    pub(crate) fn new(bytes: Bytes, len: &FailedLen) -> Self {
         len.0.fetch_add(bytes.len(), Ordering::Relaxed);
         Self { bytes, len: len.clone() }
     }
 
-    pub(in crate::client) const fn bytes(&self) -> &Bytes {
+    pub(crate) const fn bytes(&self) -> &Bytes {
         &self.bytes
     }
 }

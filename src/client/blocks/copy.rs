@@ -27,7 +27,8 @@ struct Span {
 
 impl Client {
     /// Writes the block that `rewrite` describes.
-    pub(crate) async fn copy_block(&self, rewrite: &Rewrite) -> Result<BlockRef, ClientError> {
+    #[doc(hidden)]
+    pub async fn copy_block(&self, rewrite: &Rewrite) -> Result<BlockRef, ClientError> {
         let core = &*self.core;
         let mut bytes = vec![0; rewrite.len as usize];
         let mut ranges = Vec::new();

@@ -64,8 +64,8 @@ pub(super) struct Abandoned {
 
 /// What a data server answered.
 #[derive(Debug)]
-pub(in crate::client) struct Answer {
-    pub(in crate::client) reply: DataReply,
+pub(crate) struct Answer {
+    pub(crate) reply: DataReply,
     pub(super) payload: Bytes,
     /// Checksum of the payload, computed while it arrived.
     pub(super) payload_crc: Option<Checksum>,
@@ -73,7 +73,7 @@ pub(in crate::client) struct Answer {
 
 /// One data server.
 #[derive(Debug)]
-pub(in crate::client) struct DataServer {
+pub(crate) struct DataServer {
     pub(super) node: NodeId,
     pub(super) address: NodeAddress,
     channel: Channel,
@@ -92,7 +92,7 @@ impl DataServer {
     ///
     /// # Errors
     /// If the server answers with an error, or if the exchange fails.
-    pub(in crate::client) async fn call(
+    pub(crate) async fn call(
         &self,
         request: &DataRequest,
         payload: Bytes,
@@ -134,7 +134,7 @@ impl DataServer {
         if record.avoid_until.take().is_some()
             && let Some((failures, lasted)) = self.failures.ended()
         {
-            tracing::info!(server = %self.address, failures, ?lasted, "data server answers again");
+            logs::info!(server = %self.address, failures, ?lasted, "data server answers again");
         }
         if work == Work::Put {
             record.full_until = None;
@@ -176,7 +176,7 @@ impl DataServer {
     pub(super) fn avoid(&self) {
         self.record.lock().avoid_until = Some(runtime::now() + AVOID);
         if let Some(failures) = self.failures.failed("") {
-            tracing::info!(server = %self.address, failures, "data server failed or is silent: others are asked first");
+            logs::info!(server = %self.address, failures, "data server failed or is silent: others are asked first");
         }
     }
 
@@ -290,7 +290,7 @@ impl Way {
 
 /// All data servers that the client has connections to.
 #[derive(Debug)]
-pub(in crate::client) struct DataServers {
+pub(crate) struct DataServers {
     label: String,
     key: Option<Key>,
     tokens: Arc<Tokens>,
@@ -303,7 +303,7 @@ pub(in crate::client) struct DataServers {
 
 impl DataServers {
     /// Starts without connections. Connections that are opened later run their tasks in the runtime `home`.
-    pub(in crate::client) fn new(label: String, key: Option<Key>, tokens: Arc<Tokens>, home: Handle) -> Self {
+    pub(crate) fn new(label: String, key: Option<Key>, tokens: Arc<Tokens>, home: Handle) -> Self {
         Self {
             label,
             key,
@@ -324,7 +324,7 @@ impl DataServers {
     }
 
     /// The connection to a data server; it is established at the first call.
-    pub(in crate::client) fn get(&self, map: &ClusterMap, node: &DataNode) -> Arc<DataServer> {
+    pub(crate) fn get(&self, map: &ClusterMap, node: &DataNode) -> Arc<DataServer> {
         let mut open = self.open.lock();
         if let Some(server) = open.get(&node.node).filter(|s| s.address == node.address) {
             return server.clone();
@@ -352,13 +352,13 @@ impl DataServers {
     }
 
     /// Drops the connections to servers that were removed or have a new address.
-    pub(in crate::client) fn learn(&self, map: &ClusterMap) {
+    pub(crate) fn learn(&self, map: &ClusterMap) {
         let stays = |s: &DataServer| map.data.get(&s.node).is_some_and(|n| n.address == s.address);
         self.open.lock().retain(|_, s| stays(s));
     }
 
     /// True while blocks are being transferred over a slow network, from or to any server.
-    pub(in crate::client) fn is_moving(&self) -> bool {
+    pub(crate) fn is_moving(&self) -> bool {
         // A socket takes outgoing bytes in large portions, but delivers incoming bytes in small portions. So
         // on a slow network the pauses are longer while sending than while receiving.
         let sends = |s: &DataServer| s.channel.is_sending(MOVING_GAP * 3);

@@ -35,11 +35,11 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// No replica could be read.
 #[derive(Debug)]
-pub(in crate::client) struct Unread {
+pub(crate) struct Unread {
     /// Each server that was asked, and its answer.
-    pub(in crate::client) tried: Vec<(NodeId, NodeAddress, String)>,
+    pub(crate) tried: Vec<(NodeId, NodeAddress, String)>,
     /// True if another attempt may succeed, because some server did not answer at all.
-    pub(in crate::client) transient: bool,
+    pub(crate) transient: bool,
     /// True if the attempt took longer than usual because it kept waiting while bytes were arriving.
     pub(super) is_slow: bool,
     /// At least one replica exists but is damaged.
@@ -97,7 +97,7 @@ impl Core {
     /// # Errors
     /// [`Unread`] if no replica returns the right bytes in time. The read waits beyond `deadline` while a
     /// replica is still sending.
-    pub(in crate::client) async fn read_block(
+    pub(crate) async fn read_block(
         &self,
         block: &BlockRef,
         offset: u32,
@@ -207,7 +207,7 @@ impl Core {
                     return Err(unread);
                 } else if patience.is_zero() {
                     for Awaited { server, .. } in &silent {
-                        tracing::debug!(block = %block.id, replica = server.node.0, step = "get", reason = "silent", "no replica answered in time");
+                        logs::debug!(block = %block.id, replica = server.node.0, step = "get", reason = "silent", "no replica answered in time");
                         server.avoid();
                         unread.tried.push((server.node, server.address.clone(), "no answer".to_owned()));
                     }
@@ -228,13 +228,13 @@ impl Core {
                 Ok(bytes) => {
                     server.gave(len, time);
                     for Awaited { server: slow, .. } in &silent {
-                        tracing::debug!(block = %block.id, replica = slow.node.0, step = "get", "silent replica is avoided");
+                        logs::debug!(block = %block.id, replica = slow.node.0, step = "get", "silent replica is avoided");
                         slow.avoid();
                     }
                     return Ok(bytes);
                 }
                 Err(error) => {
-                    tracing::debug!(block = %block.id, replica = server.node.0, step = "get", reason = %error, "cannot read a replica: asking the next server");
+                    logs::debug!(block = %block.id, replica = server.node.0, step = "get", reason = %error, "cannot read a replica: asking the next server");
                     let definite = matches!(
                         error,
                         RpcError::BlockNotFound { .. }
@@ -283,8 +283,8 @@ fn verify(block: &BlockRef, offset: u32, len: u32, answer: Answer) -> Result<Byt
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::PutOptions;
-    use crate::client::testing::Fake;
+    use crate::PutOptions;
+    use crate::testing::Fake;
 
     /// A read may take longer than the timeout of a call as long as bytes arrive.
     #[tokio::test]

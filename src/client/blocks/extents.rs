@@ -27,7 +27,7 @@ const AGAIN_PAUSE: Duration = Duration::from_millis(200);
 
 /// Where the bytes of a piece are.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::client) enum Source {
+pub(crate) enum Source {
     /// Nowhere: the piece reads as zeros.
     Zeros,
     /// In memory: inline bytes that came with the extents, or unpublished writes of this client.
@@ -38,10 +38,10 @@ pub(in crate::client) enum Source {
 
 /// A part of a read. A piece is at most one block long, unless its source is [`Source::Zeros`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::client) struct Piece {
-    pub(in crate::client) offset: u64,
-    pub(in crate::client) len: u64,
-    pub(in crate::client) source: Source,
+pub(crate) struct Piece {
+    pub(crate) offset: u64,
+    pub(crate) len: u64,
+    pub(crate) source: Source,
 }
 
 /// Cuts `offset..end` into pieces. `extents` are those that touch this range, in order.
@@ -80,11 +80,11 @@ pub(super) fn plan(extents: &[Extent], offset: u64, end: u64) -> Vec<Piece> {
 
 /// One page of the plan for a read.
 #[derive(Debug)]
-pub(in crate::client) struct PlanPage {
-    pub(in crate::client) attr: Attr,
-    pub(in crate::client) pieces: Vec<Piece>,
+pub(crate) struct PlanPage {
+    pub(crate) attr: Attr,
+    pub(crate) pieces: Vec<Piece>,
     /// First byte that is not planned yet; none when the range is complete.
-    pub(in crate::client) next: Option<u64>,
+    pub(crate) next: Option<u64>,
 }
 
 impl Core {
@@ -92,7 +92,7 @@ impl Core {
     ///
     /// # Errors
     /// Those of the query.
-    pub(in crate::client) async fn plan_page(
+    pub(crate) async fn plan_page(
         &self,
         cred: &Cred,
         inode: InodeId,
@@ -106,7 +106,7 @@ impl Core {
     ///
     /// # Errors
     /// Those of [`Core::plan_page`].
-    pub(in crate::client) async fn plan_some(
+    pub(crate) async fn plan_some(
         &self,
         cred: &Cred,
         inode: InodeId,
@@ -136,7 +136,7 @@ impl Core {
     /// # Errors
     /// [`ClientError::BlockLost`] when the file still refers to a block that no server returned before
     /// `deadline`.
-    pub(in crate::client) async fn read_piece(
+    pub(crate) async fn read_piece(
         &self,
         cred: &Cred,
         inode: InodeId,
@@ -156,7 +156,7 @@ impl Core {
     ///
     /// # Errors
     /// Those of [`Core::read_piece`].
-    pub(in crate::client) async fn read_planned(
+    pub(crate) async fn read_planned(
         &self,
         cred: &Cred,
         inode: InodeId,
@@ -231,7 +231,7 @@ impl Core {
     ///
     /// # Errors
     /// Those of the query and of [`Core::read_piece`].
-    pub(in crate::client) async fn read_range(
+    pub(crate) async fn read_range(
         &self,
         cred: &Cred,
         inode: InodeId,
@@ -285,7 +285,7 @@ impl Core {
 
 /// The result of reading a piece of a plan.
 #[derive(Debug)]
-pub(in crate::client) enum Planned {
+pub(crate) enum Planned {
     /// The bytes of the piece.
     Bytes(Bytes),
     /// The block of the piece is gone. The fields are the first page of a new plan for the piece's range, and

@@ -18,7 +18,7 @@ const TTL: Duration = Duration::from_secs(5);
 const KEPT_MAX: usize = 4096;
 
 #[derive(Default)]
-pub(in crate::client) struct KnownPolicies {
+pub(crate) struct KnownPolicies {
     newest: AtomicU64,
     known: Mutex<Known>,
 }
@@ -31,7 +31,7 @@ struct Known {
 }
 
 impl KnownPolicies {
-    pub(in crate::client) fn saw(&self, epoch: Epoch) {
+    pub(crate) fn saw(&self, epoch: Epoch) {
         self.newest.fetch_max(epoch.0, Relaxed);
     }
 

@@ -6,7 +6,6 @@
 
 pub(super) mod abandoned;
 pub(super) mod budget;
-#[cfg(feature = "server")]
 mod copy;
 pub(super) mod data_servers;
 mod download;

@@ -51,7 +51,7 @@ impl Core {
     }
 
     /// The policy for new blocks of a file, or of a new file in a directory.
-    pub(in crate::client) async fn policy_of(&self, inode: InodeId) -> Result<Policy, ClientError> {
+    pub(crate) async fn policy_of(&self, inode: InodeId) -> Result<Policy, ClientError> {
         let inode = self.owner.usable().map_or(inode, |grant| grant.records.policy_source(inode));
         let epoch = self.policies.newest().max(self.epoch());
         let known = self.policies.get(inode, epoch);
@@ -73,12 +73,12 @@ impl Core {
     }
 
     /// The length of a full block under `policy`.
-    pub(in crate::client) fn block_len(&self, policy: Policy) -> usize {
+    pub(crate) fn block_len(&self, policy: Policy) -> usize {
         (policy.layout(self.map().layout).block_len as usize).max(INLINE_LEN_MAX)
     }
 
     /// The length of a full block of `inode`.
-    pub(in crate::client) async fn block_len_of(&self, inode: InodeId) -> usize {
+    pub(crate) async fn block_len_of(&self, inode: InodeId) -> usize {
         // If the policy is unavailable, any length will do: the upload needs the policy too, and will report
         // the error.
         let policy = runtime::timeout(2 * REFRESH_MAX, self.policy_of(inode)).await;
@@ -87,7 +87,7 @@ impl Core {
 
     /// [`Core::upload`] under `policy`. If no group of the policy's class takes the block, the upload tries
     /// the default class with the same write rule.
-    pub(in crate::client) async fn upload_under(
+    pub(crate) async fn upload_under(
         &self,
         policy: Policy,
         session: &Session,

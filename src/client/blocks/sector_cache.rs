@@ -26,7 +26,7 @@ impl Weighter<Key, Bytes> for ByLength {
 }
 
 /// Sectors and pages of blocks.
-pub(in crate::client) struct SectorCache {
+pub(crate) struct SectorCache {
     kept: Cache<Key, Bytes, ByLength>,
     hits: AtomicU64,
     misses: AtomicU64,
@@ -34,7 +34,7 @@ pub(in crate::client) struct SectorCache {
 
 impl SectorCache {
     /// Keeps at most `len_max` bytes.
-    pub(in crate::client) fn new(len_max: usize) -> Self {
+    pub(crate) fn new(len_max: usize) -> Self {
         // By default, `quick_cache` gives new entries only 3 % of the room; the rest is for entries that were
         // used again. With only 3 %, the files of a directory tree would be evicted before a program reads
         // them again. The cache would then keep an earlier program's data for good. So new entries get half
@@ -50,26 +50,26 @@ impl SectorCache {
     }
 
     /// The sector or page, if the cache has it.
-    pub(in crate::client) fn get(&self, key: Key) -> Option<Bytes> {
+    pub(crate) fn get(&self, key: Key) -> Option<Bytes> {
         let found = self.kept.get(&key);
         if found.is_some() { &self.hits } else { &self.misses }.fetch_add(1, Ordering::Relaxed);
         found
     }
 
     /// True if the cache has all sectors that cover `len` bytes of a block, starting at the offset `from`.
-    pub(in crate::client) fn has(&self, block: BlockId, from: u32, len: u32) -> bool {
+    pub(crate) fn has(&self, block: BlockId, from: u32, len: u32) -> bool {
         let mut sectors = from / SECTOR_LEN..(from + len).div_ceil(SECTOR_LEN);
         sectors.all(|index| self.kept.contains_key(&(block, SECTOR_LEN, index)))
     }
 
     /// Adds a sector or page. `bytes` should not be a slice of a longer buffer: the whole buffer would stay
     /// in memory.
-    pub(in crate::client) fn put(&self, key: Key, bytes: Bytes) {
+    pub(crate) fn put(&self, key: Key, bytes: Bytes) {
         self.kept.insert(key, bytes);
     }
 
     /// Adds all sectors of a block, unless the block would displace much of the cache.
-    pub(in crate::client) fn put_block(&self, block: BlockId, bytes: &[u8]) {
+    pub(crate) fn put_block(&self, block: BlockId, bytes: &[u8]) {
         if bytes.len() as u64 <= self.kept.capacity() / 4 {
             for (sector, index) in bytes.chunks(SECTOR_LEN as usize).zip(0..) {
                 self.put((block, SECTOR_LEN, index), Bytes::copy_from_slice(sector));
@@ -78,7 +78,7 @@ impl SectorCache {
     }
 
     /// Bytes in the cache, reads that it served, and reads that it could not serve.
-    pub(in crate::client) fn usage(&self) -> (u64, u64, u64) {
+    pub(crate) fn usage(&self) -> (u64, u64, u64) {
         (self.kept.weight(), self.hits.load(Ordering::Relaxed), self.misses.load(Ordering::Relaxed))
     }
 }

@@ -48,7 +48,7 @@ const NO_GROUP_PAUSE: Duration = Duration::from_millis(100);
 /// The block id that was used with each group. Further attempts to store the same bytes reuse it. With new
 /// ids, a server that accepted every attempt would keep one copy per attempt.
 #[derive(Clone, Debug, Default)]
-pub(in crate::client) struct BlockIds(Arc<Mutex<BTreeMap<GroupId, Attempted>>>);
+pub(crate) struct BlockIds(Arc<Mutex<BTreeMap<GroupId, Attempted>>>);
 
 /// A block that was sent. It is abandoned when its id is forgotten, unless an upload has returned it.
 #[derive(Debug)]
@@ -139,7 +139,7 @@ impl Core {
     /// ENOSPC if groups accept blocks but none has room for this block. [`ClientError::NotDurable`] if no
     /// group stores the block in time; the upload waits beyond `deadline` while bytes are still moving.
     /// [`ClientError::SessionExpired`] if the session has ended.
-    pub(in crate::client) async fn upload(
+    pub(crate) async fn upload(
         &self,
         session: &Session,
         bytes: Bytes,
@@ -155,7 +155,7 @@ impl Core {
     /// # Errors
     /// Those of [`Core::upload`]. If too few servers are usable (they are away or have just failed), an
     /// upload into the default class waits for them. An upload into another class fails at once.
-    pub(in crate::client) async fn upload_in(
+    pub(crate) async fn upload_in(
         &self,
         session: &Session,
         bytes: Bytes,
@@ -206,7 +206,7 @@ impl Core {
                         return Err(FsError::NoSpace.into());
                     }
                 }
-                tracing::debug!(
+                logs::debug!(
                     block = %id,
                     group = target.group.0,
                     reason = %last,
@@ -335,7 +335,7 @@ async fn store(
                 // in `running`.
                 for Leaving { server, .. } in &silent {
                     if let Some(failures) = server.refusals.failed("silent") {
-                        tracing::warn!(block = %id, replica = server.node.0, step = "put", reason = "silent", failures, "replica did not answer in time");
+                        logs::warn!(block = %id, replica = server.node.0, step = "put", reason = "silent", failures, "replica did not answer in time");
                     }
                     attempt.last_error = Some(format!("node {} at {} is silent", server.node, server.address));
                     server.avoid();
@@ -366,7 +366,7 @@ async fn store(
             Err(error) if error.denial().is_some() => attempt.last_error = Some(error.to_string()),
             Err(error) => {
                 if let Some(failures) = server.refusals.failed(&error) {
-                    tracing::warn!(block = %id, replica = server.node.0, step = "put", reason = %error, failures, "a data server did not store a replica");
+                    logs::warn!(block = %id, replica = server.node.0, step = "put", reason = %error, failures, "a data server did not store a replica");
                 }
                 attempt.last_error = Some(error.to_string());
                 if matches!(error, RpcError::NoSpace) {
@@ -383,8 +383,8 @@ async fn store(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::testing::{Fake, Fault};
-    use crate::client::{OpenOptions, PutOptions};
+    use crate::testing::{Fake, Fault};
+    use crate::{OpenOptions, PutOptions};
 
     /// If all data servers are full, a write fails with ENOSPC at once although the client's map still shows
     /// room. Once there is room again, writes succeed at once.

@@ -36,7 +36,7 @@ impl Core {
     ///
     /// # Errors
     /// When a claim still stands at the deadline.
-    pub(in crate::client) async fn recall_claims(
+    pub(crate) async fn recall_claims(
         &self,
         mut claims: Vec<Claim>,
         deadline: Instant,
@@ -67,7 +67,7 @@ impl Core {
 
     async fn end_claims(&self, claims: Vec<Claim>) {
         if let Err(error) = self.ask_about_claims(ClaimsRequest::End(claims), self.deadline()).await {
-            tracing::debug!(%error, "cannot end claims: they stay until another client recalls them");
+            logs::debug!(%error, "cannot end claims: they stay until another client recalls them");
         }
     }
 
@@ -77,7 +77,7 @@ impl Core {
         if let Some(session) = self.live_session() {
             match self.ask_about_claims(ClaimsRequest::Watch(session.id()), runtime::now() + PATIENCE).await {
                 Ok(claims) => return claims,
-                Err(error) => tracing::debug!(%error, "cannot ask the leader for recalled claims"),
+                Err(error) => logs::debug!(%error, "cannot ask the leader for recalled claims"),
             }
         }
         runtime::sleep(RETRY_PAUSE).await;
@@ -102,7 +102,7 @@ impl Core {
 }
 
 /// Gives claims back when they are recalled, dropped or idle.
-pub(in crate::client) async fn serve(core: Arc<Core>, stop: StopSignal) {
+pub(crate) async fn serve(core: Arc<Core>, stop: StopSignal) {
     let work = async {
         core.claims.used.notified().await;
         future::join3(answer_recalls(&core), end_dropped(&core), drop_idle(&core)).await

@@ -79,10 +79,7 @@ impl File {
 
     /// Waits for the uploads of the oldest blocks while too many blocks of this file are not durable. Failed
     /// blocks count too: a program that ignores errors would otherwise fill the memory.
-    pub(in crate::client) async fn wait_for_oldest_blocks(
-        &self,
-        state: &mut State,
-    ) -> Result<(), ClientError> {
+    pub(crate) async fn wait_for_oldest_blocks(&self, state: &mut State) -> Result<(), ClientError> {
         // When the failed blocks of all files exceed `dirty_max`, each file may keep only one block that is
         // not durable. Otherwise the files together would fill the memory.
         let is_crowded = self.core().failed.len() > self.core().options.dirty_max;
@@ -140,7 +137,7 @@ impl Client {
                 if pending.stored_len() > 0 && kept > self.core.options.dirty_max {
                     kept -= pending.stored_len();
                     if let Err(error) = pending.finish(&self.core.failed).await {
-                        tracing::debug!(inode = file.inode().0, %error, "cannot store a block: the next flush tries again");
+                        logs::debug!(inode = file.inode().0, %error, "cannot store a block: the next flush tries again");
                     }
                 }
             }

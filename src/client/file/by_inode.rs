@@ -299,7 +299,7 @@ mod tests {
     use std::sync::atomic::Ordering;
 
     use super::*;
-    use crate::client::testing::Fake;
+    use crate::testing::Fake;
     use crate::types::{Cred, FallocateMode, ROOT_INODE};
 
     fn name(text: &str) -> Name {

@@ -20,7 +20,7 @@ impl File {
     /// Flushes, then changes attributes. To change the size, this file must be open for writing.
     ///
     /// # Errors
-    /// Those of [`File::flush`] and [`crate::client::Client::setattr_at`].
+    /// Those of [`File::flush`] and [`crate::Client::setattr_at`].
     pub async fn set_attr(&self, set: SetAttr) -> Result<Attr, ClientError> {
         let cred = self.0.client.cred.clone();
         let by_handle = self.0.options.write;
@@ -103,7 +103,7 @@ impl File {
     /// Flushes, then changes a range (`fallocate(2)`).
     ///
     /// # Errors
-    /// Those of [`File::flush`] and [`crate::client::Client::change_range`].
+    /// Those of [`File::flush`] and [`crate::Client::change_range`].
     pub async fn change_range(
         &self,
         offset: u64,
@@ -120,7 +120,7 @@ impl File {
     /// Flushes, then finds the next data or hole (`lseek(2)`).
     ///
     /// # Errors
-    /// Those of [`File::flush`] and [`crate::client::Client::seek_at`].
+    /// Those of [`File::flush`] and [`crate::Client::seek_at`].
     pub async fn seek(&self, offset: u64, what: SeekFor) -> Result<u64, ClientError> {
         self.seek_in(offset, what, 1).await
     }

@@ -200,7 +200,7 @@ impl File {
             // End the claim anyway: the file must stay readable and removable while data servers are full or
             // away.
             Err(error) => {
-                tracing::warn!(inode = self.inode().0, %error, "cannot store written bytes: other clients do not see them");
+                logs::warn!(inode = self.inode().0, %error, "cannot store written bytes: other clients do not see them");
             }
         }
         if state.claim.take().is_some_and(|claim| (1..=WASTED_WRITES_MAX).contains(&claim.write_count)) {
@@ -226,8 +226,8 @@ impl Claimant for Inner {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::OpenOptions;
-    use crate::client::testing::{Fake, Fault};
+    use crate::OpenOptions;
+    use crate::testing::{Fake, Fault};
 
     /// The fake server delays the first write until the second one is done.
     #[tokio::test]

@@ -67,8 +67,8 @@ impl File {
 
 #[cfg(test)]
 mod tests {
-    use crate::client::OpenOptions;
-    use crate::client::testing::Fake;
+    use crate::OpenOptions;
+    use crate::testing::Fake;
     use crate::types::{CloneRange, Name, ROOT_INODE};
 
     #[tokio::test]

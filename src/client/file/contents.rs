@@ -222,7 +222,7 @@ impl Client {
             && !matches!(error, ClientError::Rpc { .. })
             && let Err(error) = self.stage(dir, contents).await
         {
-            tracing::debug!(%error, "the blocks of a failed put use space until this session ends");
+            logs::debug!(%error, "the blocks of a failed put use space until this session ends");
         }
     }
 }

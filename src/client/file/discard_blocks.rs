@@ -22,9 +22,9 @@ impl File {
         }
         let count = blocks.len();
         match self.publish_unnamed(blocks).await {
-            Ok(()) => tracing::debug!(inode = self.inode().0, count, "discarded unpublished blocks"),
+            Ok(()) => logs::debug!(inode = self.inode().0, count, "discarded unpublished blocks"),
             Err(error) => {
-                tracing::warn!(
+                logs::warn!(
                     inode = self.inode().0,
                     count,
                     %error,

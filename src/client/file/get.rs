@@ -28,7 +28,8 @@ struct Begun {
 
 impl Client {
     /// How often a caller that can start over tries to get a file that is replaced again and again.
-    pub(crate) const GETS_MAX: usize = 4;
+    #[doc(hidden)]
+    pub const GETS_MAX: usize = 4;
 
     /// Writes the contents of the file at `path`, following symlinks, to `writer`. Returns the attributes
     /// that the file had when it was opened.

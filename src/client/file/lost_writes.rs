@@ -113,7 +113,7 @@ impl File {
     /// Records that `lost` unpublished bytes are lost, so that the openers get an error.
     pub(super) fn note_loss(&self, lost: u64, session: SessionId) {
         if lost > 0 {
-            tracing::error!(inode = self.inode().0, session = session.0, lost, "unpublished bytes are lost");
+            logs::error!(inode = self.inode().0, session = session.0, lost, "unpublished bytes are lost");
             self.0.losses.lock().add(session);
         }
     }

@@ -114,7 +114,7 @@ impl Drop for Inner {
         let state = self.state.get_mut();
         self.client.core.count_dirty(state.counted, 0);
         if state.dirty.len() > 0 || !state.pending.is_empty() {
-            tracing::warn!(inode = self.inode.0, "file dropped without flush: what was not flushed is lost");
+            logs::warn!(inode = self.inode.0, "file dropped without flush: what was not flushed is lost");
         }
     }
 }
@@ -375,7 +375,7 @@ impl File {
         if self.session().is_gone() {
             let mut state = self.0.state.lock().await;
             if let Err(error) = self.alive(&mut state).await {
-                tracing::debug!(inode = self.inode().0, %error, "the session of an open file has ended");
+                logs::debug!(inode = self.inode().0, %error, "the session of an open file has ended");
             }
         }
     }
@@ -453,7 +453,7 @@ impl File {
         if let Err(error) = self.flush().await
             && let Some(failures) = FAILURES.failed(&error)
         {
-            tracing::warn!(inode = self.inode().0, %error, failures, "background flush failed");
+            logs::warn!(inode = self.inode().0, %error, failures, "background flush failed");
         }
     }
 
@@ -512,7 +512,7 @@ impl File {
             // The answer is still missing.
             Err(e @ (ClientError::Unsettled { .. } | ClientError::GivenUp { .. })) => Err(e),
             Err(earlier) => {
-                tracing::debug!(inode = self.inode().0, error = %earlier, "an earlier update failed");
+                logs::debug!(inode = self.inode().0, error = %earlier, "an earlier update failed");
                 Ok(())
             }
         }

@@ -84,7 +84,8 @@ impl Client {
     }
 
     /// Like [`Client::put_at`], for a name that was free a moment ago.
-    pub(crate) async fn put_new(
+    #[doc(hidden)]
+    pub async fn put_new(
         &self,
         reader: impl BlockReader,
         parent: InodeId,
@@ -97,11 +98,8 @@ impl Client {
     }
 
     /// Replaces the contents of an existing file.
-    pub(crate) async fn put_over(
-        &self,
-        mut reader: impl BlockReader,
-        file: &Replaced,
-    ) -> Result<Attr, ClientError> {
+    #[doc(hidden)]
+    pub async fn put_over(&self, mut reader: impl BlockReader, file: &Replaced) -> Result<Attr, ClientError> {
         let (head, mut contents) = (Contents::head_of(&mut reader).await?, Contents::default());
         let stored = Box::pin(self.store_over(head, reader, file, &mut contents)).await;
         self.discard_unless(stored, file.dir, &contents).await

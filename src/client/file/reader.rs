@@ -453,9 +453,9 @@ mod tests {
     use tokio::sync::Semaphore;
 
     use super::*;
-    use crate::client::testing::Fake;
-    use crate::client::{ClientOptions, OpenOptions};
+    use crate::testing::Fake;
     use crate::types::{Checksum, GroupId, SessionId};
+    use crate::{ClientOptions, OpenOptions};
 
     const MIB: u64 = 1 << 20;
 

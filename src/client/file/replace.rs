@@ -15,11 +15,12 @@ use super::unpublished::PUBLISH_EXTENTS_MAX;
 const ROUNDS_MAX: usize = 16;
 
 /// A regular file that the caller may write, and the attributes that it gets with its new contents.
-pub(crate) struct Replaced {
-    pub(crate) dir: InodeId,
-    pub(crate) old: Attr,
-    pub(crate) mode: Option<u32>,
-    pub(crate) mtime: Option<Timestamp>,
+#[doc(hidden)]
+pub struct Replaced {
+    pub dir: InodeId,
+    pub old: Attr,
+    pub mode: Option<u32>,
+    pub mtime: Option<Timestamp>,
 }
 
 impl Client {

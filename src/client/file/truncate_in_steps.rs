@@ -55,7 +55,7 @@ impl Client {
                 Err(error) => {
                     // Go on without steps. The server may be too old to know this query. If the error has
                     // another cause, the truncate itself will report it.
-                    tracing::debug!(%error, inode = inode.0, "cannot plan steps: the file is truncated in one step");
+                    logs::debug!(%error, inode = inode.0, "cannot plan steps: the file is truncated in one step");
                     return Ok(Vec::new());
                 }
             }
@@ -72,8 +72,8 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::client::PutOptions;
-    use crate::client::testing::Fake;
+    use crate::PutOptions;
+    use crate::testing::Fake;
     use crate::types::{Extent, ExtentSource, Lock, LockKind, LockOwner, LockRange, Publish};
 
     /// A file of `count` extents.

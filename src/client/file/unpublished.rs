@@ -51,7 +51,7 @@ pub(super) struct Outstanding {
 }
 
 #[derive(Debug, Default)]
-pub(in crate::client) struct State {
+pub(crate) struct State {
     pub(super) dirty: Dirty,
     /// The dirty bytes that are already counted in the client's total.
     pub(super) counted: usize,

@@ -28,7 +28,7 @@ const LATE: Duration = Duration::from_millis(300);
 /// # Errors
 /// Those of `call`; [`RpcError::TimedOut`] if the server is silent. The request may then still have taken
 /// effect.
-pub(in crate::client) async fn unless_silent<T>(
+pub(crate) async fn unless_silent<T>(
     servers: &MetaServers,
     asked: &Arc<MetaServer>,
     suspected: impl Fn(),

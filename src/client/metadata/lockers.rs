@@ -69,7 +69,7 @@ pub(in super::super) struct Lockers(Arc<Mutex<HashMap<(InodeId, LockOwner), Lock
 
 impl Lockers {
     /// Notes that a caller requests a lock and waits for the answer.
-    pub(in crate::client) fn ask(&self, inode: InodeId, owner: LockOwner, range: LockRange) -> Asked {
+    pub(crate) fn ask(&self, inode: InodeId, owner: LockOwner, range: LockRange) -> Asked {
         let mut lockers = self.0.lock();
         let locker = lockers.entry((inode, owner)).or_default();
         let asked = self.note(locker, (inode, owner), range);
@@ -78,12 +78,7 @@ impl Lockers {
     }
 
     /// Notes that an owner gives up a lock. None if the owner neither holds nor requests a lock on the file.
-    pub(in crate::client) fn give_up(
-        &self,
-        inode: InodeId,
-        owner: LockOwner,
-        range: LockRange,
-    ) -> Option<Asked> {
+    pub(crate) fn give_up(&self, inode: InodeId, owner: LockOwner, range: LockRange) -> Option<Asked> {
         let mut lockers = self.0.lock();
         lockers.get_mut(&(inode, owner)).map(|locker| self.note(locker, (inode, owner), range))
     }
@@ -97,7 +92,7 @@ impl Lockers {
     }
 
     /// Whether the lock owner holds a lock on the file, or has an unfinished request that may give it one.
-    pub(in crate::client) fn knows(&self, inode: InodeId, owner: LockOwner) -> bool {
+    pub(crate) fn knows(&self, inode: InodeId, owner: LockOwner) -> bool {
         self.0.lock().contains_key(&(inode, owner))
     }
 
@@ -108,14 +103,14 @@ impl Lockers {
 
     /// Whether all requests of a lock owner for this file have ended.
     #[cfg(test)]
-    pub(in crate::client) fn have_ended(&self, inode: InodeId, owner: LockOwner) -> bool {
+    pub(crate) fn have_ended(&self, inode: InodeId, owner: LockOwner) -> bool {
         self.0.lock().get(&(inode, owner)).is_none_or(|locker| locker.requests.is_empty())
     }
 }
 
 /// A request about a lock, from before it is sent until it has ended.
 #[derive(Debug)]
-pub(in crate::client) struct Asked {
+pub(crate) struct Asked {
     lockers: Lockers,
     whose: (InodeId, LockOwner),
     range: LockRange,
@@ -130,14 +125,14 @@ impl Asked {
 
     /// Waits until no lock of this owner is being given back. While the guard lives, no other lock of the
     /// owner is given back, and new lock requests of the owner wait.
-    pub(in crate::client) async fn turn(&self) -> MutexGuard<'_, ()> {
+    pub(crate) async fn turn(&self) -> MutexGuard<'_, ()> {
         let turn = self.turn.lock().await;
         self.locker(|locker| locker.told_since = Ranges::default());
         turn
     }
 
     /// Notes that the lock was granted and reported to its owner.
-    pub(in crate::client) fn held(&self) {
+    pub(crate) fn held(&self) {
         self.locker(|locker| {
             locker.requests.insert(self.number, None);
             locker.held.add(self.range);
@@ -148,14 +143,14 @@ impl Asked {
     /// Notes that the request waits in the cluster's queue. For a `flock`, also notes that the old lock is
     /// gone: the cluster releases an owner's shared `flock` when it queues that owner's request for an
     /// exclusive one.
-    pub(in crate::client) fn queued(&self) {
+    pub(crate) fn queued(&self) {
         if self.whose.1.kind == LockKind::Flock {
             self.given_up();
         }
     }
 
     /// Notes that the caller no longer waits for the answer.
-    pub(in crate::client) fn left(&self) {
+    pub(crate) fn left(&self) {
         self.locker(|locker| locker.requests.insert(self.number, None));
     }
 
@@ -163,7 +158,7 @@ impl Asked {
     /// result leaves out ranges that the owner holds through another request. Returns `None` while a new
     /// request of the owner overlaps this lock, because the lock on those bytes will belong to the new
     /// request. Call this only while holding the guard from [`Asked::turn`].
-    pub(in crate::client) fn stray(&self) -> Option<Vec<LockRange>> {
+    pub(crate) fn stray(&self) -> Option<Vec<LockRange>> {
         self.locker(|locker| {
             let is_asked_for = locker.requests.values().flatten().any(|range| range.overlaps(self.range));
             (!is_asked_for).then(|| locker.held.missing(self.range))
@@ -172,7 +167,7 @@ impl Asked {
 
     /// Notes that the range was unlocked. A lock still counts as held if it was granted since [`Asked::turn`]
     /// last returned. The cluster may have granted such a lock after the unlock.
-    pub(in crate::client) fn given_up(&self) {
+    pub(crate) fn given_up(&self) {
         self.locker(|locker| {
             locker.held.remove(self.range);
             for range in &locker.told_since.0 {

@@ -38,37 +38,37 @@ const PAUSE: u32 = 4;
 const PAUSE_MAX: u32 = 64;
 
 /// A query, before the client has decided how to send it.
-pub(in crate::client) struct Question<'c> {
-    pub(in crate::client) cred: &'c Cred,
-    pub(in crate::client) query: Query,
+pub(crate) struct Question<'c> {
+    pub(crate) cred: &'c Cred,
+    pub(crate) query: Query,
     /// The epoch of the caller's cluster map.
-    pub(in crate::client) epoch: Epoch,
+    pub(crate) epoch: Epoch,
     /// The answer is new enough if it shows every update up to this index. None: the answer must show all
     /// updates that were acknowledged before the question.
-    pub(in crate::client) since: Option<LogIndex>,
+    pub(crate) since: Option<LogIndex>,
 }
 
 impl Question<'_> {
     /// The question as a request.
-    pub(in crate::client) fn request(&self, reading: Reading) -> MetaRequest {
+    pub(crate) fn request(&self, reading: Reading) -> MetaRequest {
         MetaRequest::Query { cred: self.cred.clone(), query: self.query.clone(), epoch: self.epoch, reading }
     }
 }
 
 /// An answer that is as new as the question demands.
-pub(in crate::client) struct Answer {
-    pub(in crate::client) result: FsResult<QueryReply>,
+pub(crate) struct Answer {
+    pub(crate) result: FsResult<QueryReply>,
     /// The epoch of the server's cluster map.
-    pub(in crate::client) epoch: Epoch,
+    pub(crate) epoch: Epoch,
     /// The answer shows every update up to this index. None if the server did not say.
-    pub(in crate::client) as_of: Option<LogIndex>,
+    pub(crate) as_of: Option<LogIndex>,
     /// The claims on the files in the answer, and the grants on inodes that the query has read.
-    pub(in crate::client) claims: Vec<Claim>,
+    pub(crate) claims: Vec<Claim>,
 }
 
 impl Answer {
     /// The answer in the reply to a query. Any other reply is given back.
-    pub(in crate::client) fn of(reply: MetaReply) -> Result<Self, Box<MetaReply>> {
+    pub(crate) fn of(reply: MetaReply) -> Result<Self, Box<MetaReply>> {
         match reply {
             MetaReply::Answered { result, epoch, as_of, .. } => {
                 Ok(Self { result, epoch, as_of, claims: Vec::new() })
@@ -86,16 +86,16 @@ impl Answer {
 
 /// The result of a majority read.
 #[derive(Default)]
-pub(in crate::client) struct Tried {
+pub(crate) struct Tried {
     /// The answer. `None`: the caller must ask one server for an exact answer instead.
-    pub(in crate::client) answer: Option<Answer>,
+    pub(crate) answer: Option<Answer>,
     /// True if a server became suspect during the read.
-    pub(in crate::client) suspects: bool,
+    pub(crate) suspects: bool,
 }
 
 /// Whether the next query should try a majority read.
 #[derive(Debug, Default)]
-pub(in crate::client) struct MajorityReads {
+pub(crate) struct MajorityReads {
     /// How many of the next queries will skip the majority read.
     skipped: AtomicU32,
     /// The full length of the latest pause, in queries. `skipped` counts down from this number after a
@@ -106,7 +106,7 @@ pub(in crate::client) struct MajorityReads {
 impl MajorityReads {
     /// Tries a majority read. Does nothing if the client knows no majority, or if majority reads are paused
     /// after a recent failure. A question with `since` goes to one server, without witnesses.
-    pub(in crate::client) async fn ask(
+    pub(crate) async fn ask(
         &self,
         servers: &MetaServers,
         deadline: Instant,
@@ -138,7 +138,7 @@ impl MajorityReads {
         let (reply, ends) = join(asked, witnesses).await;
         let mut tried = Tried { suspects: found_silent.into_inner(), ..Tried::default() };
         let mut failed = |server: &MetaServer, error: &RpcError| {
-            tracing::debug!(server = %server.address(), %error, "no answer to a majority read");
+            logs::debug!(server = %server.address(), %error, "no answer to a majority read");
             tried.suspects |= blames_server(error) && server.failed(error);
         };
         let reply = match reply {

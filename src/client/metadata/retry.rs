@@ -22,7 +22,7 @@ use super::servers::MetaServers;
 /// Timeout of an attempt in the first round, in which each server is asked once. It is long enough for most
 /// elections, and for a busy disk to fsync new entries of the raft log. If the server is silent, `liveness`
 /// ends the attempt earlier.
-pub(in crate::client) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longest timeout of an attempt. The timeout doubles from round to round: an overloaded server needs more
 /// time, and more attempts would only multiply its load.
 const ATTEMPT_TIMEOUT_MAX: Duration = Duration::from_secs(8);
@@ -36,7 +36,7 @@ const BACKOFF_MAX: Duration = Duration::from_millis(400);
 
 /// How long an attempt may take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::client) enum Patience {
+pub(crate) enum Patience {
     /// Short attempts: if the server does not answer soon, the next server is asked.
     Short,
     /// An attempt may take all the time until the deadline. This is for requests on which the server computes
@@ -46,7 +46,7 @@ pub(in crate::client) enum Patience {
 
 /// Why an exchange failed.
 #[derive(Debug)]
-pub(in crate::client) struct Failure {
+pub(crate) struct Failure {
     /// The last error.
     pub(super) last: RpcError,
     /// Attempts made.
@@ -59,7 +59,7 @@ pub(in crate::client) struct Failure {
 
 impl Failure {
     /// True if the request failed because the client's key does not permit it.
-    pub(in crate::client) fn is_denial(&self) -> bool {
+    pub(crate) fn is_denial(&self) -> bool {
         self.last.denial().is_some()
     }
 }
@@ -110,7 +110,7 @@ fn attempt_timeout(attempt: u32, server_count: u32, patience: Patience, left: Du
 
 /// The request of an [`exchange`]. The exchange tells this object about each attempt. So the object knows
 /// whether the request may have taken effect, even if the call is dropped.
-pub(in crate::client) trait Watch {
+pub(crate) trait Watch {
     /// The request, encoded for this attempt.
     ///
     /// # Errors
@@ -135,7 +135,7 @@ pub(in crate::client) trait Watch {
 ///
 /// # Errors
 /// [`Failure`] with the last error.
-pub(in crate::client) async fn exchange(
+pub(crate) async fn exchange(
     servers: &MetaServers,
     deadline: Instant,
     patience: Patience,

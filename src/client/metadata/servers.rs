@@ -78,7 +78,7 @@ const PATIENCE_IN_VAIN: Duration = Duration::from_secs(1);
 const UPDATED_LATELY_MS: u64 = 20;
 
 /// One metadata server.
-pub(in crate::client) struct MetaServer {
+pub(crate) struct MetaServer {
     address: NodeAddress,
     hello: Mutex<Hello>,
     /// Connections of the runtime that the client was made in.
@@ -107,7 +107,7 @@ impl MetaServer {
 
     /// The number of runtimes that have connections to the server.
     #[cfg(test)]
-    pub(in crate::client) fn line_count(&self) -> usize {
+    pub(crate) fn line_count(&self) -> usize {
         1 + self.others.read().len()
     }
 
@@ -136,41 +136,41 @@ impl MetaServer {
     }
 
     /// The server's address.
-    pub(in crate::client) fn address(&self) -> &NodeAddress {
+    pub(crate) fn address(&self) -> &NodeAddress {
         &self.address
     }
 
     /// The next connection in turn, of those that belong to the caller's runtime.
-    pub(in crate::client) fn channel(&self) -> Channel {
+    pub(crate) fn channel(&self) -> Channel {
         self.line().channel()
     }
 
     /// True if the last exchange with the server failed and no probe has succeeded since.
-    pub(in crate::client) fn is_suspect(&self) -> bool {
+    pub(crate) fn is_suspect(&self) -> bool {
         self.suspect.load(Ordering::Relaxed)
     }
 
     /// True if the last exchange failed, or there was none yet.
-    pub(in crate::client) fn is_to_be_probed(&self) -> bool {
+    pub(crate) fn is_to_be_probed(&self) -> bool {
         self.is_suspect() || self.node().is_none()
     }
 
     /// Notes that the server answered.
-    pub(in crate::client) fn answered(&self) {
+    pub(crate) fn answered(&self) {
         // Read first: a store by every call would bounce the cache line between cores.
         if self.is_suspect() {
             self.suspect.store(false, Ordering::Relaxed);
             if let Some((failures, lasted)) = self.failures.ended() {
-                tracing::info!(server = %self.address, failures, ?lasted, "metadata server answers again");
+                logs::info!(server = %self.address, failures, ?lasted, "metadata server answers again");
             }
         }
     }
 
     /// Notes that the server failed; true if it was not suspect yet.
-    pub(in crate::client) fn failed(&self, error: &RpcError) -> bool {
+    pub(crate) fn failed(&self, error: &RpcError) -> bool {
         let is_new = !self.suspect.swap(true, Ordering::Relaxed);
         if let Some(failures) = self.failures.failed(error) {
-            tracing::info!(server = %self.address, %error, failures, "metadata server is avoided");
+            logs::info!(server = %self.address, %error, failures, "metadata server is avoided");
         }
         is_new
     }
@@ -241,7 +241,7 @@ impl MetaServer {
 }
 
 /// Servers that together have seen every acknowledged update.
-pub(in crate::client) struct Majority {
+pub(crate) struct Majority {
     /// The server that answers.
     pub(super) asked: Arc<MetaServer>,
     /// The other servers of the majority, each with its node id.
@@ -249,12 +249,12 @@ pub(in crate::client) struct Majority {
 }
 
 /// All metadata servers that a client knows.
-pub(in crate::client) struct MetaServers {
-    pub(in crate::client) key: Option<Key>,
+pub(crate) struct MetaServers {
+    pub(crate) key: Option<Key>,
     hello: Mutex<Hello>,
     channel_count: usize,
     spread: Spread,
-    pub(in crate::client) tokens: Arc<Tokens>,
+    pub(crate) tokens: Arc<Tokens>,
     given: Vec<NodeAddress>,
     /// The number of voters in the newest map; 0: not known.
     voter_count: AtomicUsize,
@@ -276,11 +276,7 @@ pub(in crate::client) struct MetaServers {
 
 impl MetaServers {
     /// The servers at `addresses`, in random order, so that clients spread over the servers.
-    pub(in crate::client) fn new(
-        addresses: &[NodeAddress],
-        options: &ClientOptions,
-        key: Option<Key>,
-    ) -> Self {
+    pub(crate) fn new(addresses: &[NodeAddress], options: &ClientOptions, key: Option<Key>) -> Self {
         let mut given = addresses.to_vec();
         given.sort();
         given.dedup();
@@ -319,7 +315,7 @@ impl MetaServers {
     /// The timeout of a call that begins now. Once a call has spent most of its timeout without reaching a
     /// server, later calls wait only briefly, until a server answers again. Otherwise a program that makes
     /// its calls one after the other would wait the full timeout for each.
-    pub(in crate::client) fn patience(&self) -> Duration {
+    pub(crate) fn patience(&self) -> Duration {
         if !self.in_vain.load(Ordering::Relaxed) {
             return self.call_timeout;
         }
@@ -331,7 +327,7 @@ impl MetaServers {
     }
 
     /// The current list of servers.
-    pub(in crate::client) fn list(&self) -> Arc<Vec<Arc<MetaServer>>> {
+    pub(crate) fn list(&self) -> Arc<Vec<Arc<MetaServer>>> {
         self.list.read().clone()
     }
 
@@ -346,7 +342,7 @@ impl MetaServers {
 
     /// The list position of the first server to ask in an update. With `Spread::Pin` this is the leader, if
     /// it is known and not suspect, because any other server would only forward the update to the leader.
-    pub(in crate::client) fn start_of_update(&self) -> usize {
+    pub(crate) fn start_of_update(&self) -> usize {
         if !self.needs_leader.load(Ordering::Relaxed) {
             self.needs_leader.store(true, Ordering::Relaxed);
         }
@@ -361,7 +357,7 @@ impl MetaServers {
     /// Asks a server who the leader is, but only if a call has needed the leader since the last check.
     /// Majority reads also tell the client who leads. But that is not enough: a client that answers from
     /// leased records makes hardly any majority reads.
-    pub(in crate::client) async fn check_leader(&self) {
+    pub(crate) async fn check_leader(&self) {
         if self.spread == Spread::Even || !self.needs_leader.load(Ordering::Relaxed) {
             return;
         }
@@ -410,7 +406,7 @@ impl MetaServers {
     /// The server for attempt `attempt` (from 0) of a call that began at list position `start`. This is the
     /// server at position `start + attempt`, or the next one that is not suspect. If all servers are suspect,
     /// none is skipped.
-    pub(in crate::client) fn pick(&self, start: usize, attempt: usize) -> Arc<MetaServer> {
+    pub(crate) fn pick(&self, start: usize, attempt: usize) -> Arc<MetaServer> {
         let list = self.list.read();
         let first = start.wrapping_add(attempt);
         let at = |i: usize| &list[first.wrapping_add(i) % list.len()];
@@ -422,7 +418,7 @@ impl MetaServers {
     /// suspect, and enough witnesses to make a majority with it. Returns `None` if there are too few
     /// witnesses. A witness must not be suspect, and must have identified itself as a node of the same
     /// cluster.
-    pub(in crate::client) fn majority(&self, start: usize) -> Option<Majority> {
+    pub(crate) fn majority(&self, start: usize) -> Option<Majority> {
         let list = self.list.read();
         let at = |i: usize| &list[start.wrapping_add(i) % list.len()];
         let healthy = || (0..list.len()).map(at).filter(|s| !s.is_suspect());
@@ -454,7 +450,7 @@ impl MetaServers {
     /// address from the options stays until its server is known to have left the cluster. The client may
     /// depend on that address, because the host names in the map may resolve only inside the cluster's own
     /// network.
-    pub(in crate::client) fn learn(&self, map: &ClusterMap) {
+    pub(crate) fn learn(&self, map: &ClusterMap) {
         let mut list = self.list.write();
         let mut hello = self.hello.lock().clone();
         if hello.cluster.is_none() && map.cluster != ClusterId::default() {
@@ -505,7 +501,7 @@ impl MetaServers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::testing::Fake;
+    use crate::testing::Fake;
 
     fn addresses(names: &[&str]) -> Vec<NodeAddress> {
         names.iter().map(|n| NodeAddress((*n).to_owned())).collect()

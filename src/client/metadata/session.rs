@@ -22,7 +22,7 @@ use crate::types::{BlockId, InodeId, RequestId, SessionId};
 use super::lockers::Lockers;
 
 /// Maximum number of updates in flight, including dropped ones that are being settled.
-pub(in crate::client) const IN_FLIGHT_MAX: usize = 1024;
+pub(crate) const IN_FLIGHT_MAX: usize = 1024;
 /// Maximum number of request ids from the lowest unanswered one to the newest. The namespace remembers 4096
 /// replies of a session; this limit is lower, to leave room for requests in flight.
 const WINDOW_MAX: u64 = 4096 - IN_FLIGHT_MAX as u64;
@@ -113,7 +113,7 @@ struct Handles {
 
 /// A session of this client.
 #[derive(Debug)]
-pub(in crate::client) struct Session {
+pub(crate) struct Session {
     id: SessionId,
     ttl: Duration,
     window: Mutex<Window>,
@@ -134,7 +134,7 @@ pub(in crate::client) struct Session {
 
 impl Session {
     /// Makes the session that the cluster has granted. `last` is the client's previous session.
-    pub(in crate::client) fn new(id: SessionId, ttl: Duration, last: Option<&Arc<Self>>) -> Self {
+    pub(crate) fn new(id: SessionId, ttl: Duration, last: Option<&Arc<Self>>) -> Self {
         let mut before: Vec<_> = last.iter().flat_map(|last| &last.before).cloned().collect();
         before.retain(|session| session.strong_count() > 0);
         before.extend(last.map(Arc::downgrade));
@@ -155,50 +155,50 @@ impl Session {
     }
 
     /// Notes that the cluster has renewed the session, in answer to a request that was sent at `sent`.
-    pub(in crate::client) fn confirm(&self, sent: Instant) {
+    pub(crate) fn confirm(&self, sent: Instant) {
         *self.confirmed.lock() = Some(sent);
     }
 
     /// True if the cluster cannot have ended the session yet. The client counts on only three quarters of the
     /// ttl. The rest is a margin: clocks drift, and the leader that confirmed the session may already have
     /// been replaced.
-    pub(in crate::client) fn surely_lives(&self) -> bool {
+    pub(crate) fn surely_lives(&self) -> bool {
         self.surely_lives_until().is_some_and(|until| runtime::now() < until)
     }
 
     /// The moment until which [`Session::surely_lives`] is true. Each confirmed keep-alive moves it.
-    pub(in crate::client) fn surely_lives_until(&self) -> Option<Instant> {
+    pub(crate) fn surely_lives_until(&self) -> Option<Instant> {
         self.confirmed.lock().map(|sent| sent + self.ttl * 3 / 4)
     }
 
     /// The session's id.
-    pub(in crate::client) const fn id(&self) -> SessionId {
+    pub(crate) const fn id(&self) -> SessionId {
         self.id
     }
 
     /// The ttl that the cluster granted.
-    pub(in crate::client) const fn ttl(&self) -> Duration {
+    pub(crate) const fn ttl(&self) -> Duration {
         self.ttl
     }
 
     /// True if the cluster said that the session is over.
-    pub(in crate::client) fn is_gone(&self) -> bool {
+    pub(crate) fn is_gone(&self) -> bool {
         self.gone.load(Ordering::Relaxed)
     }
 
     /// Notes that the cluster said that the session is over.
-    pub(in crate::client) fn set_gone(&self) {
+    pub(crate) fn set_gone(&self) {
         self.gone.store(true, Ordering::Relaxed);
         self.moved.notify_waiters();
     }
 
     /// A block id that was never used.
-    pub(in crate::client) fn next_block(&self) -> BlockId {
+    pub(crate) fn next_block(&self) -> BlockId {
         BlockId { session: self.id, index: self.next_block.fetch_add(1, Ordering::Relaxed) }
     }
 
     /// Returns a handle on `inode`. The session holds the inode until the handle is dropped.
-    pub(in crate::client) fn hold(self: &Arc<Self>, inode: InodeId) -> Handle {
+    pub(crate) fn hold(self: &Arc<Self>, inode: InodeId) -> Handle {
         let mut handles = self.handles.lock();
         let count = handles.held.entry(inode).or_insert(0);
         *count += 1;
@@ -211,7 +211,7 @@ impl Session {
 
     /// Notes that a create is on its way. The caller drops the returned guard once it has a handle on the new
     /// inode.
-    pub(in crate::client) fn making(self: &Arc<Self>) -> Making {
+    pub(crate) fn making(self: &Arc<Self>) -> Making {
         let mut handles = self.handles.lock();
         let number = handles.next_making;
         handles.next_making += 1;
@@ -226,14 +226,14 @@ impl Session {
     }
 
     /// Whether any file is open, in this session or an older one.
-    pub(in crate::client) fn is_holding(&self) -> bool {
+    pub(crate) fn is_holding(&self) -> bool {
         !self.handles.lock().held.is_empty() || self.older().any(|s| !s.handles.lock().held.is_empty())
     }
 
     /// Answers the cluster's question whether this session holds an orphan. A "no" is final. But a create in
     /// flight may have made this very inode, and the session learns the inode's id only from the reply. So
     /// the answer stays "yes" while a create is in flight that began before the cluster first asked.
-    pub(in crate::client) fn may_hold(&self, inode: InodeId) -> bool {
+    pub(crate) fn may_hold(&self, inode: InodeId) -> bool {
         // Look at older sessions too. Reading needs no live session. So if a program only reads a file, the
         // handle stays in the session that opened the file. If an older session has any create in flight,
         // answer "yes"; such creates end soon.
@@ -262,26 +262,26 @@ impl Session {
     }
 
     /// True if this session or an older one has a handle on an inode.
-    pub(in crate::client) fn holds(&self, inode: InodeId) -> bool {
+    pub(crate) fn holds(&self, inode: InodeId) -> bool {
         let holds = |session: &Self| session.handles.lock().held.contains_key(&inode);
         holds(self) || self.older().any(|session| holds(&session))
     }
 
     /// The file locks of this session, by file and lock owner. A lock owner without an entry has nothing to
     /// release.
-    pub(in crate::client) const fn lockers(&self) -> &Lockers {
+    pub(crate) const fn lockers(&self) -> &Lockers {
         &self.lockers
     }
 
     /// Whether any owner holds a lock on a file.
-    pub(in crate::client) fn has_lockers(&self, inode: InodeId) -> bool {
+    pub(crate) fn has_lockers(&self, inode: InodeId) -> bool {
         self.lockers.any_holds(inode)
     }
 
     /// Waits until another request may be in flight, then returns the next request id and the lowest
     /// unanswered id. With `in_order`, also waits until all given-up updates are settled. So no given-up
     /// update can take effect after the new request, even if a server has kept a copy of the given-up update.
-    pub(in crate::client) async fn take(&self, in_order: bool) -> (RequestId, RequestId) {
+    pub(crate) async fn take(&self, in_order: bool) -> (RequestId, RequestId) {
         let permit = self.slots.acquire().await;
         loop {
             // Registered before the check, so that a wake-up in between is not lost.
@@ -309,16 +309,16 @@ impl Session {
 
     /// The length of the window: the number of requests from the lowest unanswered one to the newest.
     #[cfg(test)]
-    pub(in crate::client) fn unanswered(&self) -> u64 {
+    pub(crate) fn unanswered(&self) -> u64 {
         self.window.lock().len()
     }
 
     /// Notes that a request was given up and must be settled.
-    pub(in crate::client) fn give_up(&self) {
+    pub(crate) fn give_up(&self) {
         self.window.lock().given_up += 1;
     }
 
-    pub(in crate::client) fn finish(&self, request: RequestId, given_up: bool) {
+    pub(crate) fn finish(&self, request: RequestId, given_up: bool) {
         let mut window = self.window.lock();
         let moved = window.finish(request.0);
         window.given_up -= usize::from(given_up);
@@ -332,7 +332,7 @@ impl Session {
 
 /// One open of a file. While the handle lives, the inode stays, even without a name.
 #[derive(Debug)]
-pub(in crate::client) struct Handle {
+pub(crate) struct Handle {
     session: Arc<Session>,
     inode: InodeId,
     late: bool,
@@ -340,18 +340,18 @@ pub(in crate::client) struct Handle {
 
 impl Handle {
     /// The session that holds the inode.
-    pub(in crate::client) const fn session(&self) -> &Arc<Session> {
+    pub(crate) const fn session(&self) -> &Arc<Session> {
         &self.session
     }
 
     /// The inode that is held.
-    pub(in crate::client) const fn inode(&self) -> InodeId {
+    pub(crate) const fn inode(&self) -> InodeId {
         self.inode
     }
 
     /// True if the handle may have come too late to keep an orphan alive. The cluster may already have
     /// concluded that this session does not hold the inode, and may have freed it.
-    pub(in crate::client) const fn is_late(&self) -> bool {
+    pub(crate) const fn is_late(&self) -> bool {
         self.late
     }
 }
@@ -370,7 +370,7 @@ impl Drop for Handle {
 
 /// A guard that exists while a create request is in flight; see [`Session::making`].
 #[derive(Debug)]
-pub(in crate::client) struct Making {
+pub(crate) struct Making {
     session: Arc<Session>,
     number: u64,
 }
@@ -385,7 +385,7 @@ impl Drop for Making {
 mod tests {
     use super::super::retry::Watch;
     use super::*;
-    use crate::client::ticket::Ticket;
+    use crate::ticket::Ticket;
     use crate::types::{Cred, SetAttr, SetAttrs, Update};
     use std::future::Future;
     use std::pin::pin;

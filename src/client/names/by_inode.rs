@@ -101,7 +101,8 @@ impl Client {
     }
 
     /// Like [`Client::lookup`], but a missing name is no error.
-    pub(crate) async fn child(&self, parent: InodeId, name: &Name) -> Result<Option<Attr>, ClientError> {
+    #[doc(hidden)]
+    pub async fn child(&self, parent: InodeId, name: &Name) -> Result<Option<Attr>, ClientError> {
         match self.lookup(parent, name).await {
             Err(error) if error.is_not_found() => Ok(None),
             found => Ok(Some(found?.attr)),

@@ -31,7 +31,7 @@ const REMOVALS_IN_FLIGHT: usize = 16;
 #[derive(Debug)]
 pub struct DirStream {
     client: Client,
-    pub(in crate::client) inode: InodeId,
+    pub(crate) inode: InodeId,
     with_attrs: bool,
     after: Cookie,
     page: VecDeque<DirEntry>,

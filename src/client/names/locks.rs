@@ -53,7 +53,7 @@ async fn in_the_end(
     loop {
         match core.update_for_sure(session, cred, update.clone()).await {
             Err(ClientError::Rpc { last, .. }) if !session.is_gone() && last.retry() != RetryClass::Never => {
-                tracing::debug!(error = %last, "cannot give a lock back yet; trying again");
+                logs::debug!(error = %last, "cannot give a lock back yet; trying again");
                 runtime::sleep(FAILED_PAUSE).await;
             }
             settled => return settled,
@@ -122,7 +122,7 @@ impl Request {
                     return Err(ClientError::SessionExpired { session, applied: Applied::Maybe });
                 }
                 Err(ClientError::Rpc { last, .. }) => {
-                    tracing::debug!(error = %last, inode = self.lock.inode.0, "cannot ask whether a lock was granted; trying again");
+                    logs::debug!(error = %last, inode = self.lock.inode.0, "cannot ask whether a lock was granted; trying again");
                     runtime::sleep(FAILED_PAUSE).await;
                 }
                 Err(e) => return Err(e),
@@ -145,7 +145,7 @@ impl Request {
             for range in stray {
                 let unlock = Update::Unlock(Unlock { inode, owner, range });
                 if let Err(error) = in_the_end(&self.core, &self.session, &self.cred, unlock).await {
-                    tracing::debug!(
+                    logs::debug!(
                         %error,
                         inode = inode.0,
                         "cannot release an abandoned lock: it is held until its file is closed or the \
@@ -355,8 +355,8 @@ mod tests {
     use std::sync::atomic::Ordering;
 
     use super::*;
-    use crate::client::PutOptions;
-    use crate::client::testing::{Fake, Fault};
+    use crate::PutOptions;
+    use crate::testing::{Fake, Fault};
     use crate::types::{LockKind, Name, ROOT_INODE};
 
     const BOB: LockOwner = LockOwner { kind: LockKind::Posix, id: 7 };

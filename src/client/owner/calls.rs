@@ -124,12 +124,7 @@ impl Client {
 
 impl Core {
     /// Applies an update locally and logs it, if that is possible without waiting for the cluster.
-    pub(in crate::client) fn log_now(
-        &self,
-        session: &Session,
-        cred: &Cred,
-        update: &Update,
-    ) -> Option<UpdateResult> {
+    pub(crate) fn log_now(&self, session: &Session, cred: &Cred, update: &Update) -> Option<UpdateResult> {
         if !self.owner.is_on() || !update.can_be_logged() {
             return None;
         }
@@ -160,7 +155,7 @@ impl Core {
     /// True if a publish of `len` bytes can probably be logged together with its bytes. Such bytes go into
     /// the shared block of a batch, which is stored with the cluster's replica count and write rule. So if
     /// the file's policy sets its own replica count or write rule, the file must store its own block.
-    pub(in crate::client) async fn may_pack(&self, inode: InodeId, len: usize) -> bool {
+    pub(crate) async fn may_pack(&self, inode: InodeId, len: usize) -> bool {
         if !self.owner.has(inode) || len > self.packed_max(&self.owner.state.read()) {
             return false;
         }
@@ -172,7 +167,7 @@ impl Core {
 
     /// Does an update as an owner, if possible. Otherwise waits until all earlier steps are durable, and
     /// returns `None`. The caller must then send the update to the cluster.
-    pub(in crate::client) async fn update_as_owner(
+    pub(crate) async fn update_as_owner(
         &self,
         session: &Session,
         cred: &Cred,
@@ -219,7 +214,7 @@ impl Core {
     }
 
     /// Notes the reply to an update that was not logged.
-    pub(in crate::client) fn note_sent(&self, reply: &UpdateReply) {
+    pub(crate) fn note_sent(&self, reply: &UpdateReply) {
         if let UpdateReply::Made { attr, .. } = reply
             && attr.kind == FileKind::Dir
             && self.owner.is_on()
@@ -322,31 +317,27 @@ impl Core {
     }
 
     /// Fails if changes of `inode` were lost since `mark`.
-    pub(in crate::client) fn remind_of_loss(
-        &self,
-        inode: InodeId,
-        mark: &SyncMark,
-    ) -> Result<(), ClientError> {
+    pub(crate) fn remind_of_loss(&self, inode: InodeId, mark: &SyncMark) -> Result<(), ClientError> {
         self.owner.state.read().losses.tell_close(inode, mark)
     }
 
     /// True if any changes were lost since `mark`.
-    pub(in crate::client) fn has_lost_since(&self, mark: &SyncMark) -> bool {
+    pub(crate) fn has_lost_since(&self, mark: &SyncMark) -> bool {
         self.owner.state.read().losses.is_any_since(mark)
     }
 
     /// Writes everything back and ends the grant. If steps remain, the sender reports them as lost.
-    pub(in crate::client) async fn end_write_back(&self) {
+    pub(crate) async fn end_write_back(&self) {
         self.owner.state.write().end();
         if let Err(error) = self.flush_log(Some(self.deadline())).await {
-            tracing::warn!(%error, "the client ends before all its changes are written back");
+            logs::warn!(%error, "the client ends before all its changes are written back");
         }
     }
 
     /// Like [`Core::query_published`], but the answer includes all changes that owners made before the call.
     /// If `only_names` is true, the call recalls just one inode: the one that the query is about
     /// ([`Query::subject`]). The answer may then lack changes of other inodes.
-    pub(in crate::client) async fn query_past_owners(
+    pub(crate) async fn query_past_owners(
         &self,
         cred: &Cred,
         query: &Query,

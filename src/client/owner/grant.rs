@@ -27,8 +27,8 @@ const IDLE_MAX: Duration = Duration::from_secs(5);
 const MEMORY_MAX: usize = 64 << 20;
 
 #[derive(Debug)]
-pub(in crate::client) struct Grant {
-    pub(in crate::client) records: Owned,
+pub(crate) struct Grant {
+    pub(crate) records: Owned,
     pub(super) session: Arc<Session>,
     pub(super) number: u64,
     pub(super) packs: Packs,
@@ -174,7 +174,7 @@ impl Grant {
     }
 
     /// Answers a query from the owned records. `None` if the query needs other records too.
-    pub(in crate::client) fn answer(&self, cred: &Cred, query: &Query) -> Option<FsResult<QueryReply>> {
+    pub(crate) fn answer(&self, cred: &Cred, query: &Query) -> Option<FsResult<QueryReply>> {
         let mut answer = self.records.answer(cred, query)?;
         if let (Ok(QueryReply::Extents { extents, .. }), Query::Extents { offset, len, .. }) =
             (&mut answer, query)
@@ -186,7 +186,7 @@ impl Grant {
     }
 
     /// Notes that a kernel is about to get an answer. Returns how long the kernel may keep it.
-    pub(in crate::client) fn show(&self, query: &Query, reply: &QueryReply) -> Duration {
+    pub(crate) fn show(&self, query: &Query, reply: &QueryReply) -> Duration {
         let now = runtime::now();
         let ttl = self.session.surely_lives_until().and_then(|valid| self.calm.lock().ttl(valid, now));
         let Some(ttl) = ttl else { return Duration::ZERO };

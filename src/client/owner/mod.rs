@@ -121,7 +121,7 @@ impl State {
     fn lose(&mut self, reason: &dyn std::fmt::Display) {
         let changes = self.log.change_count();
         if changes > 0 {
-            tracing::error!(changes, %reason, "changes that were not written back may be lost");
+            logs::error!(changes, %reason, "changes that were not written back may be lost");
             self.counts.lost += changes;
             let bases = || self.log.entries().map(|entry| &entry.basis);
             let subjects = bases().filter_map(|basis| basis.expected.subject).map(|(inode, _)| inode);

@@ -41,7 +41,7 @@ const ROOM_MIN: u64 = 64 << 20;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Sends the log until the stop signal.
-pub(in crate::client) async fn serve(core: Arc<Core>, stop: StopSignal) {
+pub(crate) async fn serve(core: Arc<Core>, stop: StopSignal) {
     let work = async {
         loop {
             core.next_work().await;
@@ -168,7 +168,7 @@ impl Core {
                 // The session is gone, so sending the batch will fail, and `resend` takes over.
                 Err(_) if session.is_gone() => {}
                 Err(error) => {
-                    tracing::warn!(%error, "cannot store closed files in a block: their bytes go to the metadata servers");
+                    logs::warn!(%error, "cannot store closed files in a block: their bytes go to the metadata servers");
                     self.owner.state.write().habits.stop_packing(runtime::now());
                 }
             }
@@ -229,7 +229,7 @@ impl Core {
             self.send_log().await;
         }
         if let Err(error) = self.take(inodes).await {
-            tracing::debug!(%error, "cannot take inodes: changes are sent one by one");
+            logs::debug!(%error, "cannot take inodes: changes are sent one by one");
             let mut state = self.owner.state.write();
             state.habits.pause(runtime::now());
             state.end();
@@ -299,7 +299,7 @@ impl Core {
     }
 
     /// Carries out the recall of an owned inode.
-    pub(in crate::client) async fn give_back_owned(&self, recalled: Claim) {
+    pub(crate) async fn give_back_owned(&self, recalled: Claim) {
         if self.owner.recall(recalled) {
             return;
         }
@@ -315,7 +315,7 @@ impl Core {
         if let Some(session) = self.live_session().filter(|session| session.id() == recalled.session)
             && let Err(error) = self.send_for_sure(&session, &Cred::root(), Update::Owner(end)).await
         {
-            tracing::debug!(%error, "cannot end a lost grant");
+            logs::debug!(%error, "cannot end a lost grant");
         }
     }
 }

@@ -51,11 +51,7 @@ impl Client {
 impl Core {
     /// Answers a query from cached records, or from records fetched from the leader. If it returns `None`,
     /// the caller must send the query to the cluster in the ordinary way.
-    pub(in crate::client) async fn answer_by_records(
-        &self,
-        cred: &Cred,
-        query: &Query,
-    ) -> Option<FsResult<QueryReply>> {
+    pub(crate) async fn answer_by_records(&self, cred: &Cred, query: &Query) -> Option<FsResult<QueryReply>> {
         match self.answer_here(cred, query, false) {
             Local::Answer(reply, _) => Some(reply),
             Local::Other => None,
@@ -64,11 +60,7 @@ impl Core {
     }
 
     /// Like [`Core::answer_by_records`], but asks no server.
-    pub(in crate::client) fn answer_from_here(
-        &self,
-        cred: &Cred,
-        query: &Query,
-    ) -> Option<FsResult<QueryReply>> {
+    pub(crate) fn answer_from_here(&self, cred: &Cred, query: &Query) -> Option<FsResult<QueryReply>> {
         match self.answer_here(cred, query, false) {
             Local::Answer(reply, _) => Some(reply),
             _ => None,
@@ -76,7 +68,7 @@ impl Core {
     }
 
     /// Like [`Core::answer_by_records`]. Also returns how long a kernel may keep the answer.
-    pub(in crate::client) async fn show_by_records(
+    pub(crate) async fn show_by_records(
         &self,
         cred: &Cred,
         query: &Query,
@@ -95,7 +87,7 @@ impl Core {
     }
 
     /// Like [`Core::show_by_records`], but asks no server.
-    pub(in crate::client) fn show_from_here(
+    pub(crate) fn show_from_here(
         &self,
         cred: &Cred,
         query: &Query,
@@ -162,7 +154,7 @@ impl Core {
             Err(error) => {
                 let is_refused = matches!(error, RpcError::Refused { .. } | RpcError::LevelTooLow { .. });
                 self.records.pause(if is_refused { REFUSED_PAUSE } else { SILENT_PAUSE });
-                tracing::debug!(server = %server.address(), %error, "cannot fetch records");
+                logs::debug!(server = %server.address(), %error, "cannot fetch records");
                 None
             }
         }
@@ -170,7 +162,7 @@ impl Core {
 }
 
 /// Carries out recalls, and extends the leases for as long as the cached records are in use.
-pub(in crate::client) async fn watch(core: Arc<Core>, stop: StopSignal) {
+pub(crate) async fn watch(core: Arc<Core>, stop: StopSignal) {
     let mut used = 0;
     loop {
         let Some((asked, wait)) = core.records.leased() else {
@@ -208,7 +200,7 @@ async fn ask(core: &Core, request: &MetaRequest) -> Option<Terms> {
             _ => None,
         },
         Err(error) => {
-            tracing::debug!(server = %server.address(), %error, "cannot ask the leader for recalls");
+            logs::debug!(server = %server.address(), %error, "cannot ask the leader for recalls");
             None
         }
     }

@@ -15,7 +15,8 @@ use super::{KeptRecords, State};
 
 /// A kernel that keeps names and inodes. The client may hold locks during a call, so no method may wait or
 /// call the client.
-pub(crate) trait Kernel: Debug + Send + Sync {
+#[doc(hidden)]
+pub trait Kernel: Debug + Send + Sync {
     /// Other clients may change `inode` as soon as the answers about it have had their time to live. `None`
     /// stands for all inodes.
     fn give_up(&self, inode: Option<InodeId>);
@@ -24,15 +25,16 @@ pub(crate) trait Kernel: Debug + Send + Sync {
     fn holds(&self, orphan: InodeId) -> bool;
 }
 
-#[cfg_attr(not(feature = "server"), allow(dead_code, reason = "only a mount has a kernel"))]
 impl Client {
     /// Attaches the kernel that gets this client's answers.
-    pub(crate) fn attach_kernel(&self, kernel: Arc<dyn Kernel>) {
+    #[doc(hidden)]
+    pub fn attach_kernel(&self, kernel: Arc<dyn Kernel>) {
         self.core.records.state.write().kernel = Some(kernel);
     }
 
     /// True if, for the next `span`, no other client changes a shown inode without a recall.
-    pub(crate) fn is_protected(&self, inode: InodeId, span: Duration) -> bool {
+    #[doc(hidden)]
+    pub fn is_protected(&self, inode: InodeId, span: Duration) -> bool {
         let leased = self.core.records.state.read().until;
         leased.is_some_and(|until| runtime::now() + span < until) || self.core.owner.has(inode)
     }
@@ -40,7 +42,7 @@ impl Client {
 
 impl KeptRecords {
     /// See [`Kernel::holds`].
-    pub(in crate::client) fn kernel_holds(&self, orphan: InodeId) -> bool {
+    pub(crate) fn kernel_holds(&self, orphan: InodeId) -> bool {
         let kernel = self.state.read().kernel.clone();
         kernel.is_some_and(|kernel| kernel.holds(orphan))
     }

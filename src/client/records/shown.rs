@@ -24,9 +24,10 @@ const TTL_MAX: Duration = Duration::from_millis(100);
 /// A kernel may keep an answer this much longer than its time to live. The reason: the kernel starts that
 /// time only when the calling thread receives the answer, and measures it in ticks of up to 10 ms.
 /// The mount itself deals with threads that wake later than this allows (`mount::fs::kernel`).
-pub(crate) const SLACK: Duration = Duration::from_millis(15);
+#[doc(hidden)]
+pub const SLACK: Duration = Duration::from_millis(15);
 /// The longest time for which a kernel may really keep an answer.
-pub(in crate::client) const KEPT_MAX: Duration = TTL_MAX.saturating_add(SLACK);
+pub(crate) const KEPT_MAX: Duration = TTL_MAX.saturating_add(SLACK);
 /// After this many answers in a row, the time to live rises from [`TTL_MIN`] to [`TTL_MAX`]. A recall, or a
 /// change that this client makes as an owner, restarts the count.
 const CALM_AFTER: u32 = 256;
@@ -41,7 +42,7 @@ const INODES_MAX: usize = 1 << 16;
 /// recall has to wait until that time is over. So after a recall, all answers get [`TTL_MIN`] until the time
 /// [`QUIET`] has passed.
 #[derive(Debug, Default)]
-pub(in crate::client) struct Calm {
+pub(crate) struct Calm {
     /// Answers since the last call of `changed` or `recalled`.
     answer_count: u32,
     recalled: Option<Instant>,
@@ -50,7 +51,7 @@ pub(in crate::client) struct Calm {
 impl Calm {
     /// Counts an answer, and returns its time to live; `None` if a kernel must not keep the answer. `valid`
     /// is the moment until which the answer stays true if no recall comes.
-    pub(in crate::client) fn ttl(&mut self, valid: Instant, now: Instant) -> Option<Duration> {
+    pub(crate) fn ttl(&mut self, valid: Instant, now: Instant) -> Option<Duration> {
         self.answer_count = self.answer_count.saturating_add(1);
         let is_calm = self.answer_count > CALM_AFTER && self.recalled.is_none_or(|at| now >= at + QUIET);
         let left = valid.saturating_duration_since(now).saturating_sub(SLACK);
@@ -60,12 +61,12 @@ impl Calm {
     /// Notes that this client has made a change as an owner. Answers then get [`TTL_MIN`] again. The reason:
     /// a busy owner may soon have to release an inode for one of its own updates. That release must wait
     /// until the kernel's cached copy of the inode has expired.
-    pub(in crate::client) const fn changed(&mut self) {
+    pub(crate) const fn changed(&mut self) {
         self.answer_count = 0;
     }
 
     /// Notes that this client has to give up a lease or an inode.
-    pub(in crate::client) const fn recalled(&mut self, now: Instant) {
+    pub(crate) const fn recalled(&mut self, now: Instant) {
         (self.answer_count, self.recalled) = (0, Some(now));
     }
 }

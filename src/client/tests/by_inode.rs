@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use super::{name, pattern};
-use crate::client::testing::Fake;
-use crate::client::{ClientError, Lease, OpenOptions, SeekFor};
 use crate::runtime;
+use crate::testing::Fake;
 use crate::types::{FsError, ROOT_INODE, Seen};
+use crate::{ClientError, Lease, OpenOptions, SeekFor};
 
 /// A seek finds the edges of the flushed data, and fails at the end of the file.
 #[tokio::test]

@@ -8,9 +8,9 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncSeekExt, AsyncWriteExt};
 
-use crate::client::testing::{Fake, Fault};
-use crate::client::{Client, ClientError, ClientOptions, OpenOptions};
+use crate::testing::{Fake, Fault};
 use crate::types::Cred;
+use crate::{Client, ClientError, ClientOptions, OpenOptions};
 
 fn pattern(len: usize, seed: usize) -> Vec<u8> {
     (seed..seed + len).map(|i| (i * 7 + i / 251).to_le_bytes()[0]).collect()

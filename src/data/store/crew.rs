@@ -359,7 +359,7 @@ impl Shared {
             // at all, the caller does the work itself.
             let job = if state.thread_count == 0 { state.waiting.pop_back() } else { None };
             drop(state);
-            tracing::warn!(%error, "cannot start a thread for a data directory");
+            logs::warn!(%error, "cannot start a thread for a data directory");
             if let Some(job) = job {
                 job.run();
             }
@@ -401,7 +401,7 @@ pub(super) fn start_watchdog(program: &Path, dir: &Path) -> Option<Watchdog> {
     let started = Watchdog::start(program, dir, &dir.join(LOCK));
     started
         .inspect_err(
-            |error| tracing::warn!(dir = %dir.display(), %error, "cannot start the process that watches a data directory"),
+            |error| logs::warn!(dir = %dir.display(), %error, "cannot start the process that watches a data directory"),
         )
         .ok()
 }

@@ -69,7 +69,7 @@ impl BlockStore {
         }
         for (index, directory) in self.directories.iter().enumerate() {
             if directory.bring_back(block) {
-                tracing::info!(block = %block.id, dir = %directory.path.display(), "a block that was set aside is needed again");
+                logs::info!(block = %block.id, dir = %directory.path.display(), "a block that was set aside is needed again");
                 self.add_copy(index, block);
                 directory.aside.lock().remove(block);
             }
@@ -121,7 +121,7 @@ impl BlockStore {
             if is_copy || (path == files.aside_path(&block) && aside.lock().has(block)) {
                 files.leftovers.lock().remove(&path);
             } else if let Err(error) = directory.unlink_at(path, block) {
-                tracing::debug!(block = %block.id, reason = %error, "a file still cannot be deleted");
+                logs::debug!(block = %block.id, reason = %error, "a file still cannot be deleted");
                 return;
             }
         }

@@ -275,7 +275,7 @@ impl Directory {
         let read_only = error.raw_os_error() == Some(Errno::ROFS.raw_os_error());
         let now = if read_only { DirectoryState::ReadOnly } else { DirectoryState::Failed };
         if self.leave(now, format!("{what}: {error}")) {
-            tracing::error!(dir = %self.path.display(), state = ?now, step = what, reason = %error,
+            logs::error!(dir = %self.path.display(), state = ?now, step = what, reason = %error,
                 "data directory takes no more writes; repair the disk, replace it or mount it again: this server tries it again by itself");
         }
     }
@@ -283,7 +283,7 @@ impl Directory {
     /// Notes that the directory has not answered, and returns the error that says so.
     fn fall_silent(&self) -> io::Error {
         if self.leave(DirectoryState::Silent, NO_ANSWER.to_owned()) {
-            tracing::error!(dir = %self.path.display(), reason = NO_ANSWER,
+            logs::error!(dir = %self.path.display(), reason = NO_ANSWER,
                 "data directory is silent; its blocks are read from other servers until it answers again");
         }
         io::Error::new(io::ErrorKind::TimedOut, NO_ANSWER)
@@ -510,7 +510,7 @@ impl Directory {
             Ok(Err(failed)) => failed,
             Err(silence) => ("rename", silence),
         };
-        tracing::warn!(block = %block.id, step = what, reason = %error, "cannot bring back a block that was set aside");
+        logs::warn!(block = %block.id, step = what, reason = %error, "cannot bring back a block that was set aside");
         if what == SYNC_FOLDER {
             self.condemn(what, &error);
         } else if error.kind() == io::ErrorKind::NotFound {

@@ -182,7 +182,7 @@ impl Files {
     /// Removes the file that a failed write left.
     fn drop_debris(&self, path: &Path, block: StoredBlock) {
         if let Err(error) = self.unlink(path, block) {
-            tracing::warn!(file = %path.display(), reason = %error, "cannot delete the leftover of a failed write");
+            logs::warn!(file = %path.display(), reason = %error, "cannot delete the leftover of a failed write");
         }
     }
 
@@ -245,7 +245,7 @@ impl Files {
             if error.kind() == io::ErrorKind::NotFound {
                 return CopyFault::Missing;
             }
-            tracing::warn!(block = %block.id, file = %path.display(), reason = %error, "cannot read a block");
+            logs::warn!(block = %block.id, file = %path.display(), reason = %error, "cannot read a block");
             CopyFault::Io
         };
         let file = self.disk.open(&path).map_err(fault)?;
@@ -304,7 +304,7 @@ impl Files {
                         None => self.disk.unlink(&path)?,
                     }
                 }
-                _ => tracing::warn!(dir = %folder.path.display(), file = %name,
+                _ => logs::warn!(dir = %folder.path.display(), file = %name,
                     "ignoring a file that does not belong in this folder of blocks; it is not deleted"),
             }
         }

@@ -1,4 +1,4 @@
-//! Fuzz targets for the files of a data server. See `crate::fuzz`.
+//! Fuzz targets for the files of a data server. See `src/fuzz`.
 
 use super::format::{Head, block_name, parse_name, reseal};
 use super::identity::{self, Member, Record};
@@ -6,7 +6,7 @@ use crate::types::{BlockId, ClusterId, NodeId, SessionId, codec};
 
 /// Decodes `input` as the name of a block's file, and as the header of such a file. Then gives `input` a
 /// valid checksum with `reseal`, and decodes the result as a header too.
-pub(crate) fn block(input: &[u8]) {
+pub fn block(input: &[u8]) {
     if let Ok(name) = std::str::from_utf8(input)
         && let Some(block) = parse_name(name)
     {
@@ -22,7 +22,7 @@ pub(crate) fn block(input: &[u8]) {
 
 /// Decodes `input` as an identity file. Then, for each version of the file format, puts a valid header and
 /// checksum around `input`, and decodes the result too.
-pub(crate) fn identity(input: &[u8]) {
+pub fn identity(input: &[u8]) {
     drop(identity::decode(input));
     for version in 1..=2 {
         let Some(sealed) = identity::seal(version, input) else { return };
@@ -34,14 +34,14 @@ pub(crate) fn identity(input: &[u8]) {
 }
 
 /// Valid inputs of [`block`].
-pub(crate) fn block_seeds() -> Vec<Vec<u8>> {
+pub fn block_seeds() -> Vec<Vec<u8>> {
     let head = |len| Head::of(BlockId { session: SessionId(42), index: 7 }, &vec![7; len]);
     let inputs = |head: Head| [head.encode().to_vec(), block_name(&head.block).into_bytes()];
     [1, 70_000, 4 << 20].into_iter().filter_map(head).flat_map(inputs).collect()
 }
 
 /// Valid inputs of [`identity`].
-pub(crate) fn identity_seeds() -> Vec<Vec<u8>> {
+pub fn identity_seeds() -> Vec<Vec<u8>> {
     let member = Member { directory: 5, path: "/srv/blocks".into() };
     let record = Record {
         cluster: Some(ClusterId(9)),

@@ -29,7 +29,8 @@ mod directory;
 mod error;
 mod files;
 mod format;
-pub(crate) mod fuzz;
+#[doc(hidden)]
+pub mod fuzz;
 mod identity;
 mod index;
 mod open;
@@ -322,7 +323,7 @@ impl BlockStore {
         if store.is_crowded(block_count) {
             // The store can hold more than `block_count_max` blocks: parallel puts may add a few too many,
             // and a crash may bring deleted blocks back. The store still opens, and serves all its blocks.
-            tracing::warn!(
+            logs::warn!(
                 blocks = block_count,
                 bound = store.config.block_count_max,
                 "this data server holds as many blocks as it can, and takes no new ones"
@@ -350,7 +351,7 @@ impl BlockStore {
         match failure {
             None => self.note_listed(index),
             Some(error) => {
-                tracing::error!(dir = %directory.path.display(), reason = %error, "some folders of a data directory cannot be listed")
+                logs::error!(dir = %directory.path.display(), reason = %error, "some folders of a data directory cannot be listed")
             }
         }
     }
@@ -368,7 +369,7 @@ impl BlockStore {
                 // Two files have the same block id, but their names give different lengths or checksums. Keep
                 // the file that the index already has. Switch to the new file only if its head is intact and
                 // no known copy has an intact head.
-                tracing::error!(block = %block.id, dir = %directory.path.display(),
+                logs::error!(block = %block.id, dir = %directory.path.display(),
                     "two files with different lengths or checksums carry the same block id");
                 let known_is_whole =
                     || self.holders(known.copies).any(|(_, d)| d.head_is_whole(&known.block(block.id)));
@@ -515,7 +516,7 @@ impl BlockStore {
         let mut any = false;
         for (number, directory) in self.directories.iter().enumerate().filter(|(_, d)| d.is_newly_failed()) {
             let blocks = self.index.lock().distrust(number);
-            tracing::warn!(dir = %directory.path.display(), blocks, "data directory has failed; its blocks need new copies elsewhere");
+            logs::warn!(dir = %directory.path.display(), blocks, "data directory has failed; its blocks need new copies elsewhere");
             any = true;
         }
         any

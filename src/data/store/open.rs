@@ -119,7 +119,7 @@ impl Survey {
         missing.retain(|member| !away.keys().any(|index| Path::new(&member.path) == paths[*index]));
         let told = missing.iter().map(|member| (member.path.clone(), &member.reason));
         for (path, reason) in told.chain(away.iter().map(|(i, why)| (paths[*i].display().to_string(), why))) {
-            tracing::error!(dir = %path, %reason, "starting without a data directory; its blocks come from other servers");
+            logs::error!(dir = %path, %reason, "starting without a data directory; its blocks come from other servers");
         }
 
         away.extend(read_only.into_iter().map(|index| (index, READ_ONLY.to_owned())));

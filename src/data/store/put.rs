@@ -57,7 +57,7 @@ impl BlockStore {
             match directory.write(&head, data) {
                 Ok(()) => copies |= 1 << index,
                 Err(error) => {
-                    tracing::warn!(block = %id, dir = %directory.path.display(), reason = %error, "cannot replace a damaged copy")
+                    logs::warn!(block = %id, dir = %directory.path.display(), reason = %error, "cannot replace a damaged copy")
                 }
             }
         }
@@ -74,7 +74,7 @@ impl BlockStore {
         let stale = known.map_or(0, |entry| entry.copies & !copies);
         for (_, directory) in self.holders(stale) {
             if let Err(error) = directory.unlink(&head.block) {
-                tracing::warn!(block = %id, dir = %directory.path.display(), reason = %error, "cannot delete a damaged copy");
+                logs::warn!(block = %id, dir = %directory.path.display(), reason = %error, "cannot delete a damaged copy");
             }
         }
         self.index.lock().set(id, Entry { len, checksum, copies, bad: 0 });

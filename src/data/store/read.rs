@@ -163,7 +163,7 @@ impl BlockStore {
         index.set(id, entry);
         drop(index);
         count(&self.counters.bad_copy_count, 1);
-        tracing::warn!(block = %id, dir = %self.directories[directory_index].path.display(), reason = fault.as_str(),
+        logs::warn!(block = %id, dir = %self.directories[directory_index].path.display(), reason = fault.as_str(),
             "bad copy of a block");
     }
 
@@ -173,7 +173,7 @@ impl BlockStore {
         let _guard = self.busy.enter(id);
         let Some(entry) = self.index.lock().get(id) else { return };
         if let Err(error) = self.repair_locked(id, entry) {
-            tracing::warn!(block = %id, reason = %error, "cannot repair a block");
+            logs::warn!(block = %id, reason = %error, "cannot repair a block");
         }
     }
 
@@ -215,7 +215,7 @@ impl BlockStore {
         for (index, copy) in self.holders(bad | slow).filter(|(_, copy)| copy.takes_writes()) {
             match copy.write(&head, &data) {
                 Ok(()) => mended |= 1 << index,
-                Err(error) => tracing::warn!(block = %id, dir = %copy.path.display(), step = "mend",
+                Err(error) => logs::warn!(block = %id, dir = %copy.path.display(), step = "mend",
                     reason = %error, "cannot rewrite a bad copy"),
             }
         }
@@ -251,13 +251,13 @@ impl BlockStore {
         self.index.lock().set(id, Entry { copies, bad: copies & !sound, ..entry });
         for (_, directory) in self.holders(surplus) {
             if let Err(error) = directory.unlink(&block) {
-                tracing::warn!(block = %id, dir = %directory.path.display(), reason = %error, "cannot delete a surplus copy");
+                logs::warn!(block = %id, dir = %directory.path.display(), reason = %error, "cannot delete a surplus copy");
             }
         }
         let mended_count = mended.count_ones();
         if mended_count > 0 {
             count(&self.counters.mended_count, u64::from(mended_count));
-            tracing::info!(block = %id, mended_count, "repaired copies of a block");
+            logs::info!(block = %id, mended_count, "repaired copies of a block");
         }
         Ok(Verified { block, copy_count: good.count_ones(), mended_count })
     }

@@ -162,7 +162,7 @@ impl BlockStore {
             self.leaving.fetch_xor(1 << index, SeqCst);
         }
         let drain = if leaves { "begins" } else { "is called off" };
-        tracing::info!(dir = %directory.path.display(), "the drain of a data directory {drain}");
+        logs::info!(dir = %directory.path.display(), "the drain of a data directory {drain}");
         Ok(())
     }
 
@@ -335,7 +335,7 @@ impl BlockStore {
             entry.copies |= match successor {
                 Some(to) if shift.to.is_none() => copy_to(Some(to)).or_else(|error| {
                     if let Some(failures) = SUCCESSOR_FAILURES.failed(&error) {
-                        tracing::warn!(%error, failures,
+                        logs::warn!(%error, failures,
                             "the replacement directory cannot take a block; using another directory");
                     }
                     copy_to(None)
@@ -386,7 +386,7 @@ fn write_marker(directory: &Directory, content: Option<Vec<u8>>) -> io::Result<(
             // is full, this write fails and the marker stays empty. In that case the drain still goes on
             // after a restart, but the blocks then go to any directory.
             if let Err(error) = file.write(&[&content]) {
-                tracing::warn!(dir = %path.display(), %error, "cannot save the path of the replacement directory");
+                logs::warn!(dir = %path.display(), %error, "cannot save the path of the replacement directory");
             }
             file.sync()?;
         } else if let Err(error) = disk.unlink(&marker)

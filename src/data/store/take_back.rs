@@ -44,12 +44,12 @@ impl BlockStore {
         }
         match self.take_back(directory_index) {
             Ok(blocks) => {
-                tracing::info!(dir = %directory.path.display(), blocks, "data directory is in use again");
+                logs::info!(dir = %directory.path.display(), blocks, "data directory is in use again");
                 true
             }
             Err(reason) => {
                 if directory.stay_away(&reason) {
-                    tracing::warn!(dir = %directory.path.display(), %reason, "data directory cannot be used yet");
+                    logs::warn!(dir = %directory.path.display(), %reason, "data directory cannot be used yet");
                 }
                 false
             }

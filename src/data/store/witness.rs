@@ -82,7 +82,7 @@ fn read(directory: &Directory) -> Option<Witness> {
     if let Err(error) = &read
         && error.kind() != io::ErrorKind::NotFound
     {
-        tracing::warn!(dir = %directory.path.display(), reason = %error, "cannot read {FILE}; it will be written anew");
+        logs::warn!(dir = %directory.path.display(), reason = %error, "cannot read {FILE}; it will be written anew");
     }
     read.ok()
 }

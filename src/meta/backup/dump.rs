@@ -26,7 +26,7 @@ const DUMPS_MAX: usize = 2;
 const LOOK: Duration = Duration::from_secs(5);
 
 /// The copies of the state that this server keeps for dumps.
-pub(in crate::meta) struct Dumps {
+pub(crate) struct Dumps {
     state: State,
     linearizer: Arc<Linearizer>,
     open: Mutex<BTreeMap<u64, Open>>,
@@ -43,7 +43,7 @@ struct Open {
 
 impl Dumps {
     /// Copies of `state`; `linearizer` says when the state is new enough.
-    pub(in crate::meta) fn new(state: State, linearizer: Arc<Linearizer>) -> Self {
+    pub(crate) fn new(state: State, linearizer: Arc<Linearizer>) -> Self {
         Self { state, linearizer, open: Mutex::default(), making: tokio::sync::Mutex::default() }
     }
 
@@ -52,7 +52,7 @@ impl Dumps {
         self.open.lock().retain(|dump, open| {
             let wanted = now.saturating_duration_since(open.asked) < idle;
             if !wanted {
-                tracing::info!(
+                logs::info!(
                     dump,
                     "no client reads this dump any more: the server deletes its temporary copy"
                 );
@@ -69,7 +69,7 @@ impl Dumps {
     }
 
     /// The time of the newest command in the copy `dump`. Fails unless the cluster retains its blocks.
-    pub(in crate::meta) fn protected(&self, dump: u64) -> Result<Timestamp, RpcError> {
+    pub(crate) fn protected(&self, dump: u64) -> Result<Timestamp, RpcError> {
         let refused = |reason: &str| RpcError::Refused { reason: reason.into() };
         let open = self.open.lock();
         let open = open.get(&dump).ok_or_else(|| refused("the server no longer knows the dump"))?;
@@ -77,7 +77,7 @@ impl Dumps {
     }
 
     /// Answers one request about a dump. `is_protected`: the cluster retains the blocks of a copy made now.
-    pub(in crate::meta) async fn answer(
+    pub(crate) async fn answer(
         &self,
         request: DumpRequest,
         is_protected: bool,
@@ -117,7 +117,7 @@ impl Dumps {
                 let protected = is_protected.then_some(superblock.newest);
                 let open = Open { frozen: Arc::new(frozen), asked: runtime::now(), protected };
                 self.open.lock().insert(dump, open);
-                tracing::info!(dump, index = %stamp.index, records = stamp.tally.records, "a dump begins");
+                logs::info!(dump, index = %stamp.index, records = stamp.tally.records, "a dump begins");
                 Ok(DumpReply::Begun { dump, stamp, block_count })
             }
             DumpRequest::Block { dump, number } => {
@@ -143,7 +143,7 @@ impl Dumps {
 }
 
 /// The task that deletes copies that nobody reads.
-pub(in crate::meta) async fn forget_idle(dumps: Arc<Dumps>, stop: StopSignal) {
+pub(crate) async fn forget_idle(dumps: Arc<Dumps>, stop: StopSignal) {
     loop {
         // The sleep is dropped only when the server stops: nothing is lost.
         tokio::select! {

@@ -14,7 +14,7 @@ use crate::types::{SessionId, Timestamp, floor_secs};
 use crate::wire::message::Grace;
 
 /// The grace that is running now, if any. `grace_ms` is its configured length.
-pub(in crate::meta) fn current(view: &dyn View, grace_ms: u64) -> Result<Option<Grace>, ViewError> {
+pub(crate) fn current(view: &dyn View, grace_ms: u64) -> Result<Option<Grace>, ViewError> {
     let Some(newest) = namespace::lineage(view)?.pop() else { return Ok(None) };
     let ran_ms = Backups::read(view)?.and_then(|backups| backups.since_restore_ms());
     Ok(running(newest, grace_ms, runtime::wall_clock(), ran_ms))

@@ -17,7 +17,7 @@ use crate::wire::RpcError;
 use crate::wire::dump::{RestoreProgress, RestoreRefusal};
 
 /// The parts of the server that a restore uses.
-pub(in crate::meta) struct Restorer {
+pub(crate) struct Restorer {
     state: State,
     reader: Arc<StateReader>,
     membership: Arc<Membership>,
@@ -25,7 +25,7 @@ pub(in crate::meta) struct Restorer {
 }
 
 impl Restorer {
-    pub(in crate::meta) fn new(
+    pub(crate) fn new(
         state: State,
         reader: Arc<StateReader>,
         membership: Arc<Membership>,
@@ -35,7 +35,7 @@ impl Restorer {
     }
 
     /// Takes one step. `is_full`: the disks of the metadata servers have no room for more records.
-    pub(in crate::meta) async fn take(
+    pub(crate) async fn take(
         &self,
         step: RestoreStep,
         is_full: bool,
@@ -56,10 +56,10 @@ impl Restorer {
         let reply = self.proposer.submit(op).await?;
         match (&step, &reply) {
             (RestoreStep::Begin { dump, .. }, Ok(_)) => {
-                tracing::warn!(cluster = %dump.cluster, index = %dump.index, records = dump.tally.records,
+                logs::warn!(cluster = %dump.cluster, index = %dump.index, records = dump.tally.records,
                     "this cluster is being restored from a dump");
             }
-            (RestoreStep::End { .. }, Ok(_)) => tracing::warn!("this cluster was restored from a dump"),
+            (RestoreStep::End { .. }, Ok(_)) => logs::warn!("this cluster was restored from a dump"),
             _ => {}
         }
         let told = self.state.read(|view| outcome(view, &step, &reply));

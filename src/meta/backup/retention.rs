@@ -28,7 +28,7 @@ const PIECE: Duration = Duration::from_secs(60);
 const GRACE_PIECES: u64 = 20;
 
 /// Ends retentions while this server leads.
-pub(in crate::meta) struct Retention {
+pub(crate) struct Retention {
     reader: Arc<StateReader>,
     proposer: Proposer,
     grace_ms: u64,
@@ -37,17 +37,13 @@ pub(in crate::meta) struct Retention {
 }
 
 impl Retention {
-    pub(in crate::meta) fn new(reader: Arc<StateReader>, proposer: Proposer, grace_ms: u64) -> Self {
+    pub(crate) fn new(reader: Arc<StateReader>, proposer: Proposer, grace_ms: u64) -> Self {
         Self { reader, proposer, grace_ms, completed: Mutex::default() }
     }
 
     /// Records the end of the dump whose newest command has the time `dump`. Fails if that dump may have lost
     /// blocks already.
-    pub(in crate::meta) async fn dump_ended(
-        &self,
-        dump: Timestamp,
-        is_complete: bool,
-    ) -> Result<(), RpcError> {
+    pub(crate) async fn dump_ended(&self, dump: Timestamp, is_complete: bool) -> Result<(), RpcError> {
         let stored = self.reader.read(|view, _| Backups::read(view))?.unwrap_or_default().completed;
         if dump < stored.before.max(self.completed.lock().before) {
             return Err(RpcError::Refused { reason: "two newer dumps were completed meanwhile".into() });
@@ -66,7 +62,7 @@ impl Retention {
     }
 
     /// Runs rounds until the future is dropped.
-    pub(in crate::meta) async fn run(&self) {
+    pub(crate) async fn run(&self) {
         let (failures, mut ran) = (Failures::new(), Duration::ZERO);
         loop {
             let began = runtime::now();
@@ -76,7 +72,7 @@ impl Retention {
                 if !matches!(error, RpcError::NotReady { .. })
                     && let Some(failures) = failures.failed(&error)
                 {
-                    tracing::warn!(%error, failures, "a step of the retention failed and is tried again");
+                    logs::warn!(%error, failures, "a step of the retention failed and is tried again");
                 }
                 false
             });

@@ -38,7 +38,7 @@ impl NodeTable {
         for node in map.data.values() {
             let state = self.state_of(node, times, now);
             if state != node.state {
-                tracing::info!(node = %node.name, id = %node.node, from = ?node.state, to = ?state, "data server changes state");
+                logs::info!(node = %node.name, id = %node.node, from = ?node.state, to = ?state, "data server changes state");
                 ops.push(Op::SetNodeState { node: node.node, state });
             }
             if let Some((_, report)) = self.newest.get(&node.node)

@@ -33,7 +33,7 @@ const CALL_MAX: Duration = Duration::from_secs(5);
 const COMMIT_MAX: Duration = Duration::from_secs(10);
 
 /// Changes the set of metadata servers, and remembers their names and addresses.
-pub(in crate::meta) struct Membership {
+pub(crate) struct Membership {
     /// This server, with its name and addresses as configured.
     pub(super) own: MetaNode,
     /// The program that this server runs.
@@ -54,17 +54,17 @@ pub(in crate::meta) struct Membership {
 }
 
 /// The parts of the server that [`Membership`] uses.
-pub(in crate::meta) struct Tools {
-    pub(in crate::meta) consensus: Consensus,
-    pub(in crate::meta) peers: Arc<Peers>,
-    pub(in crate::meta) reader: Arc<StateReader>,
-    pub(in crate::meta) linearizer: Arc<Linearizer>,
-    pub(in crate::meta) proposer: Proposer,
+pub(crate) struct Tools {
+    pub(crate) consensus: Consensus,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) reader: Arc<StateReader>,
+    pub(crate) linearizer: Arc<Linearizer>,
+    pub(crate) proposer: Proposer,
 }
 
 impl Membership {
     /// `own` is this server, which runs `program`.
-    pub(in crate::meta) fn new(own: MetaNode, program: Program, tools: Tools) -> Self {
+    pub(crate) fn new(own: MetaNode, program: Program, tools: Tools) -> Self {
         let Tools { consensus, peers, reader, linearizer, proposer } = tools;
         Self {
             own,
@@ -82,7 +82,7 @@ impl Membership {
     }
 
     /// Does what an operator asks for, if `rules` allows it. After an `RpcError`, ask the leader again.
-    pub(in crate::meta) async fn change_members(
+    pub(crate) async fn change_members(
         &self,
         request: &MembersRequest,
     ) -> Result<Result<MembersOutcome, Refusal>, RpcError> {
@@ -157,7 +157,7 @@ impl Membership {
         }
         match self.commit(change.clone()).await {
             Ok(()) => {
-                tracing::info!(?change, "members changed");
+                logs::info!(?change, "members changed");
                 Ok(Ok(MembersOutcome::Done))
             }
             Err(ConsensusError::Changing) => {
@@ -175,7 +175,7 @@ impl Membership {
     }
 
     async fn hand_over(&self, to: NodeId) -> Result<Result<(), Refusal>, RpcError> {
-        tracing::info!(%to, "this server transfers the leadership");
+        logs::info!(%to, "this server transfers the leadership");
         match self.consensus.transfer_leader_to(to).await {
             Ok(true) => Ok(Ok(())),
             Ok(false) => Ok(Err(Refusal::NotTakenOver { to })),
@@ -227,14 +227,14 @@ impl Membership {
     }
 
     /// The name and the addresses that each member has reported to this server.
-    pub(in crate::meta) fn introduced(&self) -> BTreeMap<NodeId, MetaNode> {
+    pub(crate) fn introduced(&self) -> BTreeMap<NodeId, MetaNode> {
         self.introduced.lock().clone()
     }
 
     /// True if the id in `spec` belongs to a present or former metadata server, or if the name in `spec`
     /// belongs to a member. The map is not enough for this check: it lists only voters, but learners and
     /// removed members have ids too.
-    pub(in crate::meta) fn has(&self, spec: &NodeSpec) -> bool {
+    pub(crate) fn has(&self, spec: &NodeSpec) -> bool {
         let members = self.consensus.members();
         let is_named =
             |server: &MetaNode| server.name == spec.name && members.addresses.contains_key(&server.node);
@@ -274,18 +274,18 @@ impl Membership {
     }
 
     /// Finishes a change of voters that was interrupted.
-    pub(in crate::meta) async fn finish_change(&self) {
+    pub(crate) async fn finish_change(&self) {
         if !self.consensus.members().is_changing {
             return;
         }
         let Ok(_turn) = self.turn.try_lock() else { return };
         *self.now.lock() = None;
         match self.commit(Change::Finish).await {
-            Ok(()) => tracing::info!("finished a change of the members that had been interrupted"),
+            Ok(()) => logs::info!("finished a change of the members that had been interrupted"),
             Err(error) => {
                 static FAILURES: Failures = Failures::new();
                 if let Some(failures) = FAILURES.failed(&error) {
-                    tracing::warn!(
+                    logs::warn!(
                         %error, failures,
                         "cannot finish a change of the members that was interrupted: the leader will try \
                          again"
@@ -297,7 +297,7 @@ impl Membership {
 
     /// Asks `nodes` for their names, and remembers the answers. The caller passes the voters that are neither
     /// in the cluster map nor in the configuration.
-    pub(in crate::meta) async fn introduce(&self, nodes: &[NodeId]) {
+    pub(crate) async fn introduce(&self, nodes: &[NodeId]) {
         let asked = nodes.iter().map(|node| self.peers.introduction(*node, ANSWER_MAX));
         for told in join_all(asked).await.into_iter().flatten() {
             self.remember(told.server);

@@ -78,7 +78,7 @@ impl Membership {
                 reason: format!("the namespace does not take level {to}: {refused}"),
             });
         }
-        tracing::info!(from = %active, %to, "the format level is raised");
+        logs::info!(from = %active, %to, "the format level is raised");
         Ok(Ok(MembersOutcome::Done))
     }
 
@@ -112,7 +112,7 @@ impl Membership {
 
     /// Checks that the cluster's level allows commands of level `needed`. If the level in this server's state
     /// is too low, the server catches up before it decides.
-    pub(in crate::meta) async fn allow(&self, needed: Level, deadline: Instant) -> Result<(), RpcError> {
+    pub(crate) async fn allow(&self, needed: Level, deadline: Instant) -> Result<(), RpcError> {
         if needed > Level::FIRST && needed > self.reader.level()? {
             self.linearizer.linearize(deadline).await?;
         }
@@ -121,7 +121,7 @@ impl Membership {
 
     /// Like `allow`, but without catching up: uses the level that this server has applied. On the leader,
     /// that is exact.
-    pub(in crate::meta) fn allowed(&self, needed: Level) -> Result<(), RpcError> {
+    pub(crate) fn allowed(&self, needed: Level) -> Result<(), RpcError> {
         if needed <= Level::FIRST {
             return Ok(());
         }
@@ -156,18 +156,18 @@ impl Membership {
     /// Call this on the leader of a new cluster that has no clients yet. The leader then tries to raise the
     /// level during the next ticks. That is safe, because the cluster holds nothing yet that an older program
     /// would have to read.
-    pub(in crate::meta) fn begin_to_raise(&self) {
+    pub(crate) fn begin_to_raise(&self) {
         self.raises.store(RAISES_MAX, Ordering::Relaxed);
     }
 
     /// True while a new cluster may still get a newer level by itself.
-    pub(in crate::meta) fn is_raising(&self) -> bool {
+    pub(crate) fn is_raising(&self) -> bool {
         self.raises.load(Ordering::Relaxed) > 0
     }
 
     /// Tries once to raise a new cluster to the newest level that its servers know. Does nothing if `raises`
     /// has no attempts left.
-    pub(in crate::meta) async fn raise_after_founding(&self) -> Result<(), RpcError> {
+    pub(crate) async fn raise_after_founding(&self) -> Result<(), RpcError> {
         let left = self.raises.load(Ordering::Relaxed);
         if left == 0 {
             return Ok(());
@@ -176,7 +176,7 @@ impl Membership {
         let left = match tried {
             Err(Refusal::Unreachable { .. } | Refusal::Changing { .. }) => left - 1,
             Err(refusal) => {
-                tracing::warn!(%refusal, "the new cluster works at an older format level");
+                logs::warn!(%refusal, "the new cluster works at an older format level");
                 0
             }
             Ok(_) => 0,
@@ -188,7 +188,7 @@ impl Membership {
     /// Raises a new cluster from the first level as soon as all members answer, however long that takes.
     /// Clients may use the cluster meanwhile. Returns when the level has risen, or when a member knows only
     /// the first level.
-    pub(in crate::meta) async fn raise_when_all_answer(&self) {
+    pub(crate) async fn raise_when_all_answer(&self) {
         let failures = Failures::new();
         loop {
             runtime::sleep(FOUNDERS_PAUSE).await;
@@ -207,10 +207,10 @@ impl Membership {
             }
             match self.change_members(&MembersRequest::RaiseLevel).await {
                 Ok(Ok(_) | Err(Refusal::OlderPrograms { .. })) => return,
-                Ok(Err(refusal)) => tracing::debug!(%refusal, "the format level is not raised yet"),
+                Ok(Err(refusal)) => logs::debug!(%refusal, "the format level is not raised yet"),
                 Err(error) => {
                     if let Some(failures) = failures.failed(&error) {
-                        tracing::warn!(%error, failures, "the format level is not raised yet");
+                        logs::warn!(%error, failures, "the format level is not raised yet");
                     }
                 }
             }

@@ -128,7 +128,7 @@ fn diverged(config: &RaftConfig) -> StoreError {
 
 impl Consensus {
     /// True if this server has asked `node`, and knows of no conflict with it.
-    pub(in crate::meta) fn agrees_with(&self, node: NodeId) -> bool {
+    pub(crate) fn agrees_with(&self, node: NodeId) -> bool {
         self.shared.comparisons.others.lock().get(&node).is_some_and(|other| other.conflict.is_none())
     }
 
@@ -187,7 +187,7 @@ impl Consensus {
         let (disk, path) = (self.shared.config.disk.clone(), self.shared.config.dir.join(DIVERGED));
         let mark = move || disk.replace(&path, &path.with_extension("new"), &[]);
         if let Err(error) = runtime::blocking("mark diverged", mark).await {
-            tracing::error!(%error, "cannot mark the directory: do not start this server with it again");
+            logs::error!(%error, "cannot mark the directory: do not start this server with it again");
         }
         self.shared.failure.send_replace(Some(diverged(&self.shared.config)));
     }
@@ -200,7 +200,7 @@ impl Consensus {
             // Releases 0.1 and 0.2 do not know the question.
             Err(RpcError::Refused { .. }) => Some(None),
             Err(error) => {
-                tracing::debug!(%node, %error, "a metadata server does not tell its history");
+                logs::debug!(%node, %error, "a metadata server does not tell its history");
                 None
             }
         };
@@ -210,7 +210,7 @@ impl Consensus {
         other.answers = answer.is_some();
         let conflict = answer?;
         if let (None, Some(index)) = (std::mem::replace(&mut other.conflict, conflict), conflict) {
-            tracing::error!(%node, %index, "a metadata server has another history: this one takes nothing from it");
+            logs::error!(%node, %index, "a metadata server has another history: this one takes nothing from it");
         }
         self.shared.comparisons.have_begun.store(true, Ordering::SeqCst);
         Some(conflict.is_some())

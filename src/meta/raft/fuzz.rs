@@ -1,4 +1,4 @@
-//! Consensus messages of peers, made of a fuzzer's bytes. See `crate::fuzz`.
+//! Consensus messages of peers, made of a fuzzer's bytes. See `src/fuzz`.
 
 use bytes::Bytes;
 use openraft::EntryPayload;
@@ -15,7 +15,7 @@ use super::messages::{
     unpack, unpack_append,
 };
 use super::types::{Commands, LogId, RaftEntryOf, TypeConfig, Vote, read_position};
-use crate::meta::Position;
+use crate::Position;
 use crate::types::LogIndex;
 
 /// Decodes `meta` as a `T`. A decoded message must survive being encoded and decoded again.
@@ -28,7 +28,7 @@ fn again<T: Serialize + DeserializeOwned>(meta: &[u8]) {
 
 /// Tries to decode the input as every kind of message between metadata servers. The first two bytes give the
 /// length of the frame's meta part; the rest is payload.
-pub(crate) fn message(input: &[u8]) {
+pub fn message(input: &[u8]) {
     let Some((len, rest)) = input.split_first_chunk() else { return };
     let (meta, payload) = rest.split_at(usize::from(u16::from_le_bytes(*len)).min(rest.len()));
     if let Ok(append) = unpack_append(meta, payload) {
@@ -53,7 +53,7 @@ pub(crate) fn message(input: &[u8]) {
 }
 
 /// Valid inputs of [`message`].
-pub(crate) fn message_seeds() -> Vec<Vec<u8>> {
+pub fn message_seeds() -> Vec<Vec<u8>> {
     let id = |index| LogId::new_term_index(2, index);
     let entry = |index, payload| RaftEntryOf::new(id(index), payload);
     let append = AppendEntriesRequest::<TypeConfig> {

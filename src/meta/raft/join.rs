@@ -143,7 +143,7 @@ impl Consensus {
             verdict = self.ask_until_clear(&servers, founds) => verdict,
             () = stopping.stopped() => return Err(failed("stopped".into())),
         };
-        tracing::info!(node = %me, ?verdict, "the other metadata servers have answered");
+        logs::info!(node = %me, ?verdict, "the other metadata servers have answered");
         let promise = |floor| StoredVote { term: floor, node: me.0, committed: false };
         let (standing, floor) = match verdict {
             Verdict::Found => (Standing::Member, None),
@@ -188,9 +188,9 @@ impl Consensus {
             voters.iter().map(|(node, address)| (node.0, BasicNode::new(address))).collect();
         let raft = self.raft().map_err(|e| failed(e.to_string()))?;
         match raft.initialize(members).await {
-            Ok(()) => tracing::info!(voters = voters.len(), "cluster made"),
+            Ok(()) => logs::info!(voters = voters.len(), "cluster made"),
             // Another voter was faster, and its entry is already here.
-            Err(RaftError::APIError(e)) => tracing::info!(reason = %e, "another server made the cluster"),
+            Err(RaftError::APIError(e)) => logs::info!(reason = %e, "another server made the cluster"),
             Err(RaftError::Fatal(e)) => return Err(failed(e.to_string())),
         }
         let note = self.shared.log.update_durably(|hard| hard.standing = Standing::Member);
@@ -228,7 +228,7 @@ impl Consensus {
                 Verdict::Wait => {}
                 Verdict::Stranger => {
                     if self.set_own_membership(OwnMembership::Stranger) {
-                        tracing::warn!(
+                        logs::warn!(
                             node = %me, command = format!("pohmelfs cluster add {me} ADDRESS"),
                             "this server is not a member of the cluster: it waits until it is added"
                         );
@@ -242,7 +242,7 @@ impl Consensus {
             if !list.is_empty()
                 && let Some(rounds) = failures.failed(&silent)
             {
-                tracing::warn!(
+                logs::warn!(
                     %silent, rounds,
                     "this server's disk is empty: it waits for the other metadata servers to say whether there is a cluster"
                 );
@@ -303,7 +303,7 @@ impl Consensus {
                 Ok(answer) if answer.leads && answer.term == leader.term => answer,
                 Ok(_) => continue,
                 Err(error) => {
-                    tracing::debug!(%error, leader = %leader.node, "the leader does not say how far its log goes");
+                    logs::debug!(%error, leader = %leader.node, "the leader does not say how far its log goes");
                     continue;
                 }
             };
@@ -312,12 +312,12 @@ impl Consensus {
                 continue;
             }
             if let Err(e) = self.shared.log.update_durably(|hard| hard.standing = Standing::Member).await {
-                tracing::error!(error = %e, "cannot note that this server has caught up");
+                logs::error!(error = %e, "cannot note that this server has caught up");
                 return;
             }
             *self.shared.standing.lock() = Standing::Member;
             self.update_elect();
-            tracing::info!(index = %target, leader = %leader.node, "caught up after a start with an empty disk: this server votes again");
+            logs::info!(index = %target, leader = %leader.node, "caught up after a start with an empty disk: this server votes again");
             return;
         }
     }
@@ -346,7 +346,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::meta::raft::types::LogId;
+    use crate::raft::types::LogId;
 
     fn answer(node: u64, term: u64, has_seen_leader: bool) -> Roster {
         Roster {

@@ -190,7 +190,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         }
         self.writer = writer;
         self.announce(installed.position.index);
-        tracing::info!(snapshot = %installed.id, index = %installed.position.index, "snapshot installed");
+        logs::info!(snapshot = %installed.id, index = %installed.position.index, "snapshot installed");
         Ok(())
     }
 
@@ -231,14 +231,14 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
             let machine = self.machine.clone();
             match runtime::blocking("build snapshot", move || machine.build_snapshot()).await {
                 Err(error) if error.is_full => {
-                    tracing::warn!(%error, "the disk has filled up meanwhile: the snapshot is built again when there is room");
+                    logs::warn!(%error, "the disk has filled up meanwhile: the snapshot is built again when there is room");
                     runtime::sleep(FULL_PAUSE).await;
                 }
                 built => break built.map_err(stop)?,
             }
         };
         let took_ms = (runtime::now() - began).as_millis();
-        tracing::info!(snapshot = %file.id, index = %file.position.index, bytes = file.len, took_ms, "snapshot built");
+        logs::info!(snapshot = %file.id, index = %file.position.index, bytes = file.len, took_ms, "snapshot built");
         snapshot(file).map_err(stop)
     }
 }

@@ -252,8 +252,8 @@ impl Consensus {
         let Some(target) = target else { return };
         match self.transfer_leader_to(target).await {
             Ok(true) => {}
-            Ok(false) => tracing::warn!(to = %target, "no other server took over leadership in time"),
-            Err(e) => tracing::warn!(error = %e, to = %target, "cannot hand over leadership"),
+            Ok(false) => logs::warn!(to = %target, "no other server took over leadership in time"),
+            Err(e) => logs::warn!(error = %e, to = %target, "cannot hand over leadership"),
         }
     }
 
@@ -327,7 +327,7 @@ impl Consensus {
             // asks the others after a shorter silence.
             let silence = if now.leaving.contains(&me) { SILENCE / 8 } else { SILENCE };
             if !leads && self.shared.heard.silence() >= silence && !known.is_empty() {
-                tracing::debug!(
+                logs::debug!(
                     node = %me,
                     "this server hears from no leader and asks the others whether it is still a member"
                 );
@@ -388,7 +388,7 @@ impl Consensus {
         if self.set_own_membership(OwnMembership::Removed) {
             self.update_elect();
             self.shared.leader.send_replace(None);
-            tracing::error!(
+            logs::error!(
                 node = %self.shared.config.node, index = %at,
                 "this server was removed from the cluster: it no longer serves anything. Stop it, and delete its directory before the \
                  machine is used under another node id"

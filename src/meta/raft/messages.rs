@@ -245,7 +245,7 @@ pub(super) fn unpack_append(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::meta::raft::types::{Commands, RaftEntryOf};
+    use crate::raft::types::{Commands, RaftEntryOf};
     use openraft::EntryPayload;
     use openraft::entry::RaftEntry;
 
@@ -312,8 +312,8 @@ mod tests {
             (4, openraft::BasicNode::new("meta-4:1")),
         ]);
         let voters = vec![BTreeSet::from([1]), BTreeSet::from([1, 4])];
-        let membership = crate::meta::raft::types::Membership::new(voters.clone(), nodes).unwrap();
-        let stored = crate::meta::raft::types::StoredMembership::new(prev, membership.clone());
+        let membership = crate::raft::types::Membership::new(voters.clone(), nodes).unwrap();
+        let stored = crate::raft::types::StoredMembership::new(prev, membership.clone());
         let entry = RaftEntryOf::new(id(3, 7), EntryPayload::Membership(membership));
         let (meta, payload) =
             pack_append(AppendEntriesRequest { entries: vec![entry], ..request() }).unwrap();

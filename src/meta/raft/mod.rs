@@ -9,9 +9,11 @@ mod compare;
 mod config;
 mod distance;
 mod executor;
-pub(crate) mod fuzz;
+#[doc(hidden)]
+pub mod fuzz;
 mod join;
-pub(crate) mod log;
+#[doc(hidden)]
+pub mod log;
 mod machine;
 mod membership;
 mod messages;
@@ -216,10 +218,10 @@ impl Consensus {
             let panicked = || StoreError::new("consensus", "it panicked: see the log before this line");
             let failure = failure.or_else(|| (closed && is_running).then(panicked));
             if self.shared.leader.send_if_modified(|before| std::mem::replace(before, leader) != leader) {
-                tracing::info!(?leader, "leader changed");
+                logs::info!(?leader, "leader changed");
             }
             if let Some(failure) = failure {
-                tracing::error!(error = %failure, "consensus has stopped on this server");
+                logs::error!(error = %failure, "consensus has stopped on this server");
                 self.shared.leader.send_replace(None);
                 self.shared.failure.send_replace(Some(failure));
                 return;
@@ -454,7 +456,7 @@ impl Consensus {
         if let Some(raft) = self.shared.raft.get()
             && let Err(e) = raft.shutdown().await
         {
-            tracing::warn!(error = %e, "consensus did not end cleanly");
+            logs::warn!(error = %e, "consensus did not end cleanly");
         }
         let log = self.shared.log.clone();
         runtime::blocking("close raft log", move || log.close()).await;

@@ -40,7 +40,7 @@ impl Quiet {
         };
         let stored = stored.filter(|stored| *stored <= STORED_MAX);
         if stored.is_none() {
-            tracing::warn!(path = %path.display(), "the file is damaged: it is written again");
+            logs::warn!(path = %path.display(), "the file is damaged: it is written again");
         }
         if stored < Some(own) {
             store(config)?;
@@ -98,7 +98,7 @@ impl Consensus {
         if quiet.span > config.timers.election_max {
             runtime::sleep_until(quiet.until()).await;
             if let Err(error) = runtime::blocking("store timers", move || store(&config)).await {
-                tracing::warn!(%error, "the next start waits longer than necessary before it votes");
+                logs::warn!(%error, "the next start waits longer than necessary before it votes");
             }
         }
     }

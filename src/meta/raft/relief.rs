@@ -83,7 +83,7 @@ impl Consensus {
             if !lag.is_late(own, committed, runtime::now()) {
                 continue;
             }
-            tracing::warn!(
+            logs::warn!(
                 node = %self.shared.config.node, on_disk = own, committed,
                 "the disk of this leader does not answer: the leader hands over to another server"
             );

@@ -41,7 +41,7 @@ fn renew(machine: &dyn Machine, purged: LogIndex, reads: bool) -> Result<(), Sto
     }
     let built = machine.build_snapshot()?;
     let error = covered.err().map(|error| error.to_string());
-    tracing::warn!(snapshot = %built.id, error, "a new snapshot replaces one that was damaged or gone");
+    logs::warn!(snapshot = %built.id, error, "a new snapshot replaces one that was damaged or gone");
     Ok(())
 }
 
@@ -54,7 +54,7 @@ impl Consensus {
         let renewed = runtime::blocking("renew snapshot", move || renew(&*machine, purged, reads)).await;
         let mut trouble = self.shared.snapshot_trouble.lock();
         if let (Err(error), None) = (&renewed, &*trouble) {
-            tracing::error!(%error, "a lost snapshot cannot be replaced");
+            logs::error!(%error, "a lost snapshot cannot be replaced");
         }
         *trouble = renewed.err().map(|error| Trouble {
             what: format!(

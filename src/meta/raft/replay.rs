@@ -13,7 +13,7 @@ use crate::runtime::disk::Disk;
 
 /// Applies all readable entries of the log in `dir` that follow the state of `machine`. Returns a reason if
 /// the log may have had more.
-pub(in crate::meta) fn replay(
+pub(crate) fn replay(
     disk: &dyn Disk,
     dir: &Path,
     machine: &dyn Machine,

@@ -128,7 +128,7 @@ impl Consensus {
             Err(e) => {
                 static FAILURES: Failures = Failures::new();
                 if let Some(failures) = FAILURES.failed(&e) {
-                    tracing::warn!(%node, error = %e, failures, "cannot find out how much room the disk has");
+                    logs::warn!(%node, error = %e, failures, "cannot find out how much room the disk has");
                 }
                 None
             }
@@ -136,7 +136,7 @@ impl Consensus {
         let is_short = room.is_some_and(Room::is_short);
         let was_short = shared.room.send_replace(room).is_some_and(Room::is_short);
         if is_short && !was_short {
-            tracing::warn!(
+            logs::warn!(
                 %node, free = room.map(|r| r.free), needed = room.map(|r| r.needed),
                 "the disk is nearly full: no snapshot is built until there is room, and the log grows. Free \
                  some space, or this server will stop accepting log entries"
@@ -168,9 +168,9 @@ impl Consensus {
                 raft.trigger().snapshot().await
             }
         };
-        tracing::debug!(%node, bytes = len, len_max, snapshot, purged, "asked openraft to cut the raft log, or to build a snapshot");
+        logs::debug!(%node, bytes = len, len_max, snapshot, purged, "asked openraft to cut the raft log, or to build a snapshot");
         if let Err(e) = done {
-            tracing::debug!(error = %e, "consensus has ended meanwhile");
+            logs::debug!(error = %e, "consensus has ended meanwhile");
         }
     }
 }

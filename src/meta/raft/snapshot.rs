@@ -121,11 +121,11 @@ impl Receiver {
             if let Some(old) = incoming.take()
                 && let Err(e) = disk.unlink(&old.path)
             {
-                tracing::warn!(path = %old.path.display(), error = %e, "cannot remove a partly received snapshot");
+                logs::warn!(path = %old.path.display(), error = %e, "cannot remove a partly received snapshot");
             }
             let path = machine.incoming_path(&begin.id).map_err(store_failed)?;
             let file = disk.create(&path).map_err(store_failed)?;
-            tracing::info!(snapshot = %begin.id, bytes = begin.len, "receiving a snapshot");
+            logs::info!(snapshot = %begin.id, bytes = begin.len, "receiving a snapshot");
             *incoming = Some(Incoming { id: begin.id, len: begin.len, path, file, have: 0 });
             Ok(SnapshotTurn::From(0))
         })
@@ -170,7 +170,7 @@ impl Receiver {
         if let Err((path, error)) = removed.await
             && error.kind() != std::io::ErrorKind::NotFound
         {
-            tracing::warn!(path = %path.display(), %error, "cannot remove a snapshot that was not installed");
+            logs::warn!(path = %path.display(), %error, "cannot remove a snapshot that was not installed");
         }
     }
 }

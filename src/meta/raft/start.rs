@@ -28,17 +28,17 @@ use crate::runtime::{self, Tasks};
 use crate::types::LogIndex;
 
 /// A verified log with which consensus can start.
-pub(in crate::meta) struct Prepared {
+pub(crate) struct Prepared {
     config: RaftConfig,
     log: Verified,
     /// Set this if the log is empty and the state has every entry that this node has ever applied. The only
     /// member of a cluster then begins a new log after its state.
-    pub(in crate::meta) state_is_complete: bool,
+    pub(crate) state_is_complete: bool,
 }
 
 impl Prepared {
     /// Locks and verifies the log, and changes nothing.
-    pub(in crate::meta) async fn read(config: RaftConfig) -> Result<Self, StoreError> {
+    pub(crate) async fn read(config: RaftConfig) -> Result<Self, StoreError> {
         config.openraft()?;
         let read = move || {
             compare::refuse_if_diverged(&config)?;
@@ -49,12 +49,12 @@ impl Prepared {
     }
 
     /// True if the log has neither entries nor a vote.
-    pub(in crate::meta) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.log.hard().vote.is_none() && self.log.hard().last.is_none()
     }
 
     /// The index after which the log begins.
-    pub(in crate::meta) fn purged(&self) -> LogIndex {
+    pub(crate) fn purged(&self) -> LogIndex {
         self.log.hard().purged.map_or(LogIndex(0), |id| log_index(id.index))
     }
 
@@ -89,7 +89,7 @@ impl Consensus {
     }
 
     /// As [`Consensus::start`], with a log that is verified already.
-    pub(in crate::meta) async fn resume(
+    pub(crate) async fn resume(
         prepared: Prepared,
         machine: Arc<dyn Machine>,
         peers: Peers,
@@ -168,7 +168,7 @@ impl Consensus {
             if covered < Some(position.index) { machine.build_snapshot().map(drop) } else { Ok(()) }
         };
         runtime::blocking("cover state", cover).await?;
-        tracing::warn!(
+        logs::warn!(
             ?applied, log_ends = ?last,
             "the state is ahead of the raft log, because a snapshot had just arrived, the disk had failed or the log was removed: the log continues after a snapshot"
         );
@@ -215,7 +215,7 @@ impl Consensus {
                           the newest dump into a new directory";
             return Err(StoreError::new(context, reason));
         }
-        tracing::error!(
+        logs::error!(
             ?applied, log_begins = ?purged,
             "the newest snapshot is damaged, and the log does not reach back to the previous one: this server gets the state from the leader"
         );
@@ -279,7 +279,7 @@ impl Consensus {
         if standing == Standing::Joining {
             shared.tasks.spawn("raft join", self.clone().catch_up());
         }
-        tracing::info!(node = %shared.config.node, ?standing, dir = %shared.config.dir.display(), "consensus started");
+        logs::info!(node = %shared.config.node, ?standing, dir = %shared.config.dir.display(), "consensus started");
         Ok(())
     }
 }

@@ -74,7 +74,7 @@ impl Transfers {
         };
         let are_over = matches!(runtime::timeout(HELD_MAX, over).await, Ok(true));
         if !are_over {
-            tracing::warn!(
+            logs::warn!(
                 "this server builds a new snapshot while it still sends an older one: that transfer may \
                  have to start again"
             );

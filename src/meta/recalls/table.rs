@@ -72,7 +72,7 @@ struct Marked {
 
 /// The client that makes an update, and the inodes whose records that client invalidates itself. The client
 /// does not rely on these records until the reply has arrived.
-pub(in crate::meta) type Own<'o> = Option<(u64, &'o [InodeId])>;
+pub(crate) type Own<'o> = Option<(u64, &'o [InodeId])>;
 
 /// Marks of an update on its way.
 #[derive(Debug, Default)]

@@ -37,15 +37,15 @@ const ATTEMPTS_MAX: u32 = 3;
 const ATTEMPT_PAUSE: Duration = Duration::from_secs(1);
 
 /// The parts of the server that the rewriter uses.
-pub(in crate::meta) struct Tools {
-    pub(in crate::meta) state: State,
-    pub(in crate::meta) reader: Arc<StateReader>,
-    pub(in crate::meta) proposer: Proposer,
-    pub(in crate::meta) recalls: Arc<Recalls>,
-    pub(in crate::meta) peers: Arc<Peers>,
-    pub(in crate::meta) data_servers: Arc<DataServers>,
+pub(crate) struct Tools {
+    pub(crate) state: State,
+    pub(crate) reader: Arc<StateReader>,
+    pub(crate) proposer: Proposer,
+    pub(crate) recalls: Arc<Recalls>,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) data_servers: Arc<DataServers>,
     /// Asks the owner of a file to release it.
-    pub(in crate::meta) recall_grant: Box<dyn Fn(Claim) + Send + Sync>,
+    pub(crate) recall_grant: Box<dyn Fn(Claim) + Send + Sync>,
 }
 
 /// How a rewrite has ended.
@@ -122,7 +122,7 @@ impl Copier<'_> {
                 Err(error) => return Ok(Outcome::Failed(format!("block {} was refused: {error}", block.id))),
             }
         }
-        tracing::debug!(block = %block.id, reason = ?rewrite.reason, ranges = rewrite.parts.len(), "rewritten");
+        logs::debug!(block = %block.id, reason = ?rewrite.reason, ranges = rewrite.parts.len(), "rewritten");
         Ok(Outcome::Done)
     }
 

@@ -64,7 +64,7 @@ struct Progress {
 impl Progress {
     fn failed(&mut self, error: String) {
         if let Some(failures) = self.failures.failed(&error) {
-            tracing::warn!(%error, failures, "a rewrite failed and is tried again later");
+            logs::warn!(%error, failures, "a rewrite failed and is tried again later");
         }
         self.line.error_count += 1;
         self.line.last_error = error;

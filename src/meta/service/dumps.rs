@@ -42,7 +42,7 @@ impl Service {
         let noted = self.tell_leader(MetaRequest::Order(Order::Files(FilesOrder::Dumping)), deadline).await;
         let is_noted = matches!(noted, Ok(MetaReply::Ordered(Ordered::Done)));
         if !is_noted {
-            tracing::warn!(
+            logs::warn!(
                 ?noted,
                 "the leader has not recorded this dump: rewrites may free blocks that the dump needs"
             );

@@ -418,7 +418,7 @@ impl Service {
                 let is_open = applied == Applied::Maybe && failed.applied() == Applied::No;
                 return Err(if is_open { RpcError::LeaderLost } else { failed });
             }
-            tracing::debug!(error = %failed, "the leader did not answer: looking for the next");
+            logs::debug!(error = %failed, "the leader did not answer: looking for the next");
             another_leader(known).await;
         }
     }
@@ -431,7 +431,7 @@ impl Service {
         match error {
             RpcError::WrongCluster { caller, .. } if self.cluster() != Some(caller) => error,
             _ if matches!(error, RpcError::WrongCluster { .. }) || error.is_wrong_service() => {
-                tracing::warn!(%error, "another server answers at the leader's address");
+                logs::warn!(%error, "another server answers at the leader's address");
                 RpcError::NoLeader
             }
             other => other,

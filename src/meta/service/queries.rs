@@ -6,8 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::Service;
-use crate::meta::lock_waits::lock_waits;
-use crate::meta::{owners, quorum};
+use crate::lock_waits::lock_waits;
 use crate::namespace;
 use crate::net::PeerInfo;
 use crate::runtime::{self, Instant};
@@ -16,6 +15,7 @@ use crate::wire::RpcError;
 use crate::wire::claims::ClaimsRequest;
 use crate::wire::message::{LeaseRequest, MetaReply, MetaRequest, Reading};
 use crate::wire::owners::OwnerReply;
+use crate::{owners, quorum};
 
 impl Service {
     pub(super) async fn query(

@@ -8,11 +8,11 @@
 use std::sync::atomic::Ordering;
 
 use super::Service;
-use crate::meta::leader::Leader;
-use crate::meta::prepare::client_op;
-use crate::meta::reader::RESTORING;
-use crate::meta::recalls::Own;
+use crate::leader::Leader;
 use crate::namespace;
+use crate::prepare::client_op;
+use crate::reader::RESTORING;
+use crate::recalls::Own;
 use crate::runtime;
 use crate::types::{Cred, Epoch, FsError, InodeId, Level, Query, Update, UpdateResult};
 use crate::wire::RpcError;

@@ -103,14 +103,14 @@ impl Core {
         if !self.fail(reason) {
             return;
         }
-        tracing::error!(
+        logs::error!(
             reason,
             "the database (the view) is damaged: restart this server to rebuild it from snapshot and log"
         );
         let mut manifest = self.manifest.lock();
         manifest.bad = Some(reason.to_owned());
         if let Err(e) = manifest.write(&*self.config.disk, &self.config.dir) {
-            tracing::error!(
+            logs::error!(
                 error = %e,
                 "cannot mark the database as damaged; the next start will find the damage again"
             );

@@ -1,4 +1,4 @@
-//! Snapshot files and records of the view, made of a fuzzer's bytes. See `crate::fuzz`.
+//! Snapshot files and records of the view, made of a fuzzer's bytes. See `src/fuzz`.
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ use crate::types::codec;
 const SNAPSHOT: &str = "/snapshot";
 
 /// Verifies the input as a snapshot file, twice: once unchanged, and once with its checksums corrected.
-pub(crate) fn snapshot(input: &[u8]) {
+pub fn snapshot(input: &[u8]) {
     for bytes in [input.to_vec(), reseal(input)] {
         let (disk, path) = (MemoryDisk::new(), Path::new(SNAPSHOT));
         let file = disk.create(path).expect("an empty disk takes a file");
@@ -23,7 +23,7 @@ pub(crate) fn snapshot(input: &[u8]) {
 }
 
 /// Decodes the input as an entry that sled may return. The first byte is the length of the key.
-pub(crate) fn record(input: &[u8]) {
+pub fn record(input: &[u8]) {
     let Some((&len, rest)) = input.split_first() else { return };
     let (key, stored) = rest.split_at(usize::from(len).min(rest.len()));
     if let Some(value) = unseal(key, stored) {
@@ -37,7 +37,7 @@ pub(crate) fn record(input: &[u8]) {
 }
 
 /// Valid inputs of [`snapshot`].
-pub(crate) fn snapshot_seeds() -> Vec<Vec<u8>> {
+pub fn snapshot_seeds() -> Vec<Vec<u8>> {
     let (disk, path) = (MemoryDisk::new(), Path::new(SNAPSHOT));
     let records: [(&[u8], &[u8]); 3] = [(b"a", b"one"), (b"b", b""), (b"bc", b"three")];
     let packings = [Packing::Plain, Packing::Lz4];
@@ -58,7 +58,7 @@ pub(crate) fn snapshot_seeds() -> Vec<Vec<u8>> {
 }
 
 /// Valid inputs of [`record`].
-pub(crate) fn record_seeds() -> Vec<Vec<u8>> {
+pub fn record_seeds() -> Vec<Vec<u8>> {
     let sealed = |key: &[u8], value: &[u8]| {
         let len = u8::try_from(key.len()).unwrap_or(u8::MAX);
         [&[len][..], key, &seal(key, value)].concat()

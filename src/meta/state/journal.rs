@@ -74,7 +74,7 @@ impl JournalEngine {
             put(&mut records, changes);
         }
         if at < bytes.len() {
-            tracing::warn!(journal = %path.display(), offset = at, "the last batch of the view is not whole, and is cut off");
+            logs::warn!(journal = %path.display(), offset = at, "the last batch of the view is not whole, and is cut off");
             file.set_len(at as u64).map_err(failed)?;
         }
         let journal = Mutex::new(Journal { file, len: at as u64, stamp });

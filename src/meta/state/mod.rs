@@ -16,7 +16,8 @@ mod engine;
 mod engines;
 mod filter;
 mod frozen;
-pub(crate) mod fuzz;
+#[doc(hidden)]
+pub mod fuzz;
 mod journal;
 mod lock_watch;
 mod manifest;
@@ -340,7 +341,7 @@ impl State {
     pub fn shutdown(&self) {
         self.owner.end_writer(true);
         if let Err(e) = self.core().close() {
-            tracing::error!(error = %e, "the view was not closed in order; the next start may rebuild it");
+            logs::error!(error = %e, "the view was not closed in order; the next start may rebuild it");
         }
     }
 }
@@ -363,7 +364,7 @@ impl Machine for State {
 
     fn delete_spare_files(&self) {
         if let Err(error) = self.core().snapshots.keep_newest() {
-            tracing::warn!(%error, "the disk is nearly full, and an older snapshot cannot be removed");
+            logs::warn!(%error, "the disk is nearly full, and an older snapshot cannot be removed");
         }
     }
 

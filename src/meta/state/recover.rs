@@ -49,7 +49,7 @@ pub(super) struct Opened {
 
 /// What a directory must hold for its server to start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::meta) enum Needed {
+pub(crate) enum Needed {
     /// Other servers can send the state.
     Nothing,
     /// The state up to this index, after which the log begins.
@@ -130,7 +130,7 @@ pub(super) fn open(
             }
         }
     };
-    tracing::warn!(reason, "the view is rebuilt from a snapshot");
+    logs::warn!(reason, "the view is rebuilt from a snapshot");
     let newest = views(disk, dir)?.into_iter().map(|(number, _)| number).max();
     manifest.view = newest.unwrap_or(number).max(number) + 1;
     remove_views(disk, dir, None)?;

@@ -147,7 +147,7 @@ impl Snapshots {
         let known = self.known.lock().as_ref().map(|known| known.path.clone());
         let files = self.files()?;
         for old in files.iter().skip(1).filter(|_| files.first() == known.as_ref()) {
-            tracing::info!(path = %old.display(), "the disk is nearly full: an older snapshot is removed");
+            logs::info!(path = %old.display(), "the disk is nearly full: an older snapshot is removed");
             self.disk.unlink(old).map_err(|e| StoreError::new(format!("removing {}", old.display()), e))?;
         }
         Ok(())
@@ -227,7 +227,7 @@ impl Snapshots {
     /// returned.
     pub(super) fn put_aside(&self, path: &Path, fault: Fault) -> Result<(), StoreError> {
         let Fault::Damaged(reason) = fault else { return Err(fault.into_error("reading", path)) };
-        tracing::error!(path = %path.display(), reason, "a snapshot is damaged: it is put aside and replaced");
+        logs::error!(path = %path.display(), reason, "a snapshot is damaged: it is put aside and replaced");
         let failed = |e: std::io::Error| StoreError::new(format!("putting aside {}", path.display()), e);
         // Keep only the newest damaged file: one is enough for diagnosis, and recurring damage must not fill
         // the disk.

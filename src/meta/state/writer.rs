@@ -396,7 +396,7 @@ fn wait_for_disk(core: &Core) -> bool {
     if has_room() {
         return true;
     }
-    tracing::warn!(dir = %core.config.dir.display(), "the disk is full: database writes wait for room");
+    logs::warn!(dir = %core.config.dir.display(), "the disk is full: database writes wait for room");
     while core.queue.pause() {
         if has_room() {
             return true;

@@ -6,21 +6,21 @@ use std::sync::atomic::AtomicU64;
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
-use crate::meta::data_servers::DataServers;
-use crate::meta::leader::Leader;
-use crate::meta::linearizer::Linearizer;
-use crate::meta::peers::Peers;
-use crate::meta::proposer::Proposer;
-use crate::meta::pulse::Pulses;
-use crate::meta::raft::Consensus;
-use crate::meta::reader::StateReader;
-use crate::meta::state::State;
-use crate::meta::upkeep::Upkeep;
+use crate::data_servers::DataServers;
+use crate::leader::Leader;
+use crate::linearizer::Linearizer;
+use crate::peers::Peers;
+use crate::proposer::Proposer;
+use crate::pulse::Pulses;
+use crate::raft::Consensus;
+use crate::reader::StateReader;
+use crate::state::State;
 use crate::types::NodeId;
+use crate::upkeep::Upkeep;
 use crate::wire::Program;
 
 /// Handles on the parts of one server.
-pub(in crate::meta) struct Observed {
+pub(crate) struct Observed {
     pub node: NodeId,
     pub program: Program,
     pub consensus: Consensus,
@@ -40,7 +40,7 @@ pub(in crate::meta) struct Observed {
 
 /// Requests answered since the start.
 #[derive(Default)]
-pub(in crate::meta) struct Counts {
+pub(crate) struct Counts {
     /// Updates.
     pub updates: AtomicU64,
     /// Queries.

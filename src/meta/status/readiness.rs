@@ -1,9 +1,9 @@
 //! Whether one metadata server can do its work, and if not, what it waits for.
 
-use crate::meta::admission::REMOVED;
-use crate::meta::pulse::{Called, DOUBLE};
-use crate::meta::raft::{RaftState, RaftStatus};
+use crate::admission::REMOVED;
 use crate::namespace::{RestoringInfo, SuperblockInfo};
+use crate::pulse::{Called, DOUBLE};
+use crate::raft::{RaftState, RaftStatus};
 
 /// A server is ready if it knows a leader and has applied the entries that it knows to be committed. A voter
 /// must also be able to vote. The reason: an operator who restarts or wipes servers one by one stops the next

@@ -84,7 +84,7 @@ impl Upkeep {
                 Err(RpcError::NotReady { .. }) => {}
                 Err(error) => {
                     if let Some(failures) = failures.failed(&error) {
-                        tracing::warn!(%error, failures, "an upkeep step failed: the leader will plan again");
+                        logs::warn!(%error, failures, "an upkeep step failed: the leader will plan again");
                     }
                 }
             }
@@ -127,7 +127,7 @@ impl Upkeep {
         if !(self.regroup(map.epoch, &groups).await? && self.commit(step).await?) {
             return Ok(Ordered::Later);
         }
-        tracing::info!(?order, "an operator's order is committed");
+        logs::info!(?order, "an operator's order is committed");
         Ok(Ordered::Done)
     }
 
@@ -212,7 +212,7 @@ impl Upkeep {
         let took = began.elapsed();
         if let Some(node) = drained {
             if self.commit(UpkeepStep::Remove { epoch: map.epoch, node }).await? {
-                tracing::info!(%node, "a drained data server is removed");
+                logs::info!(%node, "a drained data server is removed");
             }
             return Ok(took);
         }
@@ -227,7 +227,7 @@ impl Upkeep {
         for (group, part_count) in plan.splits {
             *self.census.lock() = None;
             self.commit(UpkeepStep::Split { group, part_count }).await?;
-            tracing::info!(%group, part_count, "a group is split");
+            logs::info!(%group, part_count, "a group is split");
         }
         Ok(took)
     }
@@ -262,7 +262,7 @@ impl Upkeep {
                 return Ok(false);
             }
             for Group { group, members } in groups {
-                tracing::info!(%group, ?members, "the members of a group changed");
+                logs::info!(%group, ?members, "the members of a group changed");
             }
             epoch = epoch.next();
         }

@@ -25,7 +25,7 @@ const PAGE: u32 = 128;
 
 impl Upkeep {
     /// Commits an operator's order about files or about groups, or returns the reason for refusing it.
-    pub(in crate::meta) async fn take_order(&self, order: Order) -> Result<Ordered, RpcError> {
+    pub(crate) async fn take_order(&self, order: Order) -> Result<Ordered, RpcError> {
         let Order::Files(order) = order else { return self.order(order).await };
         if let FilesOrder::Policy { dir, new, .. } = order
             && let Some(answer) = self.prepare(dir, new).await?
@@ -34,7 +34,7 @@ impl Upkeep {
         }
         Ok(match self.proposer.submit(Op::Rewrite(RewriteStep::Order(order))).await? {
             Ok(_) => {
-                tracing::info!(?order, "an operator's order is committed");
+                logs::info!(?order, "an operator's order is committed");
                 Ordered::Done
             }
             Err(FsError::Busy) => {

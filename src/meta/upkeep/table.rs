@@ -24,7 +24,7 @@ const OUTAGE_FACTOR: u32 = 6;
 
 /// How long a data server may be silent.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::meta) struct Patience {
+pub(crate) struct Patience {
     /// After a silence of this length, the server counts as down.
     pub down_after: Duration,
     /// After a silence of this length, the server counts as lost: other servers take its place.

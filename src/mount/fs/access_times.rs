@@ -163,7 +163,7 @@ impl MountFs {
                 runtime::sleep(PERIOD).await;
                 match self.report(false).await {
                     Err(error) if error.is_unknown_to_servers() => self.pause_access_times().await,
-                    Err(error) => tracing::debug!(%error, "some access times are not stored"),
+                    Err(error) => logs::debug!(%error, "some access times are not stored"),
                     Ok(()) => {}
                 }
             }
@@ -173,12 +173,12 @@ impl MountFs {
             _ = reporting => {}
         }
         if !matches!(runtime::timeout(LAST_PATIENCE, self.report(true)).await, Ok(Ok(()))) {
-            tracing::debug!("the last access times are not stored");
+            logs::debug!("the last access times are not stored");
         }
     }
 
     async fn pause_access_times(&self) {
-        tracing::debug!(
+        logs::debug!(
             level = %Level::ACCESS_TIMES,
             "reads set no access times until the cluster has this format level"
         );

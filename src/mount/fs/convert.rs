@@ -21,7 +21,7 @@ pub(super) fn errno(error: &ClientError) -> Errno {
     if error.fs().is_none()
         && let Some(failures) = FAILURES.failed(error)
     {
-        tracing::warn!(%error, failures, "operation failed");
+        logs::warn!(%error, failures, "operation failed");
     }
     Errno::from_raw_os_error(error.errno())
 }

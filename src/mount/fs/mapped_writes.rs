@@ -90,7 +90,7 @@ impl MountFs {
         if pages.any() && len > 0 {
             let dropping = self.shared.notifier.drop_range(self.number(inode), (offset, len.into()));
             if !matches!(runtime::timeout(DROP_PATIENCE, dropping).await, Ok(Ok(()))) {
-                tracing::warn!(
+                logs::warn!(
                     inode = inode.0,
                     offset,
                     "a memory mapping may show old bytes: the kernel did not drop the page after a write"

@@ -60,7 +60,8 @@ use self::locks::owners::Owners;
 use self::lost_race::Losers;
 use self::open_files::{Handles, OpenFile, OpenInodes};
 use self::space::LastSpace;
-pub(crate) use self::storing::Backlog;
+#[doc(hidden)]
+pub use self::storing::Backlog;
 
 /// How long the kernel may keep names and attributes without a lease: not at all.
 const TTL: Duration = Duration::ZERO;
@@ -419,10 +420,10 @@ impl Filesystem for MountFs {
         self.shared.uses_page_cache.store(!direct_io, Ordering::Relaxed);
         match (negotiated.maps_shared(), direct_io) {
             (true, _) => {}
-            (false, true) => tracing::warn!(
+            (false, true) => logs::warn!(
                 "this kernel is older than Linux 6.6: with -o direct_io, shared mappings of files fail with ENODEV"
             ),
-            (false, false) => tracing::warn!(
+            (false, false) => logs::warn!(
                 "this kernel is older than Linux 6.6: reads use its page cache, so that shared mappings work. \
                  Without a lock, reads beside writes of another machine may be inexact; -o direct_io gives \
                  exact reads and no shared mappings"

@@ -247,7 +247,7 @@ impl MountFs {
             // The task cannot run forever, because the flush has a deadline.
             runtime::spawn("mount-release", async move {
                 if let Err(error) = file.flush().await {
-                    tracing::warn!(inode = inode.0, %error, "a closed file cannot be stored");
+                    logs::warn!(inode = inode.0, %error, "a closed file cannot be stored");
                 }
                 fs.finish_close(inode).await;
             })
@@ -260,7 +260,7 @@ impl MountFs {
     /// error.
     pub(super) async fn finish_close(&self, inode: InodeId) {
         while let Some(file) = self.shared.inodes.forget_if_closed(inode) {
-            tracing::error!(
+            logs::error!(
                 inode = inode.0,
                 "written bytes are lost: the file is closed, and they could not be stored"
             );
@@ -369,7 +369,7 @@ impl MountFs {
         open.file.flush_and_report(&open.told).await.map_err(|e| errno(&e))?;
         if let Err(error) = self.refresh(&open).await {
             // Only log the error: the bytes are stored, so fsync has succeeded.
-            tracing::warn!(inode = open.file.inode().0, %error, "mappings of a file may show old contents: its pages could not be dropped");
+            logs::warn!(inode = open.file.inode().0, %error, "mappings of a file may show old contents: its pages could not be dropped");
         }
         Ok(Answer::Done)
     }

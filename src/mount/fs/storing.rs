@@ -27,7 +27,8 @@ const AT_A_TIME: usize = 64;
 
 /// How much of what was written is not durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Backlog {
+#[doc(hidden)]
+pub struct Backlog {
     /// Changes in the write-back log.
     changes: u64,
     /// Bytes of these changes, with the contents of their files.
@@ -103,7 +104,7 @@ impl MountFs {
         let mark = client.sync_mark();
         self.while_progressing(self.store_received()).await.map_err(|error| {
             // `sync(2)` cannot return an error.
-            tracing::error!(%error, files = ?self.backlog_names(), "a sync cannot store {}", self.backlog());
+            logs::error!(%error, files = ?self.backlog_names(), "a sync cannot store {}", self.backlog());
             match error {
                 StoreError::Stalled(_) => Errno::TIMEDOUT,
                 StoreError::Flush(error) => errno(&error),

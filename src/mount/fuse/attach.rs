@@ -154,7 +154,7 @@ pub fn join(dir: &Path, device: OwnedFd, options: &Options) -> Result<MountEntry
     };
     joined().inspect_err(|_| {
         if let Err(error) = rustix::mount::unmount(&full, UnmountFlags::DETACH) {
-            tracing::warn!(dir = %full.display(), %error, "cannot unmount after a failed start");
+            logs::warn!(dir = %full.display(), %error, "cannot unmount after a failed start");
         }
     })
 }

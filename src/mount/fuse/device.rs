@@ -76,10 +76,10 @@ impl Device {
             Ok(()) | Err(Errno::NOENT | Errno::NODEV | Errno::CONNABORTED | Errno::NOTCONN) => {}
             Err(e) if error == 0 => {
                 // Send an error instead, or the caller would wait forever.
-                tracing::error!(unique, len = encoded.len(), error = %e, "the kernel refused an answer");
+                logs::error!(unique, len = encoded.len(), error = %e, "the kernel refused an answer");
                 let _ = self.write(unique, -Errno::IO.raw_os_error(), std::iter::empty());
             }
-            Err(e) => tracing::error!(unique, error = %e, "the kernel refused an answer"),
+            Err(e) => logs::error!(unique, error = %e, "the kernel refused an answer"),
         }
     }
 
@@ -166,12 +166,12 @@ pub fn serve_all<F: Filesystem>(device: &Device, server: &Server<F>) {
             Ok(Some(())) => {}
             Ok(None) => return,
             Err(e) => {
-                tracing::error!(error = %e, "reading /dev/fuse failed: this reader ends");
+                logs::error!(error = %e, "reading /dev/fuse failed: this reader ends");
                 return;
             }
         }
         let Ok((header, body)) = abi::InHeader::read_from_prefix(&requests) else {
-            tracing::error!(len = requests.len(), "the kernel sent less than a header");
+            logs::error!(len = requests.len(), "the kernel sent less than a header");
             continue;
         };
         if server.control(&header, body) {

@@ -105,7 +105,7 @@ pub fn encode(answer: Answer, expected: Expected) -> Result<Encoded, Errno> {
         (expected, answer) => {
             let answer = format!("{answer:?}");
             let answer = answer.split(['(', ' ']).next().unwrap_or_default();
-            tracing::error!(?expected, answer, "answer does not belong to its request");
+            logs::error!(?expected, answer, "answer does not belong to its request");
             return Err(Errno::IO);
         }
     })
@@ -113,7 +113,7 @@ pub fn encode(answer: Answer, expected: Expected) -> Result<Encoded, Errno> {
 
 fn fitting(encoded: Encoded, len_max: u32) -> Result<Encoded, Errno> {
     if encoded.len() > len_max as usize {
-        tracing::error!(len = encoded.len(), len_max, "the answer is longer than the kernel asked for");
+        logs::error!(len = encoded.len(), len_max, "the answer is longer than the kernel asked for");
         return Err(Errno::IO);
     }
     Ok(encoded)

@@ -83,7 +83,7 @@ impl Mountpoint {
     pub fn set_read_ahead(&self, kb: u32) {
         let file = format!("/sys/class/bdi/0:{}/read_ahead_kb", self.minor);
         if let Err(e) = fs::write(&file, kb.to_string()) {
-            tracing::debug!(file, error = %e, "read-ahead stays at the kernel's default");
+            logs::debug!(file, error = %e, "read-ahead stays at the kernel's default");
         }
     }
 
@@ -157,7 +157,7 @@ pub fn abort(minor: u32) {
     }
     let written = fs::OpenOptions::new().write(true).open(file).and_then(|mut f| f.write_all(b"1"));
     if let Err(e) = written {
-        tracing::debug!(minor, error = %e, "connection not aborted: it has ended already, or fusectl is not mounted");
+        logs::debug!(minor, error = %e, "connection not aborted: it has ended already, or fusectl is not mounted");
     }
 }
 
@@ -171,7 +171,7 @@ impl Drop for Mountpoint {
             && self.unmount().is_err()
             && let Err(e) = self.unmount_by_force()
         {
-            tracing::error!(dir = %self.dir.display(), error = %e, "cannot unmount");
+            logs::error!(dir = %self.dir.display(), error = %e, "cannot unmount");
         }
     }
 }

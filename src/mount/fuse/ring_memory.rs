@@ -121,7 +121,7 @@ impl Region {
             )
         };
         if let Err(e) = advised {
-            tracing::debug!(error = %e, "cannot free the memory of a payload");
+            logs::debug!(error = %e, "cannot free the memory of a payload");
         }
     }
 
@@ -150,7 +150,7 @@ impl Drop for Region {
         // to the region. The kernel writes only during system calls of the ring's thread, which owns a
         // reference too.
         if let Err(e) = unsafe { rustix::mm::munmap(self.base.as_ptr().cast(), self.len) } {
-            tracing::error!(error = %e, "cannot unmap the memory of a ring");
+            logs::error!(error = %e, "cannot unmap the memory of a ring");
         }
     }
 }
@@ -249,9 +249,9 @@ impl Slot {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mount::fuse::answer::Answer;
-    use crate::mount::fuse::encode::encode;
-    use crate::mount::fuse::parse::Expected;
+    use crate::fuse::answer::Answer;
+    use crate::fuse::encode::encode;
+    use crate::fuse::parse::Expected;
 
     #[test]
     fn malformed_requests_and_answers_that_are_too_long_are_noticed() {

@@ -110,7 +110,7 @@ impl<F: Filesystem> Server<F> {
         match std::panic::catch_unwind(AssertUnwindSafe(|| handler.as_mut().poll(&mut context).is_ready())) {
             Ok(true) => {}
             Ok(false) => runtime::spawn("fuse request", handler).detach(),
-            Err(_) => tracing::error!(opcode = header.opcode, "the handler of a request panicked"),
+            Err(_) => logs::error!(opcode = header.opcode, "the handler of a request panicked"),
         }
     }
 
@@ -146,7 +146,7 @@ impl<F: Filesystem> Server<F> {
         self.shared.stats.forgot(count);
         let forget = AssertUnwindSafe(|| self.filesystem.forget(inode, count));
         if std::panic::catch_unwind(forget).is_err() {
-            tracing::error!(inode, count, "forgetting an inode panicked");
+            logs::error!(inode, count, "forgetting an inode panicked");
         }
     }
 }

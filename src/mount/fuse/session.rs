@@ -74,7 +74,7 @@ impl Mount {
             let start = |transport| start(&filesystem, &notifier, &dir, &options, transport, &handle);
             match start(options.transport) {
                 Err(MountError::Uring(reason)) if options.transport == Transport::Auto => {
-                    tracing::info!(reason, "mounting over /dev/fuse, because io_uring cannot be used");
+                    logs::info!(reason, "mounting over /dev/fuse, because io_uring cannot be used");
                     start(Transport::Dev)
                 }
                 started => started,
@@ -136,14 +136,14 @@ impl Mount {
         let minor = mountpoint.minor();
         let mut unmounting = Box::pin(runtime::blocking("unmount", move || {
             mountpoint.unmount().or_else(|e| {
-                tracing::warn!(dir = %mountpoint.dir().display(), error = %e, "cannot unmount normally: unmounting by force");
+                logs::warn!(dir = %mountpoint.dir().display(), error = %e, "cannot unmount normally: unmounting by force");
                 mountpoint.unmount_by_force()
             })
         }));
         let unmounted = match runtime::timeout(UNMOUNT_TIMEOUT, &mut unmounting).await {
             Ok(unmounted) => unmounted,
             Err(_) => {
-                tracing::warn!("the kernel cannot write back its cache in time: the mount is aborted");
+                logs::warn!("the kernel cannot write back its cache in time: the mount is aborted");
                 abort(minor);
                 unmounting.await
             }
@@ -154,7 +154,7 @@ impl Mount {
             abort(minor);
         }
         if runtime::timeout(END_TIMEOUT, wait(&phases, Phase::Ended)).await.is_err() {
-            tracing::warn!("some requests of the mount do not end: not waiting for them");
+            logs::warn!("some requests of the mount do not end: not waiting for them");
         }
         Ok(())
     }
@@ -239,7 +239,7 @@ fn start<F: Filesystem>(
                         pages.done();
                     });
                     if let Err(error) = dropping {
-                        tracing::warn!(%error, "cannot start a thread to drop the pages of a mapped file");
+                        logs::warn!(%error, "cannot start a thread to drop the pages of a mapped file");
                     }
                 }
             }
@@ -261,7 +261,7 @@ fn tell(device: &Device, notification: &Notification) {
     match device.notify(notification) {
         // ENOENT: the kernel had not cached the inode or name.
         Ok(()) | Err(Errno::NOENT | Errno::NOTCONN | Errno::NODEV | Errno::CONNABORTED) => {}
-        Err(e) => tracing::debug!(?notification, error = %e, "the kernel refused a notification"),
+        Err(e) => logs::debug!(?notification, error = %e, "the kernel refused a notification"),
     }
 }
 

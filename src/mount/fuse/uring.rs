@@ -221,7 +221,7 @@ impl<F: Filesystem> QueueThread<F> {
         if let Err(e) = rustix::thread::sched_setaffinity(None, &here) {
             // The processor does not exist, or this process may not use it. The thread then serves the queue
             // from another processor.
-            tracing::debug!(queue = self.queue.number, error = %e, "the thread of a queue is not pinned to its processor");
+            logs::debug!(queue = self.queue.number, error = %e, "the thread of a queue is not pinned to its processor");
         }
         self.ring.enable()?;
         self.ring.register(self.device.fd())?;
@@ -249,7 +249,7 @@ impl<F: Filesystem> QueueThread<F> {
             match runtime::timeout(END_TIMEOUT, answered).await {
                 Ok(answered) => answered,
                 Err(_) => {
-                    tracing::warn!(queue = queue.number, "some requests do not end: not waiting for them");
+                    logs::warn!(queue = queue.number, "some requests do not end: not waiting for them");
                     Ok(())
                 }
             }
@@ -257,7 +257,7 @@ impl<F: Filesystem> QueueThread<F> {
         if let Err(e) = served.await {
             // Abort the mount. Otherwise callers on this processor would wait forever and could not even be
             // killed.
-            tracing::error!(
+            logs::error!(
                 queue = queue.number,
                 error = %e,
                 "a queue has failed and the mount was aborted: mount the directory again"
@@ -310,7 +310,7 @@ impl<F: Filesystem> QueueThread<F> {
             Completion::Request(mut slot) => {
                 self.in_use += 1;
                 let Some((header, body)) = slot.request() else {
-                    tracing::error!(queue = self.queue.number, ?slot, "malformed request, answered with EIO");
+                    logs::error!(queue = self.queue.number, ?slot, "malformed request, answered with EIO");
                     // The answer is sent within this turn.
                     let unique = slot.commit_id();
                     slot.answer(unique, Err(Errno::IO));
@@ -323,7 +323,7 @@ impl<F: Filesystem> QueueThread<F> {
             // The mount is gone.
             Completion::Failed(Errno::NOTCONN | Errno::CONNABORTED | Errno::NODEV | Errno::CANCELED) => {}
             Completion::Failed(errno) => {
-                tracing::warn!(queue = self.queue.number, error = %errno, "the kernel dropped an entry of a ring");
+                logs::warn!(queue = self.queue.number, error = %errno, "the kernel dropped an entry of a ring");
             }
         }
     }
@@ -354,7 +354,7 @@ fn switch_on() -> Result<(), String> {
         return Ok(());
     }
     fs::write(SWITCH, "Y").map_err(|e| format!("as root, write Y into {SWITCH} ({e})"))?;
-    tracing::info!(
+    logs::info!(
         switch = SWITCH,
         "FUSE over io_uring was turned on for this machine; it stays on for filesystems that are mounted later. Mounts with the transport dev do not \
          touch the switch"

@@ -95,7 +95,7 @@ impl Drop for Temporary {
         if let Err(e) = std::fs::remove_file(&self.0)
             && e.kind() != io::ErrorKind::NotFound
         {
-            tracing::debug!(temp = %self.0.display(), error = %e, "cannot remove a temporary file");
+            logs::debug!(temp = %self.0.display(), error = %e, "cannot remove a temporary file");
         }
     }
 }

@@ -54,18 +54,18 @@ impl Resender<'_> {
         let path = self.path(&place).await?;
         if can_be_saved && let Some(other) = self.detour(&place, logged).await? {
             self.report(place.0);
-            tracing::error!(
+            logs::error!(
                 path,
                 saved_as = other,
                 "a change conflicts with one that another client made during an outage: compare the two files"
             );
         } else if matches!(update, Update::Make(_) | Update::Publish(_)) {
-            tracing::error!(path, "a file could not be stored after an outage: write it again");
+            logs::error!(path, "a file could not be stored after an outage: write it again");
             self.report(place.0);
             self.spare_old_files();
             self.leave_out();
         } else {
-            tracing::error!(
+            logs::error!(
                 path,
                 change = verb(&update),
                 "a change is left out, because the file is not as it was before an outage: repeat the change if it is still wanted"

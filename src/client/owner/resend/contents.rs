@@ -84,7 +84,7 @@ impl Resender<'_> {
                 Ok((position, extents)) => drop(contents.packed.insert(position, extents)),
                 Err(error) if session.is_gone() => return Err(error),
                 Err(error) => {
-                    tracing::warn!(%error, "cannot store closed files in blocks: their bytes go to the metadata servers");
+                    logs::warn!(%error, "cannot store closed files in blocks: their bytes go to the metadata servers");
                     contents.is_inline = true;
                     core.owner.state.write().habits.stop_packing(runtime::now());
                     break;
@@ -116,7 +116,7 @@ impl Resender<'_> {
                     if since.elapsed() < patience || session.is_gone() || !session.surely_lives() {
                         return Err(error);
                     }
-                    tracing::error!(%block, %error, "a block of a closed file is lost");
+                    logs::error!(%block, %error, "a block of a closed file is lost");
                     self.spare_old_files();
                     None
                 }

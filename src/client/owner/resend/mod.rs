@@ -84,19 +84,19 @@ impl Core {
     pub(super) async fn resend_log(&self, unanswered: usize) -> Result<(), ClientError> {
         let Some(mut resender) = Resender::begin(self, unanswered)? else { return Ok(()) };
         let (changes, failures) = (resender.changes.len(), Failures::default());
-        tracing::warn!(changes, "the session has ended before all changes were stored: they are sent again");
+        logs::warn!(changes, "the session has ended before all changes were stored: they are sent again");
         while !resender.changes.is_empty() {
             match resender.round().await {
                 Err(error) if passes(&error) => {
                     if let Some(failures) = failures.failed(&error) {
-                        tracing::warn!(%error, failures, "cannot send the changes yet: they are kept");
+                        logs::warn!(%error, failures, "cannot send the changes yet: they are kept");
                     }
                     runtime::sleep(RETRY_PAUSE).await;
                 }
                 other => other?,
             }
         }
-        tracing::info!(changes, "the changes of the ended session are sent");
+        logs::info!(changes, "the changes of the ended session are sent");
         Ok(())
     }
 }

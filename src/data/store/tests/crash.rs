@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::data::store::{CrashKeeps, DirectoryState, Put};
+use crate::store::{CrashKeeps, DirectoryState, Put};
 
 /// Does the work that the tests interrupt: stores a cluster id with `adopt`, then puts and deletes blocks.
 /// Collects the acknowledged blocks in `acked`, and all blocks in `touched`.

@@ -1,7 +1,7 @@
 //! Bytes that changed on the disk are never served.
 
 use super::*;
-use crate::data::store::{CopyFault, DirectoryState, Disk};
+use crate::store::{CopyFault, DirectoryState, Disk};
 
 #[test]
 fn no_changed_byte_of_a_file_reaches_a_reader() {
@@ -158,7 +158,7 @@ fn a_block_damaged_everywhere_is_reported_and_replaced_by_a_put() {
         matches!(put(&store, block, &other), Err(StoreError::Conflict { .. })),
         "a damaged block is not replaced by other bytes"
     );
-    assert_eq!(put(&store, block, &data).unwrap(), crate::data::store::Put::Stored);
+    assert_eq!(put(&store, block, &data).unwrap(), crate::store::Put::Stored);
     assert!(store.corrupt(10).is_empty());
     assert_eq!(store.verify(block).unwrap().copy_count, 2);
     let copies: u64 = store.usage().iter().map(|u| u.block_count).sum();

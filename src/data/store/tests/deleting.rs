@@ -5,8 +5,8 @@ use std::time::Duration;
 use rustix::io::Errno;
 
 use super::*;
-use crate::data::store::{CrashKeeps, StoredBlock};
 use crate::runtime;
+use crate::store::{CrashKeeps, StoredBlock};
 
 fn stored(store: &BlockStore, index: u64, len: usize) -> StoredBlock {
     put(store, id(1, index), &bytes_of(id(1, index), len)).unwrap();

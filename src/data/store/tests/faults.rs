@@ -4,7 +4,7 @@
 use rustix::io::Errno;
 
 use super::*;
-use crate::data::store::{DirectoryState, Put};
+use crate::store::{DirectoryState, Put};
 
 #[test]
 fn bytes_that_do_not_match_are_refused_and_leave_nothing() {
@@ -79,7 +79,7 @@ fn the_reserve_stays_free() {
     assert!(store.capacity().free < 100_512 && store.capacity().block_count == 5, "{:?}", store.capacity());
     assert_eq!(store.usage()[0].state, DirectoryState::Healthy);
     store.delete(id(1, 0)).unwrap();
-    disk.crash(crate::data::store::CrashKeeps::All);
+    disk.crash(crate::store::CrashKeeps::All);
     put(&store, id(1, 9), &bytes_of(id(1, 9), 1000)).unwrap();
 }
 

@@ -40,5 +40,5 @@ fn the_same_block_sent_twice_at_once_is_written_once() {
         threads.into_iter().map(|t| t.join().unwrap()).collect()
     });
     assert_eq!(disk.renames(), renames + 1);
-    assert_eq!(answers.iter().filter(|&&a| a == crate::data::store::Put::Stored).count(), 1);
+    assert_eq!(answers.iter().filter(|&&a| a == crate::store::Put::Stored).count(), 1);
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 
 use super::*;
-use crate::data::store::CrashKeeps;
+use crate::store::CrashKeeps;
 
 #[derive(Clone, Debug)]
 enum Step {

@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::*;
-use crate::data::store::{DirectoryState, Disk, RealDisk};
+use crate::store::{DirectoryState, Disk, RealDisk};
 use crate::types::ClusterId;
 
 fn refusal(disk: &Arc<MemoryDisk>, config: StoreConfig, who: Identity) -> String {
@@ -42,7 +42,7 @@ fn a_directory_with_other_contents_is_refused() {
     let error = refusal(&disk, config(Spread::Spread, 1), WHO);
     assert!(error.contains("/a") && error.contains("another process"), "{error}");
     drop(store);
-    disk.crash(crate::data::store::CrashKeeps::Nothing);
+    disk.crash(crate::store::CrashKeeps::Nothing);
     let error = refusal(&disk, config(Spread::Spread, 1), Identity { cluster: Some(ClusterId(78)), ..WHO });
     assert!(error.contains("/a") && error.contains("belongs to cluster"), "{error}");
     let error = refusal(&disk, config(Spread::Spread, 1), Identity { node: Some(NodeId(4)), ..WHO });

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::*;
-use crate::data::store::{DirectoryState, Disk};
+use crate::store::{DirectoryState, Disk};
 
 fn states(store: &BlockStore) -> Vec<DirectoryState> {
     store.usage().iter().map(|usage| usage.state).collect()

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{bytes_of, config, id, open, put};
-use crate::data::store::{MemoryDisk, Spread};
+use crate::store::{MemoryDisk, Spread};
 
 /// The first read of a whole block bypasses the page cache, so that one pass over a large file does not push
 /// out blocks that are read often.

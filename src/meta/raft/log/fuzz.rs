@@ -1,4 +1,4 @@
-//! Entry points through which a fuzzer calls the log's decoders. See `crate::fuzz`.
+//! Entry points through which a fuzzer calls the log's decoders. See `src/fuzz`.
 
 use std::path::Path;
 
@@ -12,7 +12,7 @@ use crate::runtime::disk::{Disk, MemoryDisk};
 const BOOTS: [u128; 2] = [1, 2];
 
 /// Decodes the input as a record, and as the header of a segment.
-pub(crate) fn one_record(input: &[u8]) {
+pub fn one_record(input: &[u8]) {
     drop(record::check_segment_header(input, FIRST_SEGMENT));
     let bytes = Bytes::copy_from_slice(input);
     drop(record::record(&bytes, FIRST_SEGMENT, 0));
@@ -23,7 +23,7 @@ pub(crate) fn one_record(input: &[u8]) {
 /// records with valid checksums but arbitrary content. The input may also change one byte, or cut off the
 /// end. If the log opens, it must open again with the same content, because cutting off an unfinished write
 /// must leave a valid log.
-pub(crate) fn segment(input: &[u8]) {
+pub fn segment(input: &[u8]) {
     let Some((&[damage_at, damage], mut rest)) = input.split_first_chunk::<2>() else { return };
     let mut out = record::segment_header(FIRST_SEGMENT, Behind::Room);
     let state = HardState { boot: BOOTS[0], ..HardState::default() };
@@ -61,7 +61,7 @@ fn place(out: &[u8]) -> u32 {
 }
 
 /// Valid inputs of [`one_record`].
-pub(crate) fn record_seeds() -> Vec<Vec<u8>> {
+pub fn record_seeds() -> Vec<Vec<u8>> {
     let entry = StoredEntry {
         id: EntryId { term: 3, index: 7 },
         kind: EntryKind::Normal,
@@ -75,7 +75,7 @@ pub(crate) fn record_seeds() -> Vec<Vec<u8>> {
 
 /// Valid inputs of [`segment`]. Each begins with two entries; the variants then truncate the log, cut off the
 /// end of the file, or change a byte.
-pub(crate) fn segment_seeds() -> Vec<Vec<u8>> {
+pub fn segment_seeds() -> Vec<Vec<u8>> {
     let body = |bytes: &[u8]| {
         let kind = bytes[record::KIND_AT];
         let body = &bytes[record::HEADER_LEN..];

@@ -9,7 +9,8 @@
 //! of the calls; a write that finds the disk full is repeated until there is room; after any other failed
 //! write, or a failed fsync, all later calls fail. Not here: what an entry means.
 
-pub(crate) mod fuzz;
+#[doc(hidden)]
+pub mod fuzz;
 mod outline;
 mod read;
 mod record;
@@ -478,7 +479,7 @@ impl Handle {
             Some(Writer::Thread(thread)) => {
                 let ended = thread.join();
                 if ended.is_err() {
-                    tracing::error!(dir = %self.shared.dir.display(), "the writer of the raft log panicked");
+                    logs::error!(dir = %self.shared.dir.display(), "the writer of the raft log panicked");
                 }
             }
             Some(Writer::Task(task)) => {

@@ -154,7 +154,7 @@ pub(super) fn tidy(disk: &dyn Disk, dir: &Path, found: &Found) -> Result<(), Sto
     if let Some(tail) = found.segments.back() {
         let file = tail.file().map_err(io_error("opening", &tail.path))?;
         if found.is_torn {
-            tracing::warn!(
+            logs::warn!(
                 segment = %tail.path.display(), offset = found.tail_len,
                 "the last write to the raft log did not finish: what was not synced is cut off"
             );

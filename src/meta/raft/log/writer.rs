@@ -53,7 +53,7 @@ pub(super) fn run(shared: &Arc<Shared>) {
         move || unlinked.iter().for_each(|segment| remove_file(&*disk, &segment))
     });
     if let Err(e) = &unlinker {
-        tracing::error!(error = %e, "cannot start the thread that unlinks purged raft log files");
+        logs::error!(error = %e, "cannot start the thread that unlinks purged raft log files");
     }
     loop {
         {
@@ -74,7 +74,7 @@ pub(super) fn run(shared: &Arc<Shared>) {
     if let Ok(unlinker) = unlinker
         && unlinker.join().is_err()
     {
-        tracing::error!("the thread that unlinks purged raft log files panicked");
+        logs::error!("the thread that unlinks purged raft log files panicked");
     }
 }
 
@@ -144,7 +144,7 @@ fn take(
         Ok(()) => {
             if was_full {
                 shared.is_full.store(false, Ordering::Relaxed);
-                tracing::warn!(dir = %shared.dir.display(), "the disk has room again: the raft log is written again");
+                logs::warn!(dir = %shared.dir.display(), "the disk has room again: the raft log is written again");
             }
             for done in chunk.done {
                 done(Ok(()));
@@ -154,7 +154,7 @@ fn take(
         Err(e) if disk::is_full(&e) && !shared.state.lock().closing => {
             if !was_full {
                 shared.is_full.store(true, Ordering::Relaxed);
-                tracing::error!(
+                logs::error!(
                     segment = %chunk.segment.path.display(), error = %e,
                     "the disk is full: this server accepts no raft log entries until you free some space"
                 );
@@ -171,7 +171,7 @@ fn take(
                 "raft log {}: {e}; check the disk and its free space, then start this server again",
                 chunk.segment.path.display()
             );
-            tracing::error!(segment = %chunk.segment.path.display(), error = %e, "the raft log cannot be written");
+            logs::error!(segment = %chunk.segment.path.display(), error = %e, "the raft log cannot be written");
             shared.state.lock().failure.get_or_insert_with(|| text.clone());
             shared.room.notify_waiters();
             for done in chunk.done {
@@ -261,7 +261,7 @@ pub(super) fn blank(file: &dyn DiskFile, chunk: &Chunk) {
     let offset = u64::from(chunk.end) - chunk.bytes.len() as u64;
     let blanked = file.write_at(&vec![0; chunk.bytes.len()], offset).and_then(|()| file.sync());
     if let Err(e) = blanked {
-        tracing::warn!(
+        logs::warn!(
             segment = %chunk.segment.path.display(), offset, error = %e,
             "cannot clear what a failed write left in the raft log; the next start may report it as damage"
         );
@@ -284,7 +284,7 @@ fn preallocate(to: &SegmentFolder<'_>, file: &dyn DiskFile, chunk: &Chunk) {
     let until = match file.write_at(&zeros, u64::from(chunk.end)) {
         Ok(()) => until,
         Err(e) => {
-            tracing::debug!(segment = %chunk.segment.path.display(), error = %e, "cannot preallocate room in the raft log");
+            logs::debug!(segment = %chunk.segment.path.display(), error = %e, "cannot preallocate room in the raft log");
             chunk.end
         }
     };
@@ -294,11 +294,11 @@ fn preallocate(to: &SegmentFolder<'_>, file: &dyn DiskFile, chunk: &Chunk) {
 /// Removes a purged segment.
 fn remove_file(disk: &dyn Disk, segment: &Segment) {
     match disk.unlink(&segment.path) {
-        Ok(()) => tracing::debug!(segment = %segment.path.display(), "purged raft log file removed"),
+        Ok(()) => logs::debug!(segment = %segment.path.display(), "purged raft log file removed"),
         // The file holds nothing that is needed. The next open of the log removes the file, or reads it and
         // drops its purged entries.
         Err(e) => {
-            tracing::warn!(segment = %segment.path.display(), error = %e, "cannot remove a purged raft log file");
+            logs::warn!(segment = %segment.path.display(), error = %e, "cannot remove a purged raft log file");
         }
     }
 }

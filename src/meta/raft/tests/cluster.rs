@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 use tempfile::TempDir;
 
 use super::machine::MemMachine;
-use crate::meta::raft::{Consensus, ConsensusError, Peers, RaftConfig, RaftState, RaftStatus};
 use crate::net::{Handler, Limits, PeerInfo, Reply, Request, Server};
+use crate::raft::{Consensus, ConsensusError, Peers, RaftConfig, RaftState, RaftStatus};
 use crate::runtime::{self, Tasks};
 use crate::types::{LogIndex, NodeAddress, NodeId};
 use crate::wire::{Applied, Hello, Role, RpcError};
@@ -232,7 +232,7 @@ async fn start(
     let (joining, voters) = (consensus.clone(), addresses.clone());
     tasks.spawn("bootstrap", async move {
         if let Err(e) = joining.bootstrap(voters, true).await {
-            tracing::error!(error = %e, "bootstrap");
+            logs::error!(error = %e, "bootstrap");
         }
     });
     (consensus, machine)

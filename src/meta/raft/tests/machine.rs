@@ -8,9 +8,9 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::meta::{Entry, Machine, Position, Room, SnapshotFile, StateHash, StoreError};
 use crate::namespace::Reply;
 use crate::types::{SessionId, UpdateReply, codec};
+use crate::{Entry, Machine, Position, Room, SnapshotFile, StateHash, StoreError};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Mem {

@@ -23,7 +23,7 @@ use super::store::LogStore;
 use super::transfers::Transfers;
 use super::types::{MembersCell, TypeConfig};
 use super::{Consensus, Peers, RaftConfig};
-use crate::meta::Machine;
+use crate::Machine;
 use crate::runtime::Tasks;
 use crate::runtime::disk::RealDisk;
 use crate::types::{LogIndex, NodeAddress, NodeId};

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use tempfile::TempDir;
 
 use super::machine::MemMachine;
-use crate::meta::raft::messages::{SnapshotBegin, SnapshotPart, SnapshotTurn};
-use crate::meta::raft::snapshot::Receiver;
-use crate::meta::raft::types::Vote;
+use crate::raft::messages::{SnapshotBegin, SnapshotPart, SnapshotTurn};
+use crate::raft::snapshot::Receiver;
+use crate::raft::types::Vote;
 use crate::runtime::disk::RealDisk;
 
 fn begin(id: &str) -> SnapshotBegin {

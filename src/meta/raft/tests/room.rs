@@ -3,8 +3,8 @@
 use futures::future::join_all;
 
 use super::cluster::{Cluster, until};
-use crate::meta::Room;
-use crate::meta::raft::RaftConfig;
+use crate::Room;
+use crate::raft::RaftConfig;
 use crate::types::LogIndex;
 
 async fn fill(cluster: &Cluster, round: &str) {

@@ -9,10 +9,10 @@ use bytes::Bytes;
 use futures::future::join_all;
 
 use super::cluster::{Cluster, until};
-use crate::meta::raft::messages::{kind, pack};
-use crate::meta::raft::types::Vote;
-use crate::meta::raft::{Change, ConsensusError, RaftConfig, RaftState};
 use crate::net::{Channel, ChannelOptions};
+use crate::raft::messages::{kind, pack};
+use crate::raft::types::Vote;
+use crate::raft::{Change, ConsensusError, RaftConfig, RaftState};
 use crate::runtime;
 use crate::types::{LogIndex, NodeId};
 use crate::wire::{Class, Hello, Role, RpcError};
@@ -126,7 +126,7 @@ async fn two_of_three_do_not_make_a_cluster() {
 async fn asks_for_vote(cluster: &Cluster, id: u64) -> Result<(), RpcError> {
     let hello = Hello::new(Role::Meta, "test");
     let channel = Channel::new(cluster.address(id), hello, Class::Consensus, ChannelOptions::default());
-    let request = openraft::raft::VoteRequest::<crate::meta::raft::types::TypeConfig>::new(
+    let request = openraft::raft::VoteRequest::<crate::raft::types::TypeConfig>::new(
         Vote::new(1_000_000, 3),
         Some(openraft::LogId::new_term_index(900_000, 900_000)),
     );

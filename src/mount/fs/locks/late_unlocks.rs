@@ -23,12 +23,12 @@ use crate::runtime;
 use crate::types::{LockOwner, LockRange, Unlock};
 
 /// Pause between two attempts to store the bytes.
-pub(in crate::mount::fs) const TRY_AGAIN: Duration = Duration::from_secs(1);
+pub(in crate::fs) const TRY_AGAIN: Duration = Duration::from_secs(1);
 
 /// The late unlocks of one file, for all its openers on this mount. A task holds the write guard of this
 /// `RwLock` while it does a late unlock. So the lock owner cannot lock the same bytes again at that moment.
 #[derive(Debug, Default)]
-pub(in crate::mount::fs) struct LateUnlocks(RwLock<Debts>);
+pub(in crate::fs) struct LateUnlocks(RwLock<Debts>);
 
 /// Late unlocks that are still to be done.
 #[derive(Debug, Default)]
@@ -76,7 +76,7 @@ impl MountFs {
     /// file is closed and the bytes are given up. Until then old and new openers share one `File`, so that
     /// late bytes cannot overwrite newer ones. `closed_by` is the kernel's number of an owner that has closed
     /// the file.
-    pub(in crate::mount::fs) async fn unlock_later(
+    pub(in crate::fs) async fn unlock_later(
         &self,
         open: Arc<OpenFile>,
         unlock: Unlock,
@@ -126,7 +126,7 @@ impl MountFs {
             if self.shared.inodes.is_open(inode) {
                 return true;
             }
-            tracing::error!(
+            logs::error!(
                 inode = inode.0,
                 "bytes written under a lock are lost: they could not be stored before the unlock"
             );
@@ -139,7 +139,7 @@ impl MountFs {
             owed.unlocks.remove(at);
             owed.late_count += 1;
             if let Err(error) = self.shared.client.unlock(unlock).await {
-                tracing::warn!(inode = inode.0, %error, "cannot release a lock: it is held until the session ends");
+                logs::warn!(inode = inode.0, %error, "cannot release a lock: it is held until the session ends");
             }
         }
         owed.is_watched = !owed.unlocks.is_empty();

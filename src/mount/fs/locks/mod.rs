@@ -426,7 +426,7 @@ impl MountFs {
             match &flushed {
                 Ok(()) | Err(ClientError::SessionExpired { .. }) => {
                     if let Err(error) = self.shared.client.unlock(unlock).await {
-                        tracing::warn!(inode = inode.0, %error, "cannot release a lock: it is held until the session ends");
+                        logs::warn!(inode = inode.0, %error, "cannot release a lock: it is held until the session ends");
                     }
                 }
                 Err(_) => self.unlock_later(open.clone(), unlock, None).await,

@@ -46,7 +46,7 @@ fn leave(known: &mut HashMap<u64, Known>, number: u64, inode: InodeId) -> Option
 
 /// All lock owners, by the kernel's numbers.
 #[derive(Debug, Default)]
-pub(in crate::mount::fs) struct Owners {
+pub(in crate::fs) struct Owners {
     last: AtomicU64,
     known: Mutex<HashMap<u64, Known>>,
 }
@@ -89,7 +89,7 @@ impl Owners {
     }
 
     /// The owner with this number, if it has requested locks on the file.
-    pub(in crate::mount::fs) fn on(&self, number: u64, inode: InodeId) -> Option<LockOwner> {
+    pub(in crate::fs) fn on(&self, number: u64, inode: InodeId) -> Option<LockOwner> {
         let known = self.known.lock();
         let owner = known.get(&number).filter(|owner| owner.files.contains_key(&inode))?;
         Some(LockOwner { kind: LockKind::Posix, id: owner.id })
@@ -102,13 +102,13 @@ impl Owners {
     }
 
     /// Notes that an owner has closed a file. Returns the owner if it had requested locks on the file.
-    pub(in crate::mount::fs) fn leave(&self, number: u64, inode: InodeId) -> Option<LockOwner> {
+    pub(in crate::fs) fn leave(&self, number: u64, inode: InodeId) -> Option<LockOwner> {
         leave(&mut self.known.lock(), number, inode)
     }
 
     /// Notes that the open file `handle` is gone. Returns the locks that the owner `number` must give back.
     /// The list is empty if that owner has requested no lock through `handle`.
-    pub(in crate::mount::fs) fn closed(&self, number: u64, inode: InodeId, handle: u64) -> Vec<Unlock> {
+    pub(in crate::fs) fn closed(&self, number: u64, inode: InodeId, handle: u64) -> Vec<Unlock> {
         let mut known = self.known.lock();
         let Some(owner) = known.get_mut(&number) else { return Vec::new() };
         let Some(through) = owner.files.get_mut(&inode) else { return Vec::new() };

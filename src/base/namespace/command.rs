@@ -1,0 +1,164 @@
+//! The commands of the log. A command leaves no choice open, so that each voter computes the same bytes.
+
+use serde::{Deserialize, Serialize};
+
+use crate::types::{
+    BlockId, Claim, ClusterId, Cred, Group, InodeId, Layout, Level, MetaNode, NodeId, NodeReport, NodeSpec,
+    NodeState, RequestId, RestoreStep, RewriteStep, RightsStep, SessionId, Timestamp, Unreferenced, Update,
+    UpdateResult, UpkeepStep,
+};
+
+/// One decided change.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Command {
+    /// The time that the leader gave the command (`meta/prepare`). If an earlier command had a later time,
+    /// `apply` uses that time instead, so time never goes back.
+    pub at: Timestamp,
+    /// What to do.
+    pub op: Op,
+}
+
+/// What a command does. New variants go to the end, because the encoding is the position in this list.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Op {
+    /// A client's update, which takes effect once per (session, request).
+    Client {
+        /// Session of the client; ignored for `OpenSession`.
+        session: SessionId,
+        /// Id of the request within its session.
+        request: RequestId,
+        /// The client has the replies to all requests below this id, so they may be forgotten.
+        lowest_unanswered: RequestId,
+        /// User and groups of the calling process.
+        cred: Cred,
+        /// The change that the client asks for.
+        update: Update,
+    },
+    /// First command of a cluster: its identity, the hash seed of directory cookies, the root directory.
+    Found {
+        /// Identity, drawn at random by the first leader.
+        cluster: ClusterId,
+        /// Seed of the name hash, drawn at random.
+        hash_seed: u64,
+        /// Replicas, write rule and block length of new files.
+        layout: Layout,
+    },
+    /// A metadata server reports its addresses, on start and after a change.
+    PutMeta(MetaNode),
+    /// A data server registers, for the first time or again. It becomes Up, unless it is being drained.
+    RegisterData(NodeSpec),
+    /// Space reports of data servers whose figures changed enough to be committed.
+    Report(Vec<NodeReport>),
+    /// The leader's opinion of a data server changed.
+    SetNodeState {
+        /// The data server.
+        node: NodeId,
+        /// Its new state.
+        state: NodeState,
+    },
+    /// New groups, chosen by `placement`.
+    PutGroups(Vec<Group>),
+    /// Sessions whose keep-alives stopped: they end, and their locks and remembered replies are deleted.
+    ExpireSessions(Vec<SessionId>),
+    /// Orphans that no session holds: their extents are freed, at most [`Op::FREE_EXTENTS_MAX`] in one
+    /// command. A partly freed orphan is marked and stays in the orphan table, and a later command continues
+    /// with it.
+    FreeOrphans(Vec<InodeId>),
+    /// Blocks that every member of their group has deleted, or whose replicas were given up: they leave the
+    /// reclaim queue.
+    Reclaimed(Vec<BlockId>),
+    /// A metadata server was removed from the cluster: it leaves the cluster map.
+    RemoveMeta(NodeId),
+    /// Raises the cluster's format level to this one. By now, all metadata servers understand that level; a
+    /// program that does not cannot apply this command.
+    RaiseLevel(Level),
+    /// One step of filling an empty cluster with the state of a dump.
+    Restore(RestoreStep),
+    /// A step of the work that keeps blocks on the right data servers.
+    Upkeep(UpkeepStep),
+    /// Claims that their clients have given back, or whose sessions have ended.
+    EndClaims(Vec<Claim>),
+    /// A key is revoked, or tokens get a new signing key.
+    Rights(RightsStep),
+    /// A step of the work that compacts files and carries out their policies.
+    Rewrite(RewriteStep),
+    /// A step that keeps dumps restorable, or tidies up after a restore.
+    Backup(BackupStep),
+    /// A data server raises its signature.
+    Sign {
+        /// The data server.
+        node: NodeId,
+        /// A lower signature than this stays unchanged.
+        from: u64,
+        /// The new signature.
+        to: u64,
+    },
+    /// Blocks of failed uploads, which their writer will never publish: they enter the reclaim queue.
+    Abandon(Vec<Unreferenced>),
+}
+
+/// What an [`Op::Backup`] does. New variants go to the end.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub enum BackupStep {
+    /// The cluster has run for `ms` more milliseconds.
+    Ran { ms: u64 },
+    /// A dump was written; `dump` is the time of its newest command. It is complete if its file is durable.
+    DumpEnded { dump: Timestamp, is_complete: bool },
+    /// Like [`RewriteStep::Release`], but blocks of the sessions below `below` are forgotten, not deleted.
+    ForgetRetained { until: Timestamp, below: SessionId },
+    /// Like [`Op::FreeOrphans`], but the blocks are forgotten, not deleted.
+    ForgetOrphans(Vec<InodeId>),
+    /// Like [`Op::RegisterData`], for a server that joined after the dump was made. It may have the name of a
+    /// data server in the dump, because that server was removed meanwhile.
+    Rejoin(NodeSpec),
+}
+
+impl Op {
+    /// The format level that a program must know to apply this operation. A new variant gets the newest
+    /// level.
+    #[must_use]
+    pub const fn level(&self) -> Level {
+        match self {
+            Self::Client { update, .. } => update.level(),
+            Self::EndClaims(_) => Level::CLAIMS,
+            Self::Found { .. }
+            | Self::PutMeta(_)
+            | Self::RegisterData(_)
+            | Self::Report(_)
+            | Self::SetNodeState { .. }
+            | Self::PutGroups(_)
+            | Self::ExpireSessions(_)
+            | Self::FreeOrphans(_)
+            | Self::Reclaimed(_)
+            | Self::RemoveMeta(_) => Level(1),
+            Self::Rewrite(_) => Level::POLICIES,
+            Self::Backup(_) => Level::SAFEGUARDS,
+            Self::Sign { .. } | Self::Abandon(_) => Level::SAFEGUARDS,
+            Self::Restore(_) => Level(2),
+            Self::Rights(_) => Level::RIGHTS,
+            Self::Upkeep(_) => Level::UPKEEP,
+            Self::RaiseLevel(level) => *level,
+        }
+    }
+
+    /// Maximum number of extents that one command frees. The bound keeps the time of `apply` to a few
+    /// milliseconds.
+    pub const FREE_EXTENTS_MAX: usize = 1024;
+}
+
+/// The result of `apply`, which is returned to the caller of the request.
+pub type Reply = UpdateResult;
+
+/// The caller of an update, and the time of the update.
+pub(super) struct Caller<'a> {
+    pub(super) at: Timestamp,
+    pub(super) session: SessionId,
+    pub(super) request: RequestId,
+    /// The caller's credentials. New inodes belong to this user.
+    pub(super) cred: &'a Cred,
+    /// The credentials against which permissions are checked: `cred`, or root's if the client has checked the
+    /// caller's permissions already (see `access::rights_of`).
+    pub(super) rights: &'a Cred,
+}

@@ -1,0 +1,78 @@
+//! All inodes, dentries and extents, and the pure state machine that owns them.
+//!
+//! `meta` feeds it commands and queries. Holds: the code here uses no clock, randomness, socket, disk, task
+//! or thread; the same commands in the same order leave the same bytes on every voter. Not here: leadership,
+//! durability, clients that wait.
+
+mod access;
+mod acl;
+mod apply;
+mod backups;
+mod bounds;
+mod check;
+mod command;
+mod dentry;
+mod extents;
+#[cfg(test)]
+mod golden;
+mod grants;
+mod inspect;
+mod key;
+mod keys;
+mod level_record;
+mod locks;
+mod lookup;
+mod memory;
+mod mount_queries;
+mod ops;
+mod owned;
+mod partial;
+mod policies;
+mod query;
+mod recorder;
+mod records;
+mod restore;
+mod retained;
+pub mod rewrite;
+mod routes;
+mod signatures;
+mod touched;
+mod txn;
+mod uploads;
+mod usable;
+mod view;
+
+pub use apply::apply;
+#[doc(hidden)]
+pub use backups::{Backups, Completed};
+pub use bounds::{Verdict, grants_on_the_way, judge, told_by_answer, told_by_update};
+pub use check::check;
+pub use command::{BackupStep, Command, Op, Reply};
+pub use grants::{GrantFinder, grant_on, needed_by};
+pub use inspect::{
+    BlockUse, OrphanInfo, RestoringInfo, SessionInfo, SuperblockInfo, block_refs, blocks, label, level,
+    level_in, map, orders, orphans, reclaim_queue, remembered, session_alive, sessions, superblock,
+};
+pub use key::Key;
+pub use keys::counting_key_len;
+pub use locks::{lock_place, still_waits_at, waiting_at};
+pub use memory::MemoryView;
+pub use ops::claim::{claim_on, claims_in};
+pub use ops::rights::{Opener, is_revoked, revoked_keys, signing};
+#[doc(hidden)]
+pub use owned::Basis;
+pub use owned::{Owned, owned_records};
+pub use partial::{Footprint, Keeps, Lacking, Partial, leave_out_groups, leave_out_owned, subjects};
+pub use policies::policy_of;
+pub use query::query;
+pub use recorder::Recorder;
+pub use restore::{DumpRecord, Restored, dump_record, lineage, why_not_empty};
+#[doc(hidden)]
+pub use retained::{is_only_retained, releasable};
+#[doc(hidden)]
+pub use signatures::signature;
+pub use touched::Touched;
+pub use txn::{Memo, Txn};
+#[doc(hidden)]
+pub use uploads::Published;
+pub use view::{Change, ChangeSet, View, ViewError};

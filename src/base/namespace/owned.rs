@@ -1,0 +1,313 @@
+//! All records of the inodes that a client owns. The client runs updates and queries on them as a server
+//! would.
+//!
+//! Holds: an update that succeeds here has the same result when its batch is applied, because it has read
+//! only records that nobody else changes. An update or query that needs any other record gives no result
+//! here. Blocks and orphans are counted by the servers only.
+//! Not here: the log, and for how long the records are valid (`client::owner`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Included};
+use std::ops::{ControlFlow, Range};
+
+use bytes::Bytes;
+
+use super::command::Caller;
+use super::lookup::{hash_rule, inode_of};
+use super::policies::NO_DIR;
+use super::records::Grant;
+use super::txn::Stop;
+use super::{Key, Txn, View, ViewError, access, dentry, grants, keys, ops};
+use crate::types::{
+    Cred, Expected, FsError, FsResult, InodeId, Query, QueryReply, Records, RequestId, SessionId, Timestamp,
+    Update, UpdateResult, Version,
+};
+
+/// Maximum number of bytes of records that are read for one request of an owner.
+const FETCH_LEN_MAX: usize = 4 << 20;
+/// Memory overhead of a record, in addition to its bytes.
+const RECORD_OVERHEAD: usize = 96;
+/// The tables of the cluster that updates and queries of owned inodes read.
+const CLUSTER_TABLES: [u8; 5] =
+    [keys::SUPERBLOCK[0], keys::GROUP, keys::HEALTHY[0], keys::LEVEL[0], keys::ROUTE];
+
+/// All records of the inodes in `inodes` that `session` owns, for as many inodes as fit into one answer.
+///
+/// # Errors
+/// When the view cannot be read.
+pub fn owned_records(
+    view: &dyn View,
+    session: SessionId,
+    inodes: &[InodeId],
+    with_cluster: bool,
+) -> Result<Records, ViewError> {
+    let mut single = Vec::new();
+    for table in CLUSTER_TABLES.into_iter().filter(|_| with_cluster) {
+        view.scan(&[table], &[table + 1], &mut |key, value| {
+            single.push((Bytes::copy_from_slice(key), Some(value.clone())));
+            ControlFlow::Continue(())
+        })?;
+    }
+    let mut len = 0;
+    for inode in inodes {
+        if grants::grant_on(view, *inode)?.is_none_or(|grant| grant.session != session) {
+            continue;
+        }
+        let before = single.len();
+        for range in keys::of_inode(*inode) {
+            view.scan(&range.from, &range.to, &mut |key, value| {
+                len += key.len() + value.len();
+                single.push((Bytes::copy_from_slice(key), Some(value.clone())));
+                if len > FETCH_LEN_MAX { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            })?;
+        }
+        if len > FETCH_LEN_MAX {
+            single.truncate(before);
+            break;
+        }
+    }
+    Ok(Records { single, ranges: Vec::new() })
+}
+
+/// What an update of an owner rests on. The owner needs it if the update outlives the grant.
+#[derive(Clone, Debug)]
+#[doc(hidden)]
+pub struct Basis {
+    /// The directories of the update's names, with their versions before it.
+    pub dirs: Vec<(InodeId, Version)>,
+    pub expected: Expected,
+    /// The directory that probably holds the subject of the update.
+    pub home: InodeId,
+    /// The ctime that the update leaves on its inodes.
+    pub ctime: Timestamp,
+}
+
+impl Default for Basis {
+    fn default() -> Self {
+        Self { dirs: Vec::new(), expected: Expected::default(), home: NO_DIR, ctime: Timestamp(0) }
+    }
+}
+
+impl Basis {
+    /// The inodes that the update changes, with their versions before it.
+    #[doc(hidden)]
+    pub fn versions(&self) -> impl Iterator<Item = (InodeId, Version)> {
+        self.dirs.iter().chain(&self.expected.subject).chain(self.expected.targets.iter().flatten()).copied()
+    }
+
+    /// The inodes that the update changes or makes.
+    #[doc(hidden)]
+    pub fn inodes(&self) -> impl Iterator<Item = InodeId> {
+        self.versions().map(|(inode, _)| inode).chain(self.expected.made)
+    }
+}
+
+/// The records under one grant.
+#[derive(Debug)]
+pub struct Owned {
+    session: SessionId,
+    grant: Grant,
+    /// The first id that the grant has reserved. Inodes with lower ids are older than the grant.
+    first_id: Option<u64>,
+    inodes: BTreeSet<InodeId>,
+    records: BTreeMap<Key, Bytes>,
+    len: usize,
+}
+
+impl Owned {
+    /// A grant without inodes.
+    #[must_use]
+    pub const fn new(session: SessionId, number: u64) -> Self {
+        let grant = Grant { number, ids: 0..0 };
+        Self { session, grant, first_id: None, inodes: BTreeSet::new(), records: BTreeMap::new(), len: 0 }
+    }
+
+    /// Runs an update. Returns `None` and changes nothing if the update needs a record that is not owned. An
+    /// inode that loses its last name is no longer owned.
+    pub fn change(&mut self, at: Timestamp, cred: &Cred, update: &Update) -> Option<UpdateResult> {
+        let rights = access::rights_of(self, cred).ok()?;
+        let caller = Caller { at, session: self.session, request: RequestId(0), cred, rights };
+        let (mut grant, mut txn) = (self.grant.clone(), Txn::new(self));
+        txn.records.counts_blocks = false;
+        let reply =
+            match ops::grant::change(&mut txn, &caller, &mut grant, update, super::apply::client_update) {
+                Ok(reply) => reply,
+                Err(Stop::View(_) | Stop::Fs(FsError::TooManyInFlight)) => return None,
+                Err(Stop::Fs(error)) => return Some(Err(error)),
+            };
+        for change in txn.finish() {
+            match keys::first(&change.key) {
+                Some(orphan) if change.key[0] == keys::ORPHAN => self.release(InodeId(orphan)),
+                _ => self.set(change.key, change.new),
+            }
+        }
+        self.grant = grant;
+        Some(Ok(reply))
+    }
+
+    /// Answers a query. Returns `None` if the query needs a record that is not owned.
+    #[must_use]
+    pub fn answer(&self, cred: &Cred, query: &Query) -> Option<FsResult<QueryReply>> {
+        query.subject().filter(|inode| self.has(*inode))?;
+        super::query(self, cred, query).ok()
+    }
+
+    /// The owned inodes that an update needs.
+    #[must_use]
+    pub fn needed_by(&self, update: &Update) -> Vec<InodeId> {
+        let mut needed = grants::needed_by(update);
+        needed.names.retain(|(parent, _)| self.has(*parent));
+        needed.targets = !needed.names.is_empty();
+        // Only names in owned directories are left. All their records are here, so the lookup cannot fail.
+        let targets = needed.find_targets(self).unwrap_or_default();
+        needed.inodes.into_iter().chain(targets).filter(|inode| self.has(*inode)).collect()
+    }
+
+    /// What an update finds if it runs now. `None` if it needs an inode that is not owned.
+    #[doc(hidden)]
+    pub fn basis(&self, update: &Update) -> Option<Basis> {
+        let (needed, mut basis) = (grants::needed_by(update), Basis::default());
+        let version = |id| Some((id, inode_of(self, id).ok()??.version));
+        for (dir, name) in &needed.names {
+            basis.dirs.push(version(*dir)?);
+            basis.expected.targets.push(
+                match dentry::find(self, hash_rule(self).ok()?, *dir, name).ok()? {
+                    Some((_, entry)) => Some(version(entry.inode)?),
+                    None => None,
+                },
+            );
+        }
+        if let Some(id) = needed.inodes.get(needed.names.len()) {
+            let inode = inode_of(self, *id).ok()??;
+            (basis.expected.subject, basis.home) = (Some((*id, inode.version)), inode.parent);
+        }
+        Some(basis)
+    }
+
+    /// Finds an inode that has the same policy as `inode`, and that the cluster knows already. The search
+    /// goes from `inode` towards the root, and skips the directories that were made under the grant. These
+    /// directories have no policy of their own, because setting a policy ends the grant.
+    #[must_use]
+    pub fn policy_source(&self, mut inode: InodeId) -> InodeId {
+        while let Ok(Some(owned)) = inode_of(self, inode) {
+            let is_old_dir = owned.is_dir() && self.first_id.is_none_or(|first| inode.0 < first);
+            if is_old_dir || owned.parent == NO_DIR {
+                break;
+            }
+            inode = owned.parent;
+        }
+        inode
+    }
+
+    /// Adds the records that [`owned_records`] has returned. Skips the records of an inode if that inode is
+    /// here already, or if `wanted` rejects it.
+    pub fn learn(&mut self, mut records: Records, wanted: impl Fn(InodeId) -> bool) {
+        records
+            .single
+            .retain(|(key, _)| keys::subject(key).is_none_or(|inode| !self.has(inode) && wanted(inode)));
+        for (key, value) in records.single {
+            self.set(Key::from(&key[..]), value);
+        }
+    }
+
+    /// Forgets an inode.
+    pub fn release(&mut self, inode: InodeId) {
+        self.inodes.remove(&inode);
+        for range in keys::of_inode(inode) {
+            let gone =
+                self.records.extract_if(Key::from(&range.from[..])..Key::from(&range.to[..]), |_, _| true);
+            self.len -= gone.map(|(key, value)| weight(&key, &value)).sum::<usize>();
+        }
+    }
+
+    fn set(&mut self, key: Key, value: Option<Bytes>) {
+        if key.first() == Some(&keys::INODE) {
+            self.inodes.extend(keys::subject(&key));
+        }
+        self.len += value.as_ref().map_or(0, |value| weight(&key, value));
+        let old = match value {
+            Some(value) => self.records.insert(key.clone(), value),
+            None => self.records.remove(&key),
+        };
+        self.len -= old.map_or(0, |old| weight(&key, &old));
+    }
+
+    /// True if the inode is owned.
+    #[must_use]
+    pub fn has(&self, inode: InodeId) -> bool {
+        self.inodes.contains(&inode)
+    }
+
+    /// True if the grant has reserved this id for a new inode, and has not used it yet.
+    #[must_use]
+    pub fn reserves(&self, inode: InodeId) -> bool {
+        self.grant.ids.contains(&inode.0)
+    }
+
+    /// True if there is an id for a new inode.
+    #[must_use]
+    pub fn has_ids(&self) -> bool {
+        !self.grant.ids.is_empty()
+    }
+
+    /// Takes new ids that the cluster has reserved.
+    pub fn set_ids(&mut self, ids: Range<u64>) {
+        self.first_id.get_or_insert(ids.start);
+        self.grant.ids = ids;
+    }
+
+    /// The number of owned inodes.
+    #[must_use]
+    pub fn inode_count(&self) -> usize {
+        self.inodes.len()
+    }
+
+    /// Bytes of memory, roughly.
+    #[must_use]
+    pub const fn memory(&self) -> usize {
+        self.len
+    }
+
+    fn require_known(&self, key: &[u8]) -> Result<(), ViewError> {
+        let is_known = match keys::subject(key) {
+            Some(inode) => self.has(inode),
+            None => key
+                .first()
+                .is_some_and(|t| CLUSTER_TABLES.contains(t) || [keys::BLOCK, keys::ORPHAN].contains(t)),
+        };
+        if is_known { Ok(()) } else { Err(ViewError { reason: "not owned".into() }) }
+    }
+}
+
+fn weight(key: &[u8], value: &Bytes) -> usize {
+    RECORD_OVERHEAD + key.len() + value.len()
+}
+
+impl View for Owned {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ViewError> {
+        match self.records.get(&Key::from(key)) {
+            Some(value) => Ok(Some(value.clone())),
+            None => self.require_known(key).map(|()| None),
+        }
+    }
+
+    fn scan(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        each: &mut dyn FnMut(&[u8], &Bytes) -> ControlFlow<()>,
+    ) -> Result<(), ViewError> {
+        if from < to {
+            self.require_known(from)?;
+            for (key, value) in self.records.range::<[u8], _>((Included(from), Excluded(to))) {
+                if each(key, value).is_break() {
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,59 @@
+//! The pure choice of groups: which data servers form a group, which group takes a new block, and which
+//! group moves where. `coding` computes the shards that the members of a coded group keep.
+//!
+//! `meta` forms groups when it commits them to the cluster map; `client` chooses among them without asking a
+//! server. Holds: the same map and the same seed give the same choice; there is no clock, randomness or
+//! socket in here.
+//! Not here: copying blocks (`data`), and the order in which replicas are read (`client`).
+
+mod choose;
+pub mod coding;
+mod exposure;
+mod facts;
+mod form;
+mod moves;
+mod older_clients;
+
+pub use choose::{Choice, Demand, choose, choose_in};
+#[doc(hidden)]
+pub use exposure::{Exposure, exposure};
+pub use facts::{Facts, Size, Space, domain_count};
+pub use form::{form_groups, form_groups_in};
+pub use moves::{Plan, call_back, newcomers, plan, thin_out};
+pub use older_clients::hide_classes;
+
+#[doc(hidden)]
+#[allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+#[cfg(any(test, feature = "testing"))]
+pub mod testing {
+    //! Small maps for tests: servers 101, 102, ... in given failure domains, all up.
+
+    use crate::types::{
+        Capacity, ClusterMap, DataNode, DomainLabel, NodeAddress, NodeId, NodeState, Timestamp,
+    };
+
+    pub fn map_of(domains: &[&str]) -> ClusterMap {
+        let mut map = ClusterMap::default();
+        for (domain, id) in domains.iter().zip(101..) {
+            let node = NodeId(id);
+            let data = DataNode {
+                node,
+                name: format!("data-{id}"),
+                address: NodeAddress(format!("127.0.0.1:{id}")),
+                http: NodeAddress(format!("127.0.0.1:1{id}")),
+                domain: DomainLabel((*domain).to_owned()),
+                capacity: Capacity { total: 1 << 40, free: 1 << 40, block_count: 0 },
+                state: NodeState::Up,
+                since: Timestamp(0),
+            };
+            map.data.insert(node, data);
+        }
+        map
+    }
+
+    pub fn set_state(map: &mut ClusterMap, node: NodeId, state: NodeState) {
+        if let Some(data) = map.data.get_mut(&node) {
+            data.state = state;
+        }
+    }
+}

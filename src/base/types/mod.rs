@@ -1,0 +1,84 @@
+//! The terms of the project as types: ids, names, attributes, extents, the cluster map, errors.
+//!
+//! Every other folder uses these types; this folder uses no other.
+//! Holds: ids, indexes, counts and lengths that could be confused have types of their own.
+//! Not here: behaviour. A type checks its own shape (a [`Name`] cannot hold `/`) and nothing more.
+
+mod address;
+mod attr;
+mod block;
+mod claim;
+mod class;
+mod cluster;
+pub mod codec;
+mod cred;
+mod dump;
+mod error;
+mod extent;
+mod grant;
+mod ids;
+mod key;
+mod level;
+mod lock;
+mod name;
+mod params;
+mod policy;
+mod records;
+mod resend;
+mod room;
+mod shard;
+mod tally;
+mod time;
+mod token;
+mod update;
+mod upkeep;
+mod uses;
+
+pub use address::AddressError;
+pub use attr::{Attr, FileKind, MODE_BITS, SetAttr, SetTime};
+pub use block::{BLOCK_LEN_MAX, BlockId, BlockRef, Checksum, PAGE_LEN, SECTOR_LEN};
+pub use claim::Claim;
+pub use class::{Code, StorageClass};
+pub use cluster::{
+    Capacity, ClusterMap, DataNode, DomainLabel, Group, Layout, MetaNode, NodeAddress, NodeLoad, NodeState,
+};
+pub use cred::{Access, Cred};
+pub use dump::{
+    DUMP_BLOCK_LEN_MAX, DumpStamp, FLOOR_MAX, RestoreStep, first_inode, floor_at, floor_secs, pack_record,
+    unpack_records,
+};
+pub use error::{FsError, FsResult, RetryClass};
+pub use extent::{Extent, ExtentSource, INLINE_LEN_MAX};
+pub use grant::{Logged, OwnerOutcome, OwnerUpdate};
+pub use ids::{
+    ClusterId, Cookie, Epoch, GroupId, InodeId, LogIndex, NodeId, ROOT_INODE, RequestId, SessionId, Version,
+};
+pub use key::{KeyInfo, KeyRole, KeySerial, KeyUsers};
+pub use level::{Level, LevelRange};
+pub use lock::{CancelLock, HeldLock, Lock, LockKind, LockOwner, LockRange, Unlock};
+pub use name::{
+    NAME_LEN_MAX, Name, NameError, SYMLINK_LEN_MAX, SYMLINKS_MAX, XATTR_NAME_LEN_MAX, XATTR_VALUE_LEN_MAX,
+};
+pub use params::{
+    Accessed, CloneRange, FallocateMode, Link, MakeNode, MakeUnnamed, NewContents, NodeReport, NodeSpec,
+    OpenSession, Publish, RangeChange, RemoveXattr, Rename, RenameMode, Replace, SetAttrs, SetLabel,
+    SetXattr, Unlink, XattrMode,
+};
+pub use policy::{Copied, Erasure, FilesOrder, Policy, PolicyOf, RewriteStep, SwapPiece};
+pub use records::{RecordRange, Records};
+#[doc(hidden)]
+pub use resend::Resend;
+#[doc(hidden)]
+pub use resend::{Expected, Resent};
+pub use room::{Storage, fitting};
+#[doc(hidden)]
+pub use shard::RUN_LEN;
+pub use tally::{StateHash, Tally};
+pub use time::Timestamp;
+pub use token::{RightsStep, Scope, Signing, SigningKey, Token};
+pub use update::{
+    DirEntry, Found, FsTotals, Listed, Query, QueryReply, Seen, Unreferenced, Update, UpdateReply,
+    UpdateResult,
+};
+pub use upkeep::{Drain, Job, Orders, UpkeepStep};
+pub use uses::Use;

@@ -1,0 +1,72 @@
+//! The changes that were left in an owner's log when its session ended, as it sends them in a later session.
+//!
+//! No grant protects these changes any more, so each one says what the owner saw (decision 0036).
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{Attr, Cred, FileKind, InodeId, SessionId, Timestamp, Version};
+
+/// Changes of a grant that has ended with its session. They run in order, up to the first one that conflicts.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Resend {
+    /// The session that has ended.
+    pub session: SessionId,
+    pub grant: u64,
+    pub changes: Vec<Resent>,
+}
+
+impl Resend {
+    /// Maximum number of changes. The leader recalls the leases for all of them at once.
+    #[doc(hidden)]
+    pub const CHANGES_MAX: usize = 256;
+}
+
+/// One change of a [`Resend`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct Resent {
+    pub at: Timestamp,
+    pub cred: Cred,
+    /// The encoded `Update`. It is kept as bytes, so that updates cannot nest without a bound.
+    pub update: Bytes,
+    pub expected: Expected,
+}
+
+impl Resent {
+    /// Maximum number of bytes that the change takes in a message.
+    #[doc(hidden)]
+    pub fn weight(&self) -> usize {
+        64 + 20 * self.expected.targets.len() + 5 * self.cred.groups.len() + self.update.len()
+    }
+}
+
+/// What an owner found when it made a change.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct Expected {
+    /// The inode that the update names by its id. `None` accepts any version.
+    pub subject: Option<(InodeId, Version)>,
+    /// For each name of the update, the inode that it led to.
+    pub targets: Vec<Option<(InodeId, Version)>>,
+    /// The id that the new inode got.
+    pub made: Option<InodeId>,
+}
+
+impl Expected {
+    /// True if the update may change its subject, which has the attributes `now`.
+    #[doc(hidden)]
+    pub fn allows_subject(&self, now: &Attr) -> bool {
+        self.subject.is_none_or(|subject| subject == (now.inode, now.version))
+    }
+
+    /// True if the update may move or remove the inode behind its name number `index`. A directory may have
+    /// changed: a move keeps its names, and a removal fails unless it is empty.
+    #[doc(hidden)]
+    pub fn allows_target(&self, index: usize, now: &Attr) -> bool {
+        self.targets.get(index).copied().flatten().is_some_and(|(inode, version)| {
+            inode == now.inode && (version == now.version || now.kind == FileKind::Dir)
+        })
+    }
+}

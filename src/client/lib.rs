@@ -1,0 +1,295 @@
+//! The client library, on which the command line, the mount and every gateway are built.
+//!
+//! The [first page](crate) has a whole program.
+//!
+//! Holds: an update takes effect once, however often it was sent. Blocks are durable before they are
+//! published. Memory for blocks in flight is bounded. Every call ends by its deadline, with two exceptions:
+//! `Client::lock` waits until it has the lock, and a slow transfer of a block may go on for as long as it
+//! makes progress.
+//! Not here: what the namespace permits (`namespace`), what servers do (`meta`, `data`), the kernel
+//! (`mount`).
+//!
+//! Reading order: `options`, `error`; `metadata` (requests to metadata servers), `blocks` (requests to data
+//! servers), `connection` (all calls pass through it), `ticket` (an update on its way), `records` (the cache
+//! of names and attributes), `names` (directories, attributes, locks), `file` (open files, whole files),
+//! `claims` and `owner` (changes that are not durable yet), `tokens` and `rights` (confined keys),
+//! `shortcuts` (calls as in `std::fs`), `workers`.
+
+use pohmelfs_base::{namespace, placement, types, wire};
+use pohmelfs_transport::{net, runtime};
+
+mod blocks;
+mod claims;
+mod connection;
+mod error;
+mod file;
+mod metadata;
+mod names;
+mod options;
+mod owner;
+mod records;
+mod rights;
+mod shortcuts;
+mod ticket;
+mod tokens;
+mod workers;
+
+#[doc(hidden)]
+#[allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+#[cfg(test)]
+mod tests;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+
+use crate::net::Key;
+use crate::types::{ClusterMap, Cred, NodeAddress, NodeId, SessionId};
+use crate::wire::RpcError;
+use crate::wire::message::{DataReply, DataRequest, MetaReply, MetaRequest};
+
+use self::connection::Core;
+use self::metadata::retry::Patience;
+use self::metadata::servers::MetaServers;
+
+pub use self::blocks::extents::{Located, Place, Replica};
+pub use self::blocks::stream::{BlockReader, BlockWriter};
+pub use self::claims::ClaimUse;
+pub use self::error::ClientError;
+pub use self::file::by_inode::{Held, Opened, SeekFor};
+pub use self::file::cursor::FileCursor;
+pub use self::file::overlay::Overlay;
+pub use self::file::put::PutOptions;
+pub use self::file::reader::Reader;
+#[doc(hidden)]
+pub use self::file::replace::Replaced;
+pub use self::file::truncate_in_steps::SHORTEN_MIN;
+pub use self::file::{File, Told, Untold};
+pub use self::names::by_inode::ExtentPage;
+pub use self::names::by_path::{Resolved, Spot};
+pub use self::names::directories::{DirStream, RemovedTree};
+pub use self::names::leases::{Lease, Leased};
+pub use self::options::{ClientOptions, OpenOptions, Spread};
+#[doc(hidden)]
+pub use self::owner::Unstored;
+pub use self::owner::{SyncMark, WriteBackUse};
+pub use self::records::RecordUse;
+#[doc(hidden)]
+pub use self::records::{kernel::Kernel, shown::SLACK};
+pub use crate::types::SYMLINKS_MAX;
+
+/// How long `close` waits for the workers to end. One of them closes the session, so this time must be longer
+/// than the timeout for that request in `workers.rs`.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A connection to the cluster: a session, the cluster map, and the calls. Clones are cheap and share the
+/// connection.
+#[derive(Clone)]
+pub struct Client {
+    core: Arc<Core>,
+    cred: Arc<Cred>,
+    umask: u32,
+    _owner: Arc<StopOnDrop>,
+}
+
+/// Stops the workers when the last clone is dropped.
+struct StopOnDrop(Arc<Core>);
+
+impl Drop for StopOnDrop {
+    fn drop(&mut self) {
+        self.0.set_closed();
+        self.0.tasks.signal_stop();
+    }
+}
+
+impl fmt::Debug for Client {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Client").field("session", &self.session_id()).field("cred", &self.cred).finish()
+    }
+}
+
+impl Client {
+    /// Connects to any of the metadata servers at `addresses`, opens a session and fetches the cluster map.
+    /// If the environment variable `POHMELFS_KEY` names a key file, the client authenticates with that key.
+    /// Must be called inside a runtime.
+    ///
+    /// # Errors
+    /// If no server answers within `options.connect_timeout`, or if the key is unusable, missing or refused.
+    pub async fn connect(addresses: &[NodeAddress], options: ClientOptions) -> Result<Self, ClientError> {
+        let key = Key::from_env().map_err(|e| std::io::Error::new(std::io::ErrorKind::InvalidInput, e))?;
+        Self::connect_with_key(addresses, options, key).await
+    }
+
+    /// Like [`Client::connect`], but ignores `POHMELFS_KEY`. The client uses `key`, or no key if `key` is
+    /// `None`.
+    ///
+    /// # Errors
+    /// Those of [`Client::connect`].
+    pub async fn connect_with_key(
+        addresses: &[NodeAddress],
+        options: ClientOptions,
+        key: Option<Key>,
+    ) -> Result<Self, ClientError> {
+        if addresses.is_empty() {
+            return Err(ClientError::NoServers);
+        }
+        let (settle, settling) = mpsc::unbounded_channel();
+        let cred = Arc::new(options.cred.clone());
+        let deadline = runtime::now() + options.connect_timeout;
+        let core = Arc::new(Core::new(MetaServers::new(addresses, &options, key), options, settle));
+        core.first_map(deadline).await?;
+        core.session(deadline).await?;
+        workers::start(&core, settling);
+        Ok(Self { _owner: Arc::new(StopOnDrop(core.clone())), core, cred, umask: 0 })
+    }
+
+    /// The client's key, if it has one.
+    #[must_use]
+    pub fn key(&self) -> Option<&Key> {
+        self.core.servers.key.as_ref()
+    }
+
+    /// The same client with the rights of `cred`.
+    #[must_use]
+    pub fn with_cred(&self, cred: Cred) -> Self {
+        Self { cred: Arc::new(cred), ..self.clone() }
+    }
+
+    /// The same client with a umask. New files and directories lack these permission bits, unless their
+    /// directory has a default access control list.
+    #[must_use]
+    pub fn with_umask(&self, umask: u32) -> Self {
+        Self { umask, ..self.clone() }
+    }
+
+    /// The rights with which calls are made.
+    #[must_use]
+    pub fn cred(&self) -> &Cred {
+        &self.cred
+    }
+
+    /// The current session. `None` from the expiry of a session until the next call opens a new one.
+    #[must_use]
+    pub fn session_id(&self) -> Option<SessionId> {
+        self.core.live_session().map(|s| s.id())
+    }
+
+    /// Bytes that are dirty in all files of this client: written, but not being sent to data servers yet.
+    #[must_use]
+    pub fn dirty_len(&self) -> usize {
+        self.core.dirty_len()
+    }
+
+    /// True if more bytes are dirty than `ClientOptions::dirty_max` allows.
+    #[must_use]
+    pub fn is_dirty_full(&self) -> bool {
+        self.core.is_dirty_full()
+    }
+
+    /// True while blocks are being transferred over a slow network. A long wait for a block, or for the
+    /// memory that a block occupies, is then no sign of a failure: the caller may go on waiting.
+    #[must_use]
+    pub fn is_moving(&self) -> bool {
+        self.core.data.is_moving()
+    }
+
+    /// Statistics of the sector cache: bytes in it, reads that it served, and reads that it could not serve.
+    #[must_use]
+    pub fn cache_use(&self) -> (u64, u64, u64) {
+        self.core.sectors.usage()
+    }
+
+    /// Statistics of the cached records, from which this client answers queries about names and attributes by
+    /// itself.
+    #[must_use]
+    pub fn record_use(&self) -> RecordUse {
+        self.core.records.usage()
+    }
+
+    /// The number of files and directories on which this client has a lease now.
+    #[must_use]
+    pub fn lease_count(&self) -> u64 {
+        self.core.records.lease_count()
+    }
+
+    /// How this client uses claims on the files that it [writes coherently](File::write_coherently).
+    #[must_use]
+    pub fn claim_use(&self) -> ClaimUse {
+        self.core.claims.usage()
+    }
+
+    /// The newest cluster map known to this client.
+    #[must_use]
+    pub fn map(&self) -> Arc<ClusterMap> {
+        self.core.map()
+    }
+
+    /// Fetches the cluster map if the cluster has a newer one.
+    ///
+    /// # Errors
+    /// If no server answers.
+    pub async fn refresh_map(&self) -> Result<Arc<ClusterMap>, ClientError> {
+        self.core.refresh_map(self.core.deadline()).await
+    }
+
+    /// Sends a request to the metadata servers; meant for tools. The request must do no harm when it is
+    /// repeated. `timeout` covers all attempts together. One attempt may use all of that time, because some
+    /// requests take long, such as a check of the namespace.
+    ///
+    /// # Errors
+    /// If no server answers in time.
+    pub async fn request(&self, request: &MetaRequest, timeout: Duration) -> Result<MetaReply, ClientError> {
+        let deadline = runtime::now() + timeout;
+        match (self.core.request(request, Patience::Whole, deadline).await?, request) {
+            // The reply says that another client must publish its changes first. But the caller expects
+            // `Answered` as the reply to every query. So `query_since` recalls that client's claims or grants
+            // and repeats the query.
+            (
+                MetaReply::Claimed { .. } | MetaReply::Owner(_),
+                MetaRequest::Query { cred, query, epoch, .. },
+            ) => {
+                let result = match self.core.query_since(cred, query.clone(), None, deadline).await {
+                    Ok((reply, _)) => Ok(reply),
+                    Err(error) => Err(error.fs().ok_or(error)?),
+                };
+                let map = self.core.refresh_map(deadline).await?;
+                let addresses = if map.epoch == *epoch { Vec::new() } else { map.addresses_in(&result) };
+                Ok(MetaReply::Answered { result, epoch: map.epoch, addresses, as_of: None })
+            }
+            (reply, _) => Ok(reply),
+        }
+    }
+
+    /// Sends a request to one data server of the map, once; meant for tools.
+    ///
+    /// # Errors
+    /// If the server is not in the map, refuses the request, or does not answer within `timeout`.
+    pub async fn ask_data(
+        &self,
+        node: NodeId,
+        request: &DataRequest,
+        timeout: Duration,
+    ) -> Result<DataReply, RpcError> {
+        let map = self.map();
+        let Some(server) = map.data.get(&node) else {
+            return Err(RpcError::Refused {
+                reason: format!("data server {node} is not in the cluster map"),
+            });
+        };
+        let answer = self.core.data.get(&map, server).call(request, bytes::Bytes::new(), timeout).await?;
+        let reply = answer.reply;
+        Ok(reply)
+    }
+
+    /// Ends the session and closes all clones of this client. Bytes that were written to open files but not
+    /// flushed are lost.
+    pub async fn close(self) {
+        self.core.end_write_back().await;
+        self.core.set_closed();
+        self.core.tasks.stop_within(CLOSE_TIMEOUT).await;
+    }
+}

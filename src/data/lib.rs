@@ -1,0 +1,53 @@
+//! The data server: keeps blocks in its directories and serves them.
+//!
+//! [`DataServer`] is started by `cli` and by tests. Its modules:
+//!
+//! - Blocks: `store` is the block store, synchronous code over a disk; `service` answers requests; `search`
+//!   reads from other data servers; `shards` reads coded blocks.
+//! - Background work: the workers `reclaim`, `catch_up`, `hand_over`, `scrub` and `shift`; `directories`
+//!   watches each directory; `skipped` makes the replicas that writers left out.
+//! - Messages to the metadata servers: `membership` keeps the server registered and sends its heartbeats;
+//!   `troubles` says what is wrong; `report` says how far the workers have come; `history` notices
+//!   metadata that went back.
+//!
+//! Holds: the server starts and serves the blocks it has, even if no other server answers; a block is deleted
+//! only after a metadata server has said that nothing refers to it, or after other data servers have verified
+//! their own replicas of it. `docs/data-on-disk.md` lists every deletion with its proof.
+//! Not here: which blocks should be stored. The metadata servers know that and are asked through `wire`.
+
+#[cfg(test)]
+use pohmelfs_base::golden;
+use pohmelfs_base::{placement, types, wire};
+use pohmelfs_config as config;
+use pohmelfs_transport::{net, runtime};
+
+mod catch_up;
+mod core;
+mod directories;
+mod guard;
+mod hand_over;
+mod history;
+mod membership;
+mod meta_servers;
+mod new_store_check;
+mod reclaim;
+mod report;
+mod scrub;
+mod search;
+mod server;
+mod service;
+mod shards;
+mod shift;
+mod skipped;
+mod status;
+pub mod store;
+#[cfg(test)]
+mod testing;
+#[cfg(test)]
+mod tests;
+mod troubles;
+mod worker;
+
+#[doc(hidden)]
+pub use self::core::REMOVED;
+pub use server::{DataServer, StartError};

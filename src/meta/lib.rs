@@ -1,0 +1,65 @@
+//! The metadata server: a raft voter that holds the namespace.
+//!
+//! A request enters through `service`, which hands it to the part that answers it. An update goes
+//! to `proposer`, which prepares it and puts it into one log entry with others (`batch_timing`), then to
+//! `raft`, and arrives through `machine` in `state`. A query waits until it may be answered (`linearizer`,
+//! `quorum`) and then reads the state (`reader`); a client that waits for a lock is answered when something
+//! has changed (`lock_waits`). `leader` and `leading` watch over sessions and data servers; `data_servers`
+//! answers the requests of data servers. `membership` adds and removes metadata servers, and `backup` dumps
+//! and restores the state. `recalls` makes sure that an answer stays true while a client may
+//! reuse it. `status` reports how the server and the cluster are, and `upkeep` moves blocks between data
+//! servers. `claims` makes a writer publish what other clients need. `rewrite` compacts and converts files.
+//!
+//! Each part owns its state and is handed what it needs. `service` holds the parts together, and `server`
+//! builds it. Two more files see all parts: `tasks` starts the background tasks of every server, and
+//! `leading` does the work of the leader.
+//!
+//! Not here: namespace rules (`namespace`), blocks (`data`), several roles in one process (`cli`).
+
+#[cfg(test)]
+use pohmelfs_base::golden;
+use pohmelfs_base::{namespace, placement, types, wire};
+use pohmelfs_client as client;
+use pohmelfs_config as config;
+use pohmelfs_transport::{net, runtime};
+
+mod admission;
+mod backup;
+mod batch_timing;
+mod check;
+mod claims;
+mod data_servers;
+mod errors;
+mod failover;
+mod guard;
+#[doc(hidden)]
+pub mod identity;
+mod leader;
+mod leading;
+mod linearizer;
+mod lock_waits;
+mod machine;
+mod membership;
+mod notes;
+mod owners;
+mod peers;
+pub mod prepare;
+mod proposer;
+mod pulse;
+mod quorum;
+pub mod raft;
+mod reader;
+mod recalls;
+mod rewrite;
+#[doc(hidden)]
+pub mod salvage;
+mod server;
+mod service;
+pub mod state;
+mod status;
+mod tasks;
+mod trust;
+mod upkeep;
+
+pub use machine::{Entry, Machine, Position, Room, SnapshotFile, StateHash, StoreError};
+pub use server::MetaServer;

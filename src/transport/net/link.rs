@@ -1,0 +1,514 @@
+//! The two directions of one connection: an [`Outbox`] that many tasks fill, and a [`Link`] that one task
+//! drives.
+//!
+//! Both ends of a connection use these types. Holds: one task owns the socket. That task reads all bytes that
+//! are there, hands every frame to its [`Side`], then writes everything that was queued meanwhile in one
+//! vectored write. So all calls in flight share the cost of a system call, and a single call waits for no
+//! other.
+//!
+//! ```text
+//!   callers or handlers --push--> Outbox --swap--> Link.writing --writev--> socket
+//!                    Side::frame <--decode-- Link.input <--read-- socket
+//!                      a large frame: Link.body <--read--'
+//! ```
+
+use std::collections::VecDeque;
+use std::future::Future;
+use std::io::{self, IoSlice};
+use std::pin::{Pin, pin};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::{Buf, Bytes, BytesMut};
+use futures::task::AtomicWaker;
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
+
+use crate::runtime::{BUFFER_KEPT_MIN, Buffer, Instant, Interval, interval, now, timeout, yield_now};
+use crate::wire::frame::{Decoder, Frame, FrameError, HEADER_LEN, Header};
+
+use super::pipe::Pipe;
+
+/// Size of a read buffer. Small frames are slices of this buffer. A loopback socket delivers 64 KiB at once.
+const READ_LEN: usize = 64 << 10;
+/// If the read buffer has less room than this, a new buffer is allocated for the next read.
+const READ_ROOM_MIN: usize = 4 << 10;
+/// Parts up to this length are copied into one buffer with their neighbours; longer parts are sent without a
+/// copy. Copying 8 KiB costs less than one more slice in a vectored write.
+const PACKED_LEN_MAX: usize = 8 << 10;
+/// How long a connection may dispatch frames before it yields to the other connections of its thread.
+/// Handlers start in the task that reads the requests, and one read may bring hundreds of requests.
+const TURN: Duration = Duration::from_millis(2);
+/// Maximum number of slices in one vectored write. Linux allows 1024, but 64 slices are enough for 32 frames
+/// with blocks.
+const SLICES_MAX: usize = 64;
+
+/// Frames that wait to be sent. Any task may push. A server stops reading requests while the outbox exceeds a
+/// limit. So the outbox holds at most that limit, plus the replies to requests already in flight.
+#[derive(Debug, Default)]
+pub(super) struct Outbox {
+    queue: Mutex<Queue>,
+    waker: AtomicWaker,
+    /// The last time that the socket took bytes while it was backed up, that is, while its send buffer was
+    /// full.
+    lagging: Mutex<Option<Instant>>,
+    /// Number of bytes that the socket has taken.
+    taken: AtomicU64,
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    full: Vec<Bytes>,
+    packing: BytesMut,
+    byte_count: usize,
+    /// Total number of bytes that were handed to the link.
+    passed: u64,
+}
+
+impl Queue {
+    fn add(&mut self, part: impl AsRef<[u8]> + Into<Bytes>) {
+        let len = part.as_ref().len();
+        self.byte_count += len;
+        if len <= PACKED_LEN_MAX {
+            self.packing.extend_from_slice(part.as_ref());
+        } else {
+            self.seal();
+            self.full.push(part.into());
+        }
+    }
+
+    fn seal(&mut self) {
+        if !self.packing.is_empty() {
+            let packed = self.packing.split().freeze();
+            self.full.push(packed);
+        }
+    }
+}
+
+impl Outbox {
+    /// Queues a frame. A push into an empty outbox wakes the link.
+    pub(super) fn push(&self, header: &Header, meta: impl AsRef<[u8]> + Into<Bytes>, payload: Bytes) {
+        let bytes = header.encode();
+        let mut queue = self.queue.lock();
+        let was_empty = queue.byte_count == 0;
+        queue.byte_count += HEADER_LEN;
+        queue.packing.extend_from_slice(&bytes);
+        queue.add(meta);
+        queue.add(payload);
+        drop(queue);
+        if was_empty {
+            self.waker.wake();
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.queue.lock().byte_count == 0
+    }
+
+    /// Number of bytes that wait.
+    pub(super) fn byte_count(&self) -> usize {
+        self.queue.lock().byte_count
+    }
+
+    /// True if the socket was backed up but took bytes within the last `moment`.
+    pub(super) fn is_moving(&self, moment: Duration) -> bool {
+        self.lagging.lock().is_some_and(|at| at.elapsed() < moment)
+    }
+
+    /// Bytes pushed since the connection was made, and how many of them the socket has taken.
+    pub(super) fn progress(&self) -> (u64, u64) {
+        let queue = self.queue.lock();
+        (queue.passed + queue.byte_count as u64, self.taken.load(Ordering::Relaxed))
+    }
+
+    fn take_into(&self, writing: &mut VecDeque<Bytes>) {
+        let mut queue = self.queue.lock();
+        queue.seal();
+        let passed = std::mem::take(&mut queue.byte_count);
+        queue.passed += passed as u64;
+        writing.extend(queue.full.drain(..));
+    }
+}
+
+/// The calling or the serving end of a connection. The link hands it the frames that arrive.
+pub(super) trait Side {
+    /// Takes one frame that has arrived.
+    fn frame(&mut self, frame: Frame) -> Result<(), FrameError>;
+
+    /// Called after all frames of one read have been passed to `frame`.
+    fn batch_end(&mut self) {}
+
+    /// Called after a read of `_len` bytes. `_is_amid` is true if the last bytes belong to an incomplete
+    /// frame.
+    fn received(&mut self, _len: usize, _is_amid: bool) {}
+
+    /// Polls the handlers that run in the task of the link. Returns `Ready` if they have pushed a frame.
+    fn poll(&mut self, _cx: &mut Context<'_>) -> Poll<()> {
+        Poll::Pending
+    }
+
+    /// True while other tasks are likely to push soon. The link lets them run before it writes.
+    fn expects_more(&self) -> bool;
+
+    /// True if this side has no work left. After [`Link::stop_reading`], the link ends only when this is
+    /// true.
+    fn is_done(&self) -> bool {
+        true
+    }
+}
+
+/// Why a link ended.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Broken {
+    /// The peer closed the connection.
+    #[error("the peer closed the connection")]
+    Closed,
+    /// The operating system reported an error.
+    #[error("{0}")]
+    Io(#[from] io::Error),
+    /// The peer sent a frame that breaks a rule.
+    #[error("{error}")]
+    Frame {
+        /// The rule.
+        error: FrameError,
+        /// The id of the request, if known.
+        id: Option<u64>,
+    },
+    /// The peer stopped in the middle of a frame, or stopped reading.
+    #[error("no progress for {0:?}")]
+    Stalled(Duration),
+    /// The key of one end was replaced or revoked, or has expired.
+    #[error("{0}")]
+    Outlived(String),
+}
+
+enum Event {
+    Read(usize),
+    Written,
+    Queued,
+    Tick,
+}
+
+/// The body of a large frame while it arrives. In this buffer, the payload has the same page alignment as it
+/// will have in the file of its block, so direct I/O can write the payload without a copy.
+struct Body {
+    memory: Buffer,
+    filled: usize,
+}
+
+/// One connection and its buffers.
+pub(super) struct Link {
+    pipe: Pipe,
+    input: BytesMut,
+    body: Option<Body>,
+    decoder: Decoder,
+    writing: VecDeque<Bytes>,
+    writing_bytes: usize,
+    /// Reading pauses while more bytes than this wait to be sent. So a peer that reads no replies cannot make
+    /// the server produce more replies.
+    pause_above: usize,
+    stall: Duration,
+    /// The offset within a memory page at which the payload of a large frame begins.
+    page_offset: usize,
+    ticks: Interval,
+    read_at: Instant,
+    written_at: Instant,
+    reading: bool,
+    /// True if the socket's send buffer has been full since the last time that everything was written.
+    lagging: bool,
+    paused: bool,
+    /// True if `input` may hold complete frames that were not dispatched, because too much waits to be sent
+    /// or because this connection's turn was over.
+    holds_frames: bool,
+}
+
+impl Link {
+    pub(super) fn new(
+        pipe: Pipe,
+        decoder: Decoder,
+        pause_above: usize,
+        stall: Duration,
+        page_offset: usize,
+    ) -> Self {
+        let at = now();
+        Self {
+            pipe,
+            input: BytesMut::with_capacity(READ_LEN),
+            body: None,
+            decoder,
+            writing: VecDeque::new(),
+            writing_bytes: 0,
+            pause_above,
+            stall,
+            page_offset,
+            ticks: interval((stall / 4).max(Duration::from_millis(1))),
+            read_at: at,
+            written_at: at,
+            reading: true,
+            lagging: false,
+            paused: false,
+            holds_frames: false,
+        }
+    }
+
+    pub(super) fn decoder(&mut self) -> &mut Decoder {
+        &mut self.decoder
+    }
+
+    /// Reads a single frame, for the hellos. The caller limits the time.
+    pub(super) async fn read_frame(&mut self) -> Result<Frame, Broken> {
+        loop {
+            if let Some(frame) = self.decode()? {
+                return Ok(frame);
+            }
+            self.reserve_for_read();
+            if std::future::poll_fn(|cx| self.poll_read(cx)).await? == 0 {
+                return Err(Broken::Closed);
+            }
+        }
+    }
+
+    /// Writes everything that is queued. The caller limits the time.
+    pub(super) async fn flush(&mut self, outbox: &Outbox) -> io::Result<()> {
+        std::future::poll_fn(|cx| self.poll_flush(cx, outbox)).await
+    }
+
+    /// Call this after a last error was sent to the peer. Closes our direction, then reads and discards bytes
+    /// for at most `bound`. Closing a socket with unread bytes would reset the connection, and the peer could
+    /// lose that last error.
+    pub(super) async fn linger(&mut self, bound: Duration) {
+        match timeout(bound, self.pipe.drain()).await {
+            Ok(Ok(())) | Err(_) => {}
+            Ok(Err(error)) => logs::debug!(%error, "connection broke while it was being closed"),
+        }
+    }
+
+    /// Stops reading. [`Link::run`] continues until its side is done.
+    pub(super) fn stop_reading(&mut self) {
+        self.reading = false;
+    }
+
+    /// Moves frames in both directions until the connection breaks. After [`Link::stop_reading`], also ends
+    /// once `side` is done and everything is written. Dropping the future loses nothing: all state is in the
+    /// link.
+    pub(super) async fn run(&mut self, outbox: &Outbox, side: &mut impl Side) -> Result<(), Broken> {
+        self.read_at = now();
+        self.written_at = self.read_at;
+        // A frame may have arrived together with the hello.
+        self.dispatch(outbox, side)?;
+        loop {
+            if self.holds_frames && !self.is_backed_up(outbox) {
+                // Yield to the other connections of this thread, then poll the handlers of this one.
+                yield_now().await;
+                // The result of `poll` is not needed, because the outbox is written below in any case.
+                let _ = std::future::poll_fn(|cx| Poll::Ready(side.poll(cx))).await;
+                self.dispatch(outbox, side)?;
+                self.flush_some(outbox).await?;
+                if self.holds_frames && !self.is_backed_up(outbox) {
+                    continue;
+                }
+            }
+            if !self.reading && side.is_done() && self.writing.is_empty() && outbox.is_empty() {
+                return Ok(());
+            }
+            match std::future::poll_fn(|cx| self.poll_event(cx, outbox, side)).await? {
+                Event::Read(0) => return Err(Broken::Closed),
+                Event::Read(len) => {
+                    self.read_at = now();
+                    self.dispatch(outbox, side)?;
+                    side.received(len, self.decoder.is_amid(&self.input));
+                    self.flush_some(outbox).await?;
+                }
+                Event::Queued => {
+                    // The first task that pushed has woken this task, and other tasks are about to push too.
+                    // Yield once, so that a single write sends all their frames.
+                    if side.expects_more() {
+                        yield_now().await;
+                        // The result of `poll` is not needed, because the outbox is written below in any
+                        // case.
+                        let _ = std::future::poll_fn(|cx| Poll::Ready(side.poll(cx))).await;
+                    }
+                    self.flush_some(outbox).await?;
+                }
+                Event::Written => {}
+                Event::Tick => self.check_progress()?,
+            }
+        }
+    }
+
+    fn check_progress(&self) -> Result<(), Broken> {
+        let at = now();
+        let owes_bytes = self.reading && self.decoder.is_amid(&self.input) && at - self.read_at > self.stall;
+        let takes_none = !self.writing.is_empty() && at - self.written_at > self.stall;
+        if takes_none || (owes_bytes && !self.paused && !self.holds_frames) {
+            Err(Broken::Stalled(self.stall))
+        } else {
+            Ok(())
+        }
+    }
+
+    fn poll_event(
+        &mut self,
+        cx: &mut Context<'_>,
+        outbox: &Outbox,
+        side: &mut impl Side,
+    ) -> Poll<Result<Event, Broken>> {
+        self.paused = self.is_backed_up(outbox);
+        if self.reading && !self.paused && !self.holds_frames {
+            self.reserve_for_read();
+            if let Poll::Ready(read) = self.poll_read(cx) {
+                return Poll::Ready(Ok(Event::Read(read?)));
+            }
+        }
+        let pushed = side.poll(cx).is_ready();
+        if self.writing.is_empty() {
+            outbox.waker.register(cx.waker());
+            if pushed || !outbox.is_empty() {
+                return Poll::Ready(Ok(Event::Queued));
+            }
+        } else if let Poll::Ready(written) = self.poll_flush(cx, outbox) {
+            written?;
+            return Poll::Ready(Ok(Event::Written));
+        }
+        self.ticks.poll_tick(cx).map(|_| Ok(Event::Tick))
+    }
+
+    /// True if so many bytes wait to be sent that reading must pause. Always false at the calling end: if
+    /// both ends paused, each would wait for the other to read, and they would deadlock.
+    fn is_backed_up(&self, outbox: &Outbox) -> bool {
+        self.pause_above != usize::MAX && self.writing_bytes + outbox.byte_count() > self.pause_above
+    }
+
+    /// Reads what has arrived, into the body of a large frame if one is under way, else into `input`.
+    fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        let Some(body) = &mut self.body else { return pin!(self.pipe.read_buf(&mut self.input)).poll(cx) };
+        let mut room = ReadBuf::new(&mut body.memory[body.filled..]);
+        std::task::ready!(Pin::new(&mut self.pipe).poll_read(cx, &mut room))?;
+        let len = room.filled().len();
+        body.filled += len;
+        Poll::Ready(Ok(len))
+    }
+
+    fn reserve_for_read(&mut self) {
+        if self.body.is_some() {
+            return;
+        }
+        let lacking = self.decoder.lacking(&self.input);
+        if let Some(header) = self.decoder.header()
+            && lacking > 0
+            && header.body_len() >= BUFFER_KEPT_MIN
+        {
+            let mut memory = Buffer::new(header.body_len(), header.meta_len as usize, self.page_offset);
+            let filled = self.input.len();
+            memory[..filled].copy_from_slice(&self.input);
+            self.input.clear();
+            self.body = Some(Body { memory, filled });
+            return;
+        }
+        let room = self.input.capacity() - self.input.len();
+        if lacking > room || (room < READ_ROOM_MIN && lacking < READ_ROOM_MIN) {
+            self.input.reserve(lacking.max(READ_LEN));
+        }
+    }
+
+    fn decode(&mut self) -> Result<Option<Frame>, Broken> {
+        let decoded = match self.body.take_if(|body| body.filled == body.memory.len()) {
+            Some(Body { memory, filled }) => self.decoder.finish(memory.freeze(filled)).map(Some),
+            None if self.body.is_some() => Ok(None),
+            None => self.decoder.next(&mut self.input),
+        };
+        decoded.map_err(|error| Broken::Frame { error, id: self.decoder.id() })
+    }
+
+    fn dispatch(&mut self, outbox: &Outbox, side: &mut impl Side) -> Result<(), Broken> {
+        let mut outcome = Ok(());
+        let began = now();
+        loop {
+            self.holds_frames = self.is_backed_up(outbox) || began.elapsed() > TURN;
+            if self.holds_frames {
+                break;
+            }
+            match self.decode() {
+                Ok(Some(frame)) => {
+                    let id = frame.header.id;
+                    if let Err(error) = side.frame(frame) {
+                        outcome = Err(Broken::Frame { error, id: Some(id) });
+                        break;
+                    }
+                }
+                Ok(None) => break,
+                Err(broken) => {
+                    outcome = Err(broken);
+                    break;
+                }
+            }
+        }
+        // Complete the batch even after a bad frame, because the frames before it were good.
+        side.batch_end();
+        outcome
+    }
+
+    /// Writes as much as the socket takes without waiting.
+    async fn flush_some(&mut self, outbox: &Outbox) -> io::Result<()> {
+        std::future::poll_fn(|cx| match self.poll_flush(cx, outbox) {
+            Poll::Ready(written) => Poll::Ready(written),
+            Poll::Pending => Poll::Ready(Ok(())),
+        })
+        .await
+    }
+
+    fn poll_flush(&mut self, cx: &mut Context<'_>, outbox: &Outbox) -> Poll<io::Result<()>> {
+        let mut moved = false;
+        loop {
+            if self.writing.is_empty() {
+                outbox.take_into(&mut self.writing);
+                self.writing_bytes = self.writing.iter().map(Bytes::len).sum();
+                if self.writing.is_empty() {
+                    if std::mem::take(&mut self.lagging) {
+                        // Nothing is left to write, but the last bytes are still on their way to the peer, so
+                        // the connection counts as sending for a moment longer.
+                        *outbox.lagging.lock() = Some(now());
+                    }
+                    return Poll::Ready(Ok(()));
+                }
+                self.written_at = now();
+            }
+            let mut slices = [IoSlice::new(&[]); SLICES_MAX];
+            let mut count = 0;
+            for (slice, part) in slices.iter_mut().zip(&self.writing) {
+                *slice = IoSlice::new(part);
+                count += 1;
+            }
+            let Poll::Ready(written) = self.pipe.poll_write(cx, &slices[..count]) else {
+                if moved {
+                    self.written_at = now();
+                }
+                *outbox.lagging.lock() = Some(self.written_at);
+                self.lagging = true;
+                return Poll::Pending;
+            };
+            let written = written?;
+            moved = true;
+            if written == 0 {
+                return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
+            }
+            outbox.taken.fetch_add(written as u64, Ordering::Relaxed);
+            self.advance(written);
+        }
+    }
+
+    fn advance(&mut self, mut written: usize) {
+        self.writing_bytes -= written;
+        while written > 0 {
+            let Some(front) = self.writing.front_mut() else { return };
+            if front.len() > written {
+                front.advance(written);
+                self.written_at = now();
+                return;
+            }
+            written -= front.len();
+            self.writing.pop_front();
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! Connections between clients and servers: addresses, listeners, and many requests in flight over one
+//! connection.
+//!
+//! All access to sockets goes through this module. Callers hold a [`Channel`] for each peer and class;
+//! servers bind a [`Server`] with a [`Handler`]. Holds: every call ends by its deadline; every queue has a
+//! limit; what a peer sends can end its own connection and nothing else.
+
+mod calls;
+mod channel;
+mod channel_options;
+mod connector;
+mod handshake;
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub mod handshake_fuzz;
+mod keys;
+mod link;
+mod lobby;
+mod local;
+mod meter;
+mod origin;
+mod pipe;
+mod serve;
+mod server;
+#[cfg(feature = "simulation")]
+pub mod simulated;
+mod socket;
+mod stream;
+mod unix;
+mod visitors;
+
+pub use channel::Channel;
+pub use channel_options::ChannelOptions;
+pub use handshake::TLS_FIRST_BYTE;
+#[cfg(feature = "server")]
+pub use keys::Authority;
+pub use keys::{Key, KeyError, read_secret};
+pub use lobby::{Guest, Lobby};
+pub use server::{Handler, Limits, Request, Server};
+pub use socket::{is_free, is_this_machine};
+pub use unix::{ROOT_SOCKETS, UnixSocket, make_own};
+pub use visitors::{PeerInfo, Proof};
+
+use bytes::Bytes;
+
+/// Maximum number of connections that wait to be accepted. All clients of a restarted server come back at
+/// once.
+const BACKLOG: u16 = 1024;
+
+/// The result of a call, and the answer of a handler.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Reply {
+    /// Encoded message.
+    pub meta: Bytes,
+    /// Raw bytes that are sent with the message and not encoded; empty for most messages.
+    pub payload: Bytes,
+    /// crc32c of the payload. The result of a call always has it. If a handler gives the checksum, the server
+    /// does not compute it again; a wrong checksum breaks the connection.
+    pub payload_crc: Option<u32>,
+}
