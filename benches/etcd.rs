@@ -1,6 +1,6 @@
 //! Measures puts and linearizable gets of etcd, over its v3 API, for the comparison in `scripts/bench-meta`.
 //!
-//! Speaks gRPC by hand (`tests/common/grpc.rs`), so that no client library adds to the times. The callers are
+//! Speaks gRPC by hand (`tests/kit/grpc.rs`), so that no client library adds to the times. The callers are
 //! spread over all etcd members; each caller has one call in flight.
 //! Not here: starting etcd, and measuring pohmelfs.
 //!
@@ -19,10 +19,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use grpc::{SendRequest, field};
-
-#[path = "../tests/common/grpc.rs"]
-mod grpc;
+use pohmelfs_kit::grpc::{self, SendRequest, field};
 
 /// Maximum number of connections to each etcd member. If there are more callers than connections, several
 /// callers share a connection, each with its own HTTP/2 stream.

@@ -14,9 +14,6 @@
 
 #![allow(clippy::unwrap_used, reason = "a measurement that fails is no measurement")]
 
-#[path = "../tests/fuse/memory.rs"]
-mod memory;
-
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
@@ -25,10 +22,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use comfy_table::Table;
-use memory::Memory;
 use pohmelfs::mount::fuse::{
     Answer, Errno, Filesystem, Interrupt, Mount, Notifier, Options, Request, Transport,
 };
+use pohmelfs_kit::memory_fs::Memory;
 
 const WORKERS: [usize; 3] = [1, 4, 16];
 /// An array as long as the largest number of workers. `WORKERS_MAX.map` makes one value for each worker.

@@ -5,10 +5,10 @@ use pohmelfs::client::ClientError;
 use pohmelfs::types::{BlockId, ClusterId, NodeId, SessionId};
 use pohmelfs::wire::RpcError;
 use pohmelfs::wire::message::MetaRequest;
+use pohmelfs_kit::raw::Raw;
+use pohmelfs_kit::{Cluster, Load, Shape, content_of, load, until};
 use serde_json::Value;
 
-use crate::common::raw::Raw;
-use crate::common::{Cluster, Load, Shape, content_of, load, until};
 use crate::{dump, lose_all_metadata, restore, run};
 
 fn is_wrong_cluster(error: &ClientError) -> bool {

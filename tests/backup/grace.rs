@@ -4,9 +4,9 @@
 use pohmelfs::client::{Client, OpenOptions};
 use pohmelfs::types::{Name, ROOT_INODE};
 use pohmelfs::wire::status::GraceStatus;
+use pohmelfs_kit::{Cluster, Shape, content_of, load, until};
 use serde_json::Value;
 
-use crate::common::{Cluster, Shape, content_of, load, until};
 use crate::{dump, lose_all_metadata, restore, run};
 
 /// Length of each file, in bytes: one block, with three replicas.

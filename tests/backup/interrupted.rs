@@ -5,9 +5,9 @@ use futures::StreamExt;
 use pohmelfs::types::{BlockId, DumpStamp, RestoreStep, SessionId};
 use pohmelfs::wire::dump::{DumpReply, DumpRequest, RestoreProgress};
 use pohmelfs::wire::message::{MetaReply, MetaRequest};
+use pohmelfs_kit::raw::Raw;
+use pohmelfs_kit::{Cluster, Shape, content_of, load, until};
 
-use crate::common::raw::Raw;
-use crate::common::{Cluster, Shape, content_of, load, until};
 use crate::{dump, lose_all_metadata, restore, run};
 
 /// Fetches a dump from the first metadata server over a raw connection. Returns the stamp and the blocks of

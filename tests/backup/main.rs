@@ -2,9 +2,6 @@
 //! from them.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
-#[path = "../common/mod.rs"]
-mod common;
-
 mod disaster;
 mod grace;
 mod interrupted;
@@ -15,7 +12,7 @@ mod under_load;
 
 use std::path::Path;
 
-use common::{Cluster, until};
+use pohmelfs_kit::{Cluster, until};
 use serde_json::Value;
 
 /// Runs the program against the cluster; returns its output or its complaint.

@@ -5,10 +5,10 @@ use std::path::Path;
 use bytes::BytesMut;
 use pohmelfs::types::{Capacity, ClusterId, DomainLabel, NodeAddress, NodeId, NodeSpec, pack_record};
 use pohmelfs::wire::message::MetaRequest;
+use pohmelfs_kit::node::program;
+use pohmelfs_kit::raw::Raw;
+use pohmelfs_kit::{Cluster, Load, Shape};
 
-use crate::common::node::program;
-use crate::common::raw::Raw;
-use crate::common::{Cluster, Load, Shape};
 use crate::{dump, lose_all_metadata, run};
 
 fn refused(cluster: &Cluster, arguments: &[&str], words: &[&str]) {

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::process::Command;
 
 use pohmelfs::client::Place;
+use pohmelfs_kit::{Cluster, Shape, content_of, load, until};
 
-use crate::common::{Cluster, Shape, content_of, load, until};
 use crate::{dump, lose_all_metadata, restore, run};
 
 /// Length of each file: one block, or two after [`rewrite`].

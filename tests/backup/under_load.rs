@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use pohmelfs::wire::status::ServerStatus;
+use pohmelfs_kit::{Cluster, Load, Shape, http, until};
 
-use crate::common::{Cluster, Load, Shape, http, until};
 use crate::{dump, lose_all_metadata, restore};
 
 /// Keeps asking a server for its state hash until `stop` is set. Notes each hash with its log index.

@@ -6,8 +6,6 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-mod memory;
-
 use std::fs::{self, File, OpenOptions};
 use std::io::{Read, Seek as _, SeekFrom, Write};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, symlink};
@@ -17,8 +15,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use memory::{Memory, until_waiting};
 use pohmelfs::mount::fuse::{Mount, MountError, Notifier, Options, Transport};
+use pohmelfs_kit::memory_fs::{Memory, until_waiting};
 use rustix::fs::{FlockOperation, fcntl_lock, flock};
 
 /// A mount on a directory of its own.

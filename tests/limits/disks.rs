@@ -6,12 +6,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use pohmelfs::client::{Client, PutOptions};
 use pohmelfs::types::FsError;
-
-use crate::common::cluster::Turn;
-use crate::common::load::read_all;
-use crate::common::node::Place;
-use crate::common::small_disk::SmallDisk;
-use crate::common::{Cluster, Shape, content_of, until};
+use pohmelfs_kit::cluster::Turn;
+use pohmelfs_kit::load::read_all;
+use pohmelfs_kit::node::Place;
+use pohmelfs_kit::small_disk::SmallDisk;
+use pohmelfs_kit::{Cluster, Shape, content_of, until};
 
 /// Size of the disk: enough for three metadata servers, and full after about a thousand files.
 const DISK_MIB: usize = 192;

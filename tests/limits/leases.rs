@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use pohmelfs::types::{Cookie, Cred, Epoch, InodeId, Level, Query};
 use pohmelfs::wire::message::{Holder, MetaReply, MetaRequest, RecordsRequest};
+use pohmelfs_kit::raw::{self, Raw};
+use pohmelfs_kit::{Cluster, Shape};
 
-use crate::common::raw::{self, Raw};
-use crate::common::{Cluster, Shape};
 use crate::{MIB, resident};
 
 const SESSIONS: u64 = 1000;

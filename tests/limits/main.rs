@@ -2,21 +2,19 @@
 //! and no server's memory grows without bound.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
-#[path = "../common/mod.rs"]
-mod common;
 mod disks;
 mod leases;
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use common::raw::{self, Raw};
-use common::{Cluster, Load, Shape, until};
 use pohmelfs::types::{
     Cookie, Cred, Epoch, Extent, ExtentSource, InodeId, Name, OpenSession, Publish, Query, ROOT_INODE,
     SessionId, Update, UpdateReply, codec,
 };
 use pohmelfs::wire::message::{KeepAlive, MetaRequest, Reading, kind};
+use pohmelfs_kit::raw::{self, Raw};
+use pohmelfs_kit::{Cluster, Load, Shape, until};
 
 const MIB: u64 = 1 << 20;
 

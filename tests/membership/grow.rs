@@ -1,7 +1,8 @@
 //! A cluster grows from three metadata servers to five and shrinks to three again. In the end, none of the
 //! original servers is left. A client that was given only their addresses keeps working.
 
-use crate::common::{Cluster, Load, Shape, until};
+use pohmelfs_kit::{Cluster, Load, Shape, until};
+
 use crate::{already, cluster_command, done, noticed, stranger, with_role};
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,8 +5,8 @@ use std::time::Duration;
 use pohmelfs::runtime;
 use pohmelfs::types::{Cookie, Cred, Query, QueryReply, ROOT_INODE, SessionId, SetAttr};
 use pohmelfs::wire::message::{LeaseRequest, MetaReply, MetaRequest};
+use pohmelfs_kit::{Cluster, LONG, until};
 
-use crate::common::{Cluster, LONG, until};
 use crate::done;
 
 #[tokio::test(flavor = "multi_thread")]

@@ -2,9 +2,6 @@
 //! nothing is lost or done twice, and no configuration has to change first.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
-#[path = "../common/mod.rs"]
-mod common;
-
 mod blocks;
 mod grow;
 mod leases;
@@ -12,7 +9,7 @@ mod refusals;
 mod replace;
 mod transfer;
 
-use common::{Cluster, until};
+use pohmelfs_kit::{Cluster, until};
 use serde_json::Value;
 
 /// Starts a new metadata server, and waits until it reports that it is ready for `cluster add`. Returns its
@@ -70,7 +67,7 @@ fn with_role(value: &Value, role: &str) -> Vec<u64> {
 }
 
 /// Waits until a removed server has noticed its removal, and is not ready any more.
-async fn noticed(node: &common::node::Node) {
+async fn noticed(node: &pohmelfs_kit::node::Node) {
     until(&format!("{} to notice that it was removed", node.name), async || {
         let status = node.status().await?;
         let state = status.meta.unwrap_or_default().raft_state;

@@ -4,10 +4,10 @@ use std::process::Stdio;
 
 use pohmelfs::types::{Capacity, DomainLabel, FsError, NodeAddress, NodeId, NodeSpec};
 use pohmelfs::wire::message::{MetaReply, MetaRequest};
+use pohmelfs_kit::node::program;
+use pohmelfs_kit::raw::Raw;
+use pohmelfs_kit::{Cluster, Shape, until};
 
-use crate::common::node::program;
-use crate::common::raw::Raw;
-use crate::common::{Cluster, Shape, until};
 use crate::{already, cluster_command, done, stranger, with_role};
 
 fn refused(cluster: &Cluster, arguments: &[&str], words: &[&str]) {

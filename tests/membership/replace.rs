@@ -1,7 +1,8 @@
 //! A machine that is lost for good is replaced by another one. An added server recovers from the loss of its
 //! disk in the same way as one of the cluster's original servers.
 
-use crate::common::{Cluster, Load, Shape};
+use pohmelfs_kit::{Cluster, Load, Shape};
+
 use crate::{cluster_command, done, noticed, stranger, with_role};
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,7 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::common::{Cluster, Load, Shape, rounds, until};
+use pohmelfs_kit::{Cluster, Load, Shape, rounds, until};
+
 use crate::done;
 
 #[tokio::test(flavor = "multi_thread")]

@@ -7,10 +7,9 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::SystemTime;
 
+use pohmelfs_kit::mounts::{Mount, possible};
+use pohmelfs_kit::{Cluster, until};
 use rustix::fs::OFlags;
-
-use crate::common::{Cluster, until};
-use crate::mounts::{Mount, possible};
 
 fn accessed(path: impl AsRef<Path>) -> SystemTime {
     fs::symlink_metadata(path).unwrap().accessed().unwrap()

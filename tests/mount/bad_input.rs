@@ -2,9 +2,9 @@
 
 use std::net::TcpListener;
 
-use crate::common::Cluster;
-use crate::common::node::program;
-use crate::mounts::{Mount, is_mounted, possible};
+use pohmelfs_kit::Cluster;
+use pohmelfs_kit::mounts::{Mount, is_mounted, possible};
+use pohmelfs_kit::node::program;
 
 struct Outcome {
     code: Option<i32>,
@@ -14,7 +14,7 @@ struct Outcome {
 async fn mount(arguments: &[&str]) -> Outcome {
     let mut command = program();
     command.args(["mount", "--timeout", "2", "-o", "connect_timeout=2"]).args(arguments);
-    let out = crate::mounts::blocking(move || command.output().unwrap()).await;
+    let out = pohmelfs_kit::mounts::blocking(move || command.output().unwrap()).await;
     Outcome { code: out.status.code(), text: String::from_utf8_lossy(&out.stderr).into_owned() }
 }
 
@@ -101,7 +101,7 @@ async fn the_error_names_a_missing_majority_and_a_missing_device() {
     let mut command = std::process::Command::new("unshare");
     command.args(["--mount", "sh", "-c", "mount -t tmpfs none /dev && touch /dev/null && exec \"$@\"", "sh"]);
     command.arg(env!("CARGO_BIN_EXE_pohmelfs")).arg("mount").args(arguments);
-    let out = crate::mounts::blocking(move || command.output().unwrap()).await;
+    let out = pohmelfs_kit::mounts::blocking(move || command.output().unwrap()).await;
     let text = String::from_utf8_lossy(&out.stderr);
     assert!(!out.status.success() && text.contains("modprobe fuse"), "{text}");
 

@@ -5,9 +5,8 @@ use std::path::Path;
 use std::process::Command;
 
 use pohmelfs::types::{KeyInfo, KeyUsers};
-
-use crate::common::keyed::{Keyed, key_for};
-use crate::mounts::{Mount, possible};
+use pohmelfs_kit::keyed::{Keyed, key_for};
+use pohmelfs_kit::mounts::{Mount, possible};
 
 /// Runs a script in `dir` as a user. Returns what it printed, or its errors.
 fn sh(dir: &Path, uid: u32, script: &str) -> Result<String, String> {

@@ -12,11 +12,11 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use pohmelfs_kit::Cluster;
+use pohmelfs_kit::mounts::{Mount, blocking, possible};
+use pohmelfs_kit::node::Place;
 use rustix::fs::{XattrFlags, setxattr};
 
-use crate::common::Cluster;
-use crate::common::node::Place;
-use crate::mounts::{Mount, blocking, possible};
 use crate::record_lock::{Family, Want, holder, set};
 
 /// Runs `script` in `dir` under setpriv(1), with the arguments `setpriv`. Returns the script's output.

@@ -8,13 +8,12 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
+use pohmelfs_kit::Cluster;
+use pohmelfs_kit::mounts::{Mount, blocking, possible};
 use rustix::fs::{
     FallocateFlags, XattrFlags, copy_file_range, fallocate, fsetxattr, getxattr, listxattr, setxattr,
 };
 use rustix::io::Errno;
-
-use crate::common::Cluster;
-use crate::mounts::{Mount, blocking, possible};
 
 const NAME: &str = "security.capability";
 /// `cap_net_raw=ep`.

@@ -8,11 +8,10 @@ use std::path::Path;
 
 use pohmelfs::client::Client;
 use pohmelfs::types::{BlockId, ExtentSource};
+use pohmelfs_kit::mounts::{Mount, blocking, possible};
+use pohmelfs_kit::{Cluster, until};
 use rustix::fs::copy_file_range;
 use rustix::io::Errno;
-
-use crate::common::{Cluster, until};
-use crate::mounts::{Mount, blocking, possible};
 
 const LEN: usize = 9_000_000;
 

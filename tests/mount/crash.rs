@@ -5,8 +5,8 @@ use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::sync::{Arc, Mutex};
 
-use crate::common::{Cluster, Shape, until};
-use crate::mounts::{Mount, possible};
+use pohmelfs_kit::mounts::{Mount, possible};
+use pohmelfs_kit::{Cluster, Shape, until};
 
 /// After kill -9 of a mount, another mount reads all bytes that were fsynced. Later bytes may be missing, but
 /// never out of order.

@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::SeqCst;
 
+use pohmelfs_kit::mounts::{Mount, blocking, possible};
+use pohmelfs_kit::{Cluster, Shape, seed};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::common::{Cluster, Shape, seed};
-use crate::mounts::{Mount, blocking, possible};
 use crate::two_mounts::{past, steps};
 use crate::write_back::stats;
 

@@ -7,8 +7,8 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use crate::common::{Cluster, until};
-use crate::mounts::{Mount, blocking, is_mounted, possible};
+use pohmelfs_kit::mounts::{Mount, blocking, is_mounted, possible};
+use pohmelfs_kit::{Cluster, until};
 
 /// `nobody`: fusermount3 needs a user that has a name.
 const USER: u32 = 65534;

@@ -1,11 +1,10 @@
 //! One directory of a data server is on a mount whose program stops answering.
 
 use pohmelfs::wire::status::ServerRole;
-
-use crate::common::cluster::free_ports;
-use crate::common::node::{Node, Place};
-use crate::common::{Cluster, until};
-use crate::mounts::{Mount, possible};
+use pohmelfs_kit::cluster::free_ports;
+use pohmelfs_kit::mounts::{Mount, possible};
+use pohmelfs_kit::node::{Node, Place};
+use pohmelfs_kit::{Cluster, until};
 
 /// A directory that does not answer is reported, and the data server goes on with its other directories. The
 /// server can still be stopped and started.

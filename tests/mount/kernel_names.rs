@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use pohmelfs::types::{FsError, InodeId};
+use pohmelfs_kit::mounts::{Mount, blocking, possible};
+use pohmelfs_kit::{Cluster, until};
 use rustix::fs::{CWD, FileType, Mode, RenameFlags, mknodat, renameat_with};
 use rustix::process::Uid;
 
-use crate::common::{Cluster, until};
-use crate::mounts::{Mount, blocking, possible};
 use crate::write_back::WRITE_BACK;
 
 /// Two mounts of a small cluster; `flags` are for the first one.

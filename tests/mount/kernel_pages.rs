@@ -5,9 +5,10 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{IoSlice, Read, Write};
 use std::os::unix::fs::FileExt;
 
+use pohmelfs_kit::mounts::possible;
+
 use crate::kernel_names::two_machines;
 use crate::mappings::{Mapping, PAGE, open};
-use crate::mounts::possible;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_open_keeps_mapped_pages_unless_the_file_has_changed() {

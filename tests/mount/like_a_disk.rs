@@ -8,12 +8,12 @@ use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use pohmelfs_kit::mounts::{Mount, possible};
+use pohmelfs_kit::{Cluster, seed};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rustix::fs::{FallocateFlags, XattrFlags, fallocate, lgetxattr, lsetxattr};
 
-use crate::common::{Cluster, seed};
-use crate::mounts::{Mount, possible};
 use crate::two_mounts::steps;
 use crate::write_back::{WRITE_BACK, contents, stats};
 

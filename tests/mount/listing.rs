@@ -10,8 +10,8 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::common::Cluster;
-use crate::mounts::{Mount, blocking, possible};
+use pohmelfs_kit::Cluster;
+use pohmelfs_kit::mounts::{Mount, blocking, possible};
 
 /// So many files that their listing does not fit into one memory page of the kernel.
 const FILES: usize = 300;

@@ -8,10 +8,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
-use crate::common::wait::until_within;
-use crate::common::{Cluster, LONG};
+use pohmelfs_kit::mounts::{Mount, blocking, possible};
+use pohmelfs_kit::wait::until_within;
+use pohmelfs_kit::{Cluster, LONG};
+
 use crate::locks::{flock_process, in_flight, waiting};
-use crate::mounts::{Mount, blocking, possible};
 use crate::record_lock::{Family, Want, is_free, set, set_waiting};
 
 /// Number of one-byte locks that the test holds only to use up room: locks and waiters count against the same

@@ -10,10 +10,10 @@ use std::ops::Range;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use pohmelfs_kit::LONG;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
-use crate::common::LONG;
 use crate::record_lock::{Family, Want, is_free, set};
 
 /// Locks are taken on this many bytes of a file. The number is small, so that locks often overlap.

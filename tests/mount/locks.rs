@@ -5,10 +5,10 @@ use std::fs::{self, File, OpenOptions};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
+use pohmelfs_kit::mounts::{Mount, blocking, possible};
+use pohmelfs_kit::{Cluster, Shape, until};
 use rustix::fs::{FlockOperation, fcntl_lock};
 
-use crate::common::{Cluster, Shape, until};
-use crate::mounts::{Mount, blocking, possible};
 use crate::record_lock::{Family, Want, set};
 
 /// Number of waiters on each of the two mounts.

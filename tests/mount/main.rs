@@ -7,10 +7,6 @@
 //! Holds: no test asserts how long something takes.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
-#[path = "../common/mod.rs"]
-mod common;
-mod mounts;
-
 mod access_times;
 mod bad_input;
 mod bound_keys;

@@ -10,11 +10,11 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::ptr::NonNull;
 
+use pohmelfs_kit::mounts::{Mount, blocking, possible};
+use pohmelfs_kit::{Cluster, rounds};
 use rustix::fs::{SeekFrom, seek};
 
-use crate::common::{Cluster, rounds};
 use crate::locks::waiting;
-use crate::mounts::{Mount, blocking, possible};
 use crate::record_lock::{Family, Want, set, set_waiting};
 
 /// The smallest size of a memory page on any machine, in bytes.

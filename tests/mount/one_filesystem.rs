@@ -11,11 +11,10 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 
+use pohmelfs_kit::mounts::{blocking, is_mounted, possible};
+use pohmelfs_kit::node::program;
+use pohmelfs_kit::{Cluster, until};
 use rustix::process::{Pid, Signal, kill_process};
-
-use crate::common::node::program;
-use crate::common::{Cluster, until};
-use crate::mounts::{blocking, is_mounted, possible};
 
 /// A directory of the test; Drop unmounts it.
 struct Place(PathBuf);

@@ -4,8 +4,8 @@
 use std::fs;
 use std::process::{Command, Stdio};
 
-use crate::common::{Cluster, Shape, until};
-use crate::mounts::{Mount, blocking, is_mounted, possible};
+use pohmelfs_kit::mounts::{Mount, blocking, is_mounted, possible};
+use pohmelfs_kit::{Cluster, Shape, until};
 
 const EIO: i32 = 5;
 const ETIMEDOUT: i32 = 110;

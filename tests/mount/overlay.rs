@@ -8,10 +8,9 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use pohmelfs_kit::Cluster;
+use pohmelfs_kit::mounts::{Mount, blocking, possible};
 use rustix::fs::{XattrFlags, getxattr, setxattr};
-
-use crate::common::Cluster;
-use crate::mounts::{Mount, blocking, possible};
 
 /// An attribute that only processes with `CAP_SYS_ADMIN` can see.
 const ATTRIBUTE: &str = "trusted.attribute";

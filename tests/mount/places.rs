@@ -6,10 +6,9 @@ use std::fs::{self, File};
 use std::mem::MaybeUninit;
 use std::path::Path;
 
+use pohmelfs_kit::Cluster;
+use pohmelfs_kit::mounts::{Mount, blocking, possible};
 use rustix::fs::{RawDir, SeekFrom, seek, statvfs};
-
-use crate::common::Cluster;
-use crate::mounts::{Mount, blocking, possible};
 
 /// More files than the mount asks for at a time.
 const FILES: usize = 2500;

@@ -5,14 +5,13 @@ use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::process::Command;
 
+use pohmelfs_kit::Cluster;
+use pohmelfs_kit::mounts::{Mount, blocking, possible};
 use rustix::fs::{
     AtFlags, CWD, FallocateFlags, RenameFlags, SeekFrom, Timespec, Timestamps, XattrFlags, fallocate,
     getxattr, renameat_with, seek, setxattr, statvfs, utimensat,
 };
 use rustix::io::Errno;
-
-use crate::common::Cluster;
-use crate::mounts::{Mount, blocking, possible};
 
 fn names(a: &Path, b: &Path) {
     fs::write(a.join("one"), "1").unwrap();

@@ -8,9 +8,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::time::Duration;
 
-use crate::common::Cluster;
-use crate::common::wait::until_within;
-use crate::mounts::{Mount, possible};
+use pohmelfs_kit::Cluster;
+use pohmelfs_kit::mounts::{Mount, possible};
+use pohmelfs_kit::wait::until_within;
 
 /// Counts the starts and ends of the commands of a job.
 #[derive(Default)]

@@ -7,8 +7,8 @@ use std::io::{ErrorKind, Write};
 use std::path::PathBuf;
 use std::sync::{Arc, Barrier};
 
-use crate::common::Cluster;
-use crate::mounts::{Mount, blocking, possible};
+use pohmelfs_kit::Cluster;
+use pohmelfs_kit::mounts::{Mount, blocking, possible};
 
 fn race<T: Send + 'static>(
     roots: &[PathBuf; 2],

@@ -4,8 +4,8 @@
 use std::fs::{self, File, OpenOptions};
 use std::os::fd::AsRawFd;
 
-use crate::common::{Cluster, until};
-use crate::mounts::{Mount, blocking, possible};
+use pohmelfs_kit::mounts::{Mount, blocking, possible};
+use pohmelfs_kit::{Cluster, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_are_seen_without_a_sync_or_close() {

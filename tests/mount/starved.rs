@@ -5,12 +5,12 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use pohmelfs_kit::mounts::possible;
+use pohmelfs_kit::rounds;
 use rustix::fs::{AtFlags, statat};
 use rustix::thread::{CpuSet, gettid, sched_getcpu, sched_setaffinity};
 
-use crate::common::rounds;
 use crate::kernel_names::two_machines;
-use crate::mounts::possible;
 
 /// The longest time for which a thread is kept from its processor.
 const BUSY_MAX: Duration = Duration::from_secs(1);
@@ -31,7 +31,7 @@ fn is_old_after(change: impl FnOnce(), is_old: impl Fn() -> bool + Sync) -> bool
         let reader = scope.spawn(|| {
             sched_setaffinity(None, &processor).unwrap();
             rustix::process::setpriority_process(Some(gettid()), 19).unwrap();
-            while !changed.load(Ordering::SeqCst) && began.elapsed() < crate::common::LONG {
+            while !changed.load(Ordering::SeqCst) && began.elapsed() < pohmelfs_kit::LONG {
                 is_old();
             }
             is_old()

@@ -6,10 +6,10 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
+use pohmelfs_kit::Cluster;
+use pohmelfs_kit::mounts::{Mount, blocking, possible};
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
-use crate::common::Cluster;
-use crate::mounts::{Mount, blocking, possible};
 use crate::write_back::WRITE_BACK;
 
 /// A mount lets the kernel cache answers for the longest ttl only after a number of questions. This many

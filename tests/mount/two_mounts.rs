@@ -13,13 +13,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::time::Duration;
 
+use pohmelfs_kit::mounts::{Mount, blocking, possible};
+use pohmelfs_kit::{Cluster, seed};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::task::JoinHandle;
 
-use crate::common::{Cluster, seed};
 use crate::lock_model::Locks;
-use crate::mounts::{Mount, blocking, possible};
 
 /// Number of names in use. It is small, so that calls often hit the same file.
 const NAMES: u32 = 12;

@@ -5,11 +5,10 @@ use std::fs;
 use std::process::{Command, Output};
 
 use pohmelfs::types::KeyRole;
-
-use crate::common::Cluster;
-use crate::common::keyed::{Keyed, key};
-use crate::common::node::program;
-use crate::mounts::{blocking, possible};
+use pohmelfs_kit::Cluster;
+use pohmelfs_kit::keyed::{Keyed, key};
+use pohmelfs_kit::mounts::{blocking, possible};
+use pohmelfs_kit::node::program;
 
 /// Gives a container its own `/sbin`, which has no helpers until `helpers` is called. `save DIR PID` stops
 /// the process PID, and then closes the file `DIR/result`, which stays in the write-back log. With a

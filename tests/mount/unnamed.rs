@@ -7,10 +7,9 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
+use pohmelfs_kit::mounts::{Mount, blocking, possible};
+use pohmelfs_kit::{Cluster, Shape, until};
 use rustix::fs::{AtFlags, CWD, OFlags, linkat};
-
-use crate::common::{Cluster, Shape, until};
-use crate::mounts::{Mount, blocking, possible};
 
 fn unnamed(dir: &Path, more: OFlags) -> Result<File> {
     let flags = i32::try_from((OFlags::TMPFILE | more).bits()).unwrap();

@@ -10,9 +10,9 @@ use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::SeqCst;
 
 use pohmelfs::mount::status::MountStatus;
+use pohmelfs_kit::mounts::{Mount, blocking, possible};
+use pohmelfs_kit::{Cluster, Shape, until};
 
-use crate::common::{Cluster, Shape, until};
-use crate::mounts::{Mount, blocking, possible};
 use crate::two_mounts::past;
 
 pub const WRITE_BACK: &[&str] = &["-o", "writeback"];

@@ -6,8 +6,8 @@ use std::os::unix::fs::MetadataExt;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
-use crate::common::Cluster;
-use crate::mounts::{Mount, possible};
+use pohmelfs_kit::Cluster;
+use pohmelfs_kit::mounts::{Mount, possible};
 
 const SET_WHILE_MAPPED: &str = "
 import mmap, os, sys

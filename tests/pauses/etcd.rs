@@ -12,11 +12,10 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use parking_lot::Mutex;
+use pohmelfs_kit::{grpc, until};
 use rustix::process::{Pid, Signal};
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
-
-use super::common::{grpc, until};
 
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 const MOVE_LEADER: &str = "/etcdserverpb.Maintenance/MoveLeader";
@@ -41,7 +40,7 @@ pub struct Etcd {
 impl Etcd {
     /// Starts three members, and waits until they are ready.
     pub async fn start() -> Self {
-        let ports = super::common::cluster::free_ports(6);
+        let ports = pohmelfs_kit::cluster::free_ports(6);
         let mut etcd = Self {
             dir: tempfile::tempdir().unwrap(),
             clients: ports[..3].to_vec(),
@@ -234,7 +233,7 @@ async fn write(shared: Arc<Shared>, addresses: Vec<String>, writer: usize) {
             if matches!(tokio::time::timeout(TRY, put).await, Ok(Ok(_))) {
                 break;
             }
-            assert!(began.elapsed() < super::common::LONG, "etcd does not come back");
+            assert!(began.elapsed() < pohmelfs_kit::LONG, "etcd does not come back");
             link = None;
             turn += 1;
             // A pause, so that members which refuse at once are not asked in a busy loop.

@@ -6,14 +6,11 @@
 //! `POHMELFS_ROUNDS` sets the number of rounds (default 3).
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
-#[path = "../common/mod.rs"]
-mod common;
-
 mod etcd;
 
 use std::time::Duration;
 
-use common::{Cluster, Load, Shape, rounds, until};
+use pohmelfs_kit::{Cluster, Load, Shape, rounds, until};
 
 /// Number of clients. Each client makes one call at a time.
 const WRITERS: usize = 4;
@@ -99,7 +96,7 @@ async fn an_etcd_leader_goes_away() {
         println!("left out: there is no etcd (Debian: apt-get install etcd-server)");
         return;
     };
-    let _turn = common::cluster::Turn::take().await;
+    let _turn = pohmelfs_kit::cluster::Turn::take().await;
     println!("PAUSE-VERSION|{version}");
     let mut etcd = etcd::Etcd::start().await;
     let writers = etcd::Writers::start(&etcd, WRITERS);

@@ -11,14 +11,13 @@ use pohmelfs::types::{
 use pohmelfs::wire::frame::{Flags, HEADER_LEN, Header, KIND_HELLO, META_LEN_MAX, PAYLOAD_LEN_MAX};
 use pohmelfs::wire::message::{MetaRequest, kind};
 use pohmelfs::wire::{Class, Greeting, Hello, PROTOCOL_VERSION, Role, RpcError, VersionRange};
+use pohmelfs_kit::node::Node;
+use pohmelfs_kit::raw::{Raw, frame, hello, request};
+use pohmelfs_kit::{Cluster, Load, http, rounds, seed, until};
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-
-use crate::common::node::Node;
-use crate::common::raw::{Raw, frame, hello, request};
-use crate::common::{Cluster, Load, http, rounds, seed, until};
 
 /// Asserts that no server has ended, and that all are ready.
 async fn unharmed(cluster: &mut Cluster) {
@@ -189,7 +188,7 @@ async fn noise_on_the_http_ports_does_no_harm() {
             let mut answer = Vec::new();
             // The client has closed its side of the connection. The server must close its side too, whatever
             // it answers.
-            let read = tokio::time::timeout(crate::common::LONG, socket.read_to_end(&mut answer)).await;
+            let read = tokio::time::timeout(pohmelfs_kit::LONG, socket.read_to_end(&mut answer)).await;
             assert!(read.is_ok(), "{address} leaves a connection open after {} bytes", saying.len());
             let text = String::from_utf8_lossy(&answer);
             assert!(!text.starts_with("HTTP/1.1 5"), "noise is no fault of the server: {text}");
@@ -314,7 +313,7 @@ fn contains_all(text: &str, wanted: &[&str]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_invalid_configuration_is_refused() {
-    let cluster = Cluster::prepare(crate::common::Shape::default()).await;
+    let cluster = Cluster::prepare(pohmelfs_kit::Shape::default()).await;
     for index in [0, 3] {
         let text = refusal(variant(&cluster, index, |c| format!("lisen = \"127.0.0.1:1\"\n{c}"))).await;
         contains_all(&text, &["lisen", "did you mean `listen`"]);

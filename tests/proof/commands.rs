@@ -4,9 +4,8 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
 
 use pohmelfs::types::{SetAttr, SetTime, Timestamp};
+use pohmelfs_kit::Cluster;
 use serde_json::{Value, json};
-
-use crate::common::Cluster;
 
 /// A command that runs `line` in a shell. In that shell, `fs` stands for `pohmelfs fs`, and the time zone is
 /// UTC+9.

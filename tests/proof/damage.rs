@@ -4,12 +4,11 @@
 use std::path::{Path, PathBuf};
 
 use pohmelfs::types::{Cookie, DirEntry, ExtentSource, InodeId, Query, QueryReply, ROOT_INODE};
+use pohmelfs_kit::load::{read_all, write_file};
+use pohmelfs_kit::raw::Raw;
+use pohmelfs_kit::{Cluster, Load, Shape, content_of, seed, until};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-
-use crate::common::load::{read_all, write_file};
-use crate::common::raw::Raw;
-use crate::common::{Cluster, Load, Shape, content_of, seed, until};
 
 /// Flips one to three bits of a random byte of a file.
 fn flip(path: &Path, random: &mut StdRng) {

@@ -7,11 +7,10 @@ use pohmelfs::types::{
     Unlink, Update, UpdateReply, UpdateResult,
 };
 use pohmelfs::wire::message::{KeepAlive, MetaReply, MetaRequest};
+use pohmelfs_kit::raw::{Raw, Stubborn, make, request};
+use pohmelfs_kit::{Cluster, rounds, seed, until};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-
-use crate::common::raw::{Raw, Stubborn, make, request};
-use crate::common::{Cluster, rounds, seed, until};
 
 fn append(inode: InodeId, bytes: &[u8]) -> Update {
     let source = ExtentSource::Inline(Bytes::copy_from_slice(bytes));
@@ -177,7 +176,7 @@ async fn appends_under_leader_kills_add_up_exactly() {
     let total: u64 = counts.iter().sum();
     assert_eq!(size(&cluster).await, total * RECORD_LEN as u64, "appends acknowledged: {counts:?}");
 
-    let bytes = crate::common::load::read_all(&cluster.client().await, "/counter").await.unwrap();
+    let bytes = pohmelfs_kit::load::read_all(&cluster.client().await, "/counter").await.unwrap();
     let mut seen = vec![0; counts.len()];
     for record in bytes.chunks(RECORD_LEN) {
         let text = std::str::from_utf8(record).unwrap();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::common::{Cluster, Load, rounds};
+use pohmelfs_kit::{Cluster, Load, rounds};
 
 /// Number of calls that each writer makes between two events, so that each event hits a busy cluster.
 const CALLS_BETWEEN: u64 = 20;

@@ -3,9 +3,8 @@
 use std::time::{Duration, Instant};
 
 use pohmelfs::types::{FsError, QueryReply, ROOT_INODE, UpdateReply};
-
-use crate::common::raw::{Raw, make, request};
-use crate::common::{Cluster, Load, rounds, until};
+use pohmelfs_kit::raw::{Raw, make, request};
+use pohmelfs_kit::{Cluster, Load, rounds, until};
 
 /// Number of writes per round. Each write goes through one server, and is read at once through the other two.
 const WRITES: usize = 300;

@@ -3,7 +3,8 @@
 
 use std::process::Command;
 
-use crate::common::{Cluster, Load, until};
+use pohmelfs_kit::{Cluster, Load, until};
+
 use crate::stranded::{dump, mkdirs, refusal, restored};
 
 fn take_image(cluster: &Cluster, server: usize) {

@@ -9,9 +9,8 @@ use pohmelfs::types::{
 };
 use pohmelfs::wire::frame::{Flags, Frame};
 use pohmelfs::wire::message::{MetaReply, MetaRequest, Reading};
-
-use crate::common::raw::{Raw, make, request};
-use crate::common::{Cluster, until};
+use pohmelfs_kit::raw::{Raw, make, request};
+use pohmelfs_kit::{Cluster, until};
 
 /// Clients that wait for the same lock.
 const WAITERS: usize = 20;

@@ -6,9 +6,6 @@
 //! something takes; durations are only printed.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
-#[path = "../common/mod.rs"]
-mod common;
-
 mod bad_input;
 mod commands;
 mod copies;

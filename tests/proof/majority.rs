@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use pohmelfs::client::{ClientError, ClientOptions};
 use pohmelfs::wire::message::{KeepAlive, MetaRequest};
-
-use crate::common::raw::Raw;
-use crate::common::{Cluster, LONG, Load};
+use pohmelfs_kit::raw::Raw;
+use pohmelfs_kit::{Cluster, LONG, Load};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_stop_without_a_majority_and_resume_when_it_is_back() {

@@ -3,11 +3,10 @@
 use std::process::Command;
 
 use pohmelfs::wire::status::ClusterStatus;
-
-use crate::common::cluster::free_ports;
-use crate::common::load::{read_all, write_file};
-use crate::common::node::{Node, Place};
-use crate::common::{Cluster, content_of, http, until};
+use pohmelfs_kit::cluster::free_ports;
+use pohmelfs_kit::load::{read_all, write_file};
+use pohmelfs_kit::node::{Node, Place};
+use pohmelfs_kit::{Cluster, content_of, http, until};
 
 /// Clients and servers find a data server at its new address. Here the server's machine is lost. Its
 /// replacement has the same id and name, but another address and empty directories.

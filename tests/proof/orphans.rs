@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use pohmelfs::client::{Client, ClientOptions, OpenOptions};
 use pohmelfs::types::{Name, ROOT_INODE};
-
-use crate::common::{Cluster, until};
+use pohmelfs_kit::{Cluster, until};
 
 const LEN: usize = 300_000;
 

@@ -4,10 +4,9 @@
 
 use pohmelfs::types::{InodeId, Name, ROOT_INODE, Rename, RenameMode, Update};
 use pohmelfs::{Client, OpenOptions};
+use pohmelfs_kit::raw::{self, Raw};
+use pohmelfs_kit::{Cluster, until};
 use tokio::runtime::{Builder, Runtime};
-
-use crate::common::raw::{self, Raw};
-use crate::common::{Cluster, until};
 
 const PACKED: &[u8] = &[7; 20_000];
 /// Too long for the log, so the file has a block of its own.

@@ -3,9 +3,8 @@
 use pohmelfs::client::Place;
 use pohmelfs::types::{KeyRole, ROOT_INODE};
 use pohmelfs::{Client, OpenOptions};
-
-use crate::common::keyed::{Keyed, key, key_for};
-use crate::common::{Cluster, until};
+use pohmelfs_kit::keyed::{Keyed, key, key_for};
+use pohmelfs_kit::{Cluster, until};
 
 /// Contents that are too long to be inline, but short enough to be packed into a block with other files.
 const SMALL: &[u8] = &[7; 20_000];

@@ -1,7 +1,7 @@
 //! Every server is killed at the same moment, under load. All that was acknowledged is there when they are
 //! back.
 
-use crate::common::{Cluster, Load, rounds};
+use pohmelfs_kit::{Cluster, Load, rounds};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn all_six_servers_killed_at_once_lose_nothing() {

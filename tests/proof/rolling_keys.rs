@@ -4,8 +4,7 @@
 use std::time::Duration;
 
 use pohmelfs::Key;
-
-use crate::common::{Cluster, Load, Shape, until};
+use pohmelfs_kit::{Cluster, Load, Shape, until};
 
 /// Runs a command; `@` stands for the directory of the cluster. Returns its output, or its error.
 fn run(cluster: &Cluster, line: &str) -> Result<String, String> {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::common::{Cluster, Shape, until};
+use pohmelfs_kit::{Cluster, Shape, until};
 
 /// Makes `/NAME-0` and so on, with a log entry for each.
 pub async fn mkdirs(cluster: &Cluster, name: &str, count: usize) {

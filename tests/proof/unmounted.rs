@@ -2,8 +2,8 @@
 //! directories for new ones. Otherwise they would write blocks there, and mounting the disks would hide these
 //! blocks.
 
-use crate::common::load::{read_all, write_file};
-use crate::common::{Cluster, content_of, until};
+use pohmelfs_kit::load::{read_all, write_file};
+use pohmelfs_kit::{Cluster, content_of, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn empty_directories_of_all_data_servers_are_not_taken_for_new_ones() {

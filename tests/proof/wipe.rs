@@ -1,7 +1,7 @@
 //! A metadata server that loses its disk under load comes back empty, and gets the same state as the others
 //! from a snapshot.
 
-use crate::common::{Cluster, Load, Shape, until};
+use pohmelfs_kit::{Cluster, Load, Shape, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wiped_server_comes_back_by_snapshot_with_the_same_state() {

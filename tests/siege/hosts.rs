@@ -17,8 +17,8 @@ use std::process::Command;
 use std::sync::Arc;
 
 use pohmelfs::mount::fuse::Mount;
+use pohmelfs_kit::node::Place;
 
-use super::common::node::Place;
 use super::disk::FailingDisk;
 
 /// The file in which the kernel reports the id of the current boot.

@@ -6,11 +6,11 @@
 use std::time::{Duration, Instant};
 
 use pohmelfs::wire::status::Health;
+use pohmelfs_kit::content_of;
+use pohmelfs_kit::judges::invariants::true_health;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::common::content_of;
-use crate::judges::invariants::true_health;
 use crate::nemesis::Nemesis;
 
 const LEN: usize = 50_000;

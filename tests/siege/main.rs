@@ -8,11 +8,6 @@
 //! Holds: durations are not judged; the seed is printed, and so is each fault with its time.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
-#[path = "../common/mod.rs"]
-mod common;
-#[path = "../judges/mod.rs"]
-mod judges;
-
 mod disk;
 mod faults;
 mod hosts;
@@ -26,9 +21,9 @@ mod watch;
 use std::process::Command;
 use std::time::Duration;
 
-use common::cluster::Turn;
-use common::{Cluster, Shape, seed};
 use hosts::Hosts;
+use pohmelfs_kit::cluster::Turn;
+use pohmelfs_kit::{Cluster, Shape, seed};
 use run::Plan;
 
 /// Machines: one for each of the seven servers, and a spare one that takes the place of another.

@@ -15,15 +15,15 @@ use std::time::{Duration, Instant};
 
 use pohmelfs::client::{Client, ClientOptions};
 use pohmelfs::types::NodeAddress;
+use pohmelfs_kit::judges::invariants::{true_health, whole_namespace, whole_replicas};
+use pohmelfs_kit::judges::workload::{self, Work};
+use pohmelfs_kit::judges::{Clock, judge};
+use pohmelfs_kit::load::{read_all, write_file};
+use pohmelfs_kit::{Cluster, Load, content_of, until};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use super::common::load::{read_all, write_file};
-use super::common::{Cluster, Load, content_of, until};
 use super::hosts::Hosts;
-use super::judges::invariants::{true_health, whole_namespace, whole_replicas};
-use super::judges::workload::{self, Work};
-use super::judges::{Clock, judge};
 use super::nemesis::Nemesis;
 use super::watch::{Memory, Seen};
 use super::{images, unmounts};

@@ -6,8 +6,8 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use crate::common::content_of;
-use crate::common::node::program;
+use pohmelfs_kit::content_of;
+use pohmelfs_kit::node::program;
 
 /// Inline, packed with others, and a block of its own.
 const LENS: [usize; 6] = [100, 3_000, 9_000, 30_000, 70_000, 1_500_000];

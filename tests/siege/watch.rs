@@ -9,11 +9,10 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use pohmelfs::wire::status::ServerStatus;
+use pohmelfs_kit::Cluster;
+use pohmelfs_kit::http;
+use pohmelfs_kit::judges::invariants::Watch;
 use tokio::task::JoinHandle;
-
-use super::common::Cluster;
-use super::common::http;
-use super::judges::invariants::Watch;
 
 /// Time between two rounds of questions.
 const LOOK_EVERY: Duration = Duration::from_millis(250);

@@ -19,10 +19,10 @@ use pohmelfs::meta::MetaServer;
 use pohmelfs::net::simulated::{HostId, Network};
 use pohmelfs::types::{KeyRole, Level, NodeAddress, NodeId};
 use pohmelfs::wire::status::{MetaStatus, StatusSource};
+use pohmelfs_kit::judges::keys;
 use tokio::sync::Notify;
 
 use super::host::{Host, Program, TICK};
-use super::judges::keys;
 use super::roll::Roll;
 
 /// Number of founders: the metadata servers that form the cluster at the start.

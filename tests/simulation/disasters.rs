@@ -17,12 +17,12 @@ use pohmelfs::wire::dump::{BackupRequest, DumpReply, DumpRequest};
 use pohmelfs::wire::message::{MetaReply, MetaRequest};
 use pohmelfs::wire::status::Health;
 use pohmelfs::wire::upkeep::Order;
+use pohmelfs_kit::judges::invariants::true_health::{ask, channel, status, watch};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 
 use super::cluster::{Cluster, DATA, META, meta_addresses, operator_at};
-use super::judges::invariants::true_health::{ask, channel, status, watch};
 use super::workload;
 
 /// Mixed into the seed, so that this module has its own stream of random numbers.

@@ -9,9 +9,6 @@
 //! the servers.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-#[path = "../judges/mod.rs"]
-mod judges;
-
 mod cluster;
 mod disasters;
 mod distant;
@@ -19,12 +16,10 @@ mod faults;
 mod host;
 mod lease_stories;
 mod members;
-mod model_rules;
 mod moves;
 mod owner_outage;
 mod owner_stories;
 mod owners;
-mod random_histories;
 mod rewrites;
 mod rights;
 mod roll;
@@ -37,7 +32,7 @@ use std::process::{Command, Output};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use judges::{history, linearizability, model, stories, workload};
+use pohmelfs_kit::judges::workload;
 use rand::RngExt;
 
 /// Seeds that once found a bug. The bugs were:

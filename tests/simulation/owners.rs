@@ -15,12 +15,12 @@ use parking_lot::Mutex;
 use pohmelfs::client::{Client, ClientError};
 use pohmelfs::runtime;
 use pohmelfs::types::{Cred, FileKind, FsError, InodeId, KeyRole, MakeNode, Name, ROOT_INODE, SessionId};
+use pohmelfs_kit::judges::keys;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::cluster::{DATA, META, meta_addresses};
 use super::faults::{Disturbance, Fault, Timed};
-use super::judges::keys;
 use super::{owner_stories, workload};
 
 /// Number of calls that each client makes.

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use pohmelfs::runtime;
 use pohmelfs::types::KeyRole;
+use pohmelfs_kit::judges::keys;
 
 use super::cluster::meta_addresses;
-use super::judges::keys;
 use super::workload;
 
 const DIR: &str = "/home/photos";

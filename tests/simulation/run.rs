@@ -13,6 +13,11 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use pohmelfs::types::{Name, ROOT_INODE};
+use pohmelfs_kit::judges::invariants::{
+    Watch, map_names_the_voters, removed_serve_nobody, true_health, whole_namespace, whole_replicas,
+    whole_roll,
+};
+use pohmelfs_kit::judges::{Clock, judge, keys};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -20,11 +25,6 @@ use super::cluster::{Cluster, DATA, META, address_of, meta_addresses};
 use super::distant::DistantReader;
 use super::faults::{self, Disturbance, Fault, Timed};
 use super::host::Program;
-use super::judges::invariants::{
-    Watch, map_names_the_voters, removed_serve_nobody, true_health, whole_namespace, whole_replicas,
-    whole_roll,
-};
-use super::judges::{Clock, judge, keys};
 use super::owners::{self, Owners};
 use super::roll::Standing;
 use super::workload::{self, Work};

@@ -6,7 +6,8 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::common::{Cluster, Load, Shape, until};
+use pohmelfs_kit::{Cluster, Load, Shape, until};
+
 use crate::{is_led_by, label, upgrade};
 
 /// Stops a server cleanly, and starts it again with the binary `program`. `None` means the binary under test.

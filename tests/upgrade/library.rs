@@ -3,13 +3,12 @@
 
 use pohmelfs::client::{Client, ClientError, ClientOptions, File, OpenOptions, PutOptions, Spread};
 use pohmelfs::types::{Attr, Cred, FileKind, FsError, NodeAddress, RenameMode, SetAttr, SetTime, Timestamp};
+use pohmelfs_kit::Cluster;
+use pohmelfs_kit::wait::until;
 
 use pohmelfs::wire::RpcError;
 
 use std::time::Duration;
-
-use crate::common::Cluster;
-use crate::common::wait::until;
 
 async fn program(servers: Vec<NodeAddress>) -> Result<(), ClientError> {
     let options = ClientOptions {

@@ -7,15 +7,12 @@
 //! instead.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
-#[path = "../common/mod.rs"]
-mod common;
-
 mod before;
 mod library;
 mod rolling;
 mod strangers;
 
-use common::{Cluster, Shape, until};
+use pohmelfs_kit::{Cluster, Shape, until};
 use serde_json::Value;
 
 /// An older program, with the first format level and the first version of the protocol.

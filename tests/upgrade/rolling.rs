@@ -1,6 +1,7 @@
 //! A cluster with an older program is upgraded server by server, under load.
 
-use crate::common::{Load, Shape, until};
+use pohmelfs_kit::{Load, Shape, until};
+
 use crate::{OLDER, cluster_of, fails_as, is_led_by, label, restart_as, says, upgrade};
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,7 +1,8 @@
 //! Programs that do not fit into a cluster are told what to do, and the cluster goes on.
 
-use crate::common::node::Node;
-use crate::common::{Cluster, Load, Shape, until};
+use pohmelfs_kit::node::Node;
+use pohmelfs_kit::{Cluster, Load, Shape, until};
+
 use crate::{NEWER, OLDER, cluster_of, fails_as, says, upgrade};
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,10 +3,10 @@
 use std::time::Instant;
 
 use pohmelfs::client::Client;
+use pohmelfs_kit::rounds;
+use pohmelfs_kit::small_disk::SmallDisk;
 
 use super::*;
-use crate::common::rounds;
-use crate::common::small_disk::SmallDisk;
 
 /// Three running data servers, and the index of a fourth one, each on a disk of `mib` MiB.
 async fn on_small_disks(mib: usize) -> Option<(Vec<SmallDisk>, Cluster, usize)> {

@@ -4,9 +4,9 @@
 use std::process::Command;
 
 use pohmelfs::client::{Client, OpenOptions, Place};
+use pohmelfs_kit::node::program;
 
 use super::*;
-use crate::common::node::program;
 
 /// Length of each file: two blocks. The second block does not divide evenly into the pieces of the code.
 const LEN: usize = (4 << 20) + 700_001;

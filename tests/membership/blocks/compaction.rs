@@ -10,13 +10,13 @@ use std::time::{Duration, Instant};
 
 use pohmelfs::client::{Client, OpenOptions, Place};
 use pohmelfs::types::Level;
+use pohmelfs_kit::wait::until_within;
+use pohmelfs_kit::{Cluster, content_of};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::policies::shape;
 use super::{run, work};
-use crate::common::wait::until_within;
-use crate::common::{Cluster, content_of};
 
 const PAGE: usize = 4096;
 const BLOCK: usize = 4 << 20;

@@ -1,7 +1,8 @@
 //! A data server gets a new directory and gives up its old one.
 
+use pohmelfs_kit::small_disk::SmallDisk;
+
 use super::*;
-use crate::common::small_disk::SmallDisk;
 
 async fn restart_with(cluster: &mut Cluster, dirs: &[&Path]) {
     let node = &mut cluster.nodes[1];

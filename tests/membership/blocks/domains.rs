@@ -2,9 +2,9 @@
 //! while files depend on that domain.
 
 use pohmelfs::wire::status::Health;
+use pohmelfs_kit::{Cluster, Shape, until};
 
 use super::{Files, join, run};
-use crate::common::{Cluster, Shape, until};
 
 const EXPOSED: &str = "do not survive the loss of the failure domain data-2";
 

@@ -4,8 +4,9 @@
 use std::io::Write;
 use std::process::{Command, Stdio};
 
+use pohmelfs_kit::node::program;
+
 use super::*;
-use crate::common::node::program;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_drain_under_load_can_be_cancelled_and_survives_restarts_of_the_leader_and_of_data_servers() {

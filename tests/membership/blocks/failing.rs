@@ -1,10 +1,10 @@
 //! A data server is slow, read-only or cannot start: no replica stays missing, and no space stays taken.
 
 use pohmelfs::client::{ClientOptions, PutOptions};
+use pohmelfs_kit::small_disk::SmallDisk;
 use rustix::mount::{MountFlags, mount_remount};
 
 use super::*;
-use crate::common::small_disk::SmallDisk;
 
 /// The leader never notices that a data server is away.
 async fn unsuspecting() -> Cluster {

@@ -17,10 +17,9 @@ use std::time::Duration;
 
 use pohmelfs::types::Level;
 use pohmelfs::wire::status::{Health, WorkStatus};
+use pohmelfs_kit::load::{read_all, write_file};
+use pohmelfs_kit::{Cluster, Load, Shape, content_of, until};
 use serde_json::Value;
-
-use crate::common::load::{read_all, write_file};
-use crate::common::{Cluster, Load, Shape, content_of, until};
 
 /// A data server is lost after two seconds of silence.
 fn shape(meta: usize, data: usize) -> Shape {

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use pohmelfs::client::{Client, OpenOptions, Place, PutOptions};
 use pohmelfs::types::{BlockRef, KeyRole, Level};
+use pohmelfs_kit::keyed::{Keyed, key, key_for};
+use pohmelfs_kit::load::{read_all, write_file};
+use pohmelfs_kit::node::program_at;
+use pohmelfs_kit::{Cluster, Shape, content_of, until};
 use serde_json::{Value, json};
 
 use super::{refused, run, steady_load, work};
-use crate::common::keyed::{Keyed, key, key_for};
-use crate::common::load::{read_all, write_file};
-use crate::common::node::program_at;
-use crate::common::{Cluster, Shape, content_of, until};
 
 const LEN: usize = 256 << 10;
 

@@ -2,8 +2,9 @@
 
 use std::time::Instant;
 
+use pohmelfs_kit::rounds;
+
 use super::*;
-use crate::common::rounds;
 
 /// No byte is lost when data servers are destroyed one after another, with a repair after each. With
 /// `POHMELFS_ROUNDS=5`, all five original data servers are destroyed.

@@ -12,10 +12,9 @@ use std::process::Command;
 
 use pohmelfs::Client;
 use pohmelfs::types::SetAttr;
+use pohmelfs_kit::Cluster;
+use pohmelfs_kit::node::program;
 use tempfile::TempDir;
-
-use crate::common::Cluster;
-use crate::common::node::program;
 
 /// User and group of the commands that root does not run.
 const USER: u32 = 4321;

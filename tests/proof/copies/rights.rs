@@ -2,10 +2,10 @@
 
 use std::os::unix::fs::MetadataExt;
 
+use pohmelfs_kit::until;
 use rustix::fs::{XattrFlags, setxattr};
 
 use super::{Sides, is_root};
-use crate::common::until;
 
 /// An access list by which the owner and user 7 may read, and nobody else.
 fn list() -> Vec<u8> {

@@ -1,11 +1,11 @@
 //! A random tree changes between rounds. Each round copies it into the cluster and back, over the copies of
 //! the round before, and the result must be that of `rsync -aH`.
 
+use pohmelfs_kit::{rounds, seed};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::{Sides, is_root};
-use crate::common::{rounds, seed};
 
 /// Few names, so that each has many kinds in turn.
 fn path(dice: &mut StdRng) -> String {

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use pohmelfs::Client;
 use pohmelfs::client::{BlockReader, BlockWriter, PutOptions};
 use pohmelfs::runtime::Buffer;
+use pohmelfs_kit::{Cluster, Shape};
 
 use super::Sides;
-use crate::common::{Cluster, Shape};
 
 /// A source in which every other byte is a hole. It has as many extents as a file of many gigabytes.
 struct Comb(io::Cursor<Vec<u8>>, Vec<Range<u64>>);

@@ -7,12 +7,12 @@ use pohmelfs::wire::claims::ClaimsRequest;
 use pohmelfs::wire::message::{KeepAlive, MetaRequest};
 use pohmelfs::wire::rights::{Denial, RightsRequest};
 use pohmelfs::{Client, ClientError, OpenOptions};
+use pohmelfs_kit::keyed::{Keyed, key, key_for};
+use pohmelfs_kit::node::program_at;
+use pohmelfs_kit::until;
 use rustix::io::Errno;
 
 use super::caller::{Caller, assert_denied, query, update};
-use crate::common::keyed::{Keyed, key, key_for};
-use crate::common::node::program_at;
-use crate::common::until;
 
 const CONTENT: &[u8] = &[7; 20_000];
 

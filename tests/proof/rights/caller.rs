@@ -6,9 +6,8 @@ use pohmelfs::types::{Cred, Epoch, KeyInfo, Query, RequestId, SessionId, Token, 
 use pohmelfs::wire::message::{DataRequest, MetaReply, MetaRequest, Reading, UpdateRequest, kind};
 use pohmelfs::wire::rights::{Denial, attach};
 use pohmelfs::wire::{Class, Hello, Role, RpcError};
-
-use crate::common::keyed::Keyed;
-use crate::common::{LONG, until};
+use pohmelfs_kit::keyed::Keyed;
+use pohmelfs_kit::{LONG, until};
 
 pub struct Caller(Channel);
 

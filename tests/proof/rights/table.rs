@@ -11,10 +11,10 @@ use pohmelfs::wire::Role;
 use pohmelfs::wire::members::MembersRequest;
 use pohmelfs::wire::message::{DataRequest, MetaRequest, PeerRequest, kind};
 use pohmelfs::wire::rights::Denial;
+use pohmelfs_kit::keyed::{Keyed, key, key_for};
 use serde::de::DeserializeOwned;
 
 use super::caller::{Caller, query, update};
-use crate::common::keyed::{Keyed, key, key_for};
 
 fn read(path: &str) -> String {
     std::fs::read_to_string(format!("{}/{path}", env!("CARGO_MANIFEST_DIR"))).unwrap()

@@ -8,11 +8,11 @@ use pohmelfs::wire::Role;
 use pohmelfs::wire::message::{DataRequest, MetaReply, MetaRequest};
 use pohmelfs::wire::rights::{Denial, RightsRequest};
 use pohmelfs::{Client, OpenOptions};
+use pohmelfs_kit::keyed::{Keyed, key, key_for};
+use pohmelfs_kit::node::program_at;
+use pohmelfs_kit::until;
 
 use super::caller::{Caller, STORED, assert_denied, query};
-use crate::common::keyed::{Keyed, key, key_for};
-use crate::common::node::program_at;
-use crate::common::until;
 
 const CONTENT: &[u8] = &[7; 20_000];
 /// The indexes of the two servers.

@@ -6,10 +6,9 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 
+use pohmelfs_kit::until;
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::{Value, json};
-
-use crate::common::until;
 
 /// A host name that leads to this machine, and that no cluster knows.
 pub const FOREIGN_HOST: &str = "foreign.test";

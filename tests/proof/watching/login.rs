@@ -2,9 +2,10 @@
 
 use std::process::Command;
 
+use pohmelfs_kit::{Cluster, Shape, http};
+
 use super::browser::Browser;
 use super::{installed, writer};
-use crate::common::{Cluster, Shape, http};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn names_of_files_need_a_login() {

@@ -6,11 +6,11 @@ use std::process::{Command, Stdio};
 
 use pohmelfs::types::{KeyInfo, KeyRole};
 use pohmelfs::wire::metric;
+use pohmelfs_kit::keyed::{Keyed, key};
+use pohmelfs_kit::{Cluster, http, until};
 use serde_json::{Value, json};
 
 use super::{installed, writer};
-use crate::common::keyed::{Keyed, key};
-use crate::common::{Cluster, http, until};
 
 const ALERTS: &str = include_str!("../../../monitoring/alerts.yml");
 const BOARD: &str = include_str!("../../../monitoring/grafana.json");

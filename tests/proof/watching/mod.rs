@@ -9,8 +9,7 @@ mod top;
 use std::process::Command;
 
 use pohmelfs::client::{Client, ClientOptions, PutOptions};
-
-use crate::common::Cluster;
+use pohmelfs_kit::Cluster;
 
 /// The first of `programs` that is installed. If there is none, prints that the test is skipped.
 fn installed<'a>(programs: &[&'a str]) -> Option<&'a str> {

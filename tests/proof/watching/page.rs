@@ -7,11 +7,11 @@ use std::os::unix::ffi::OsStrExt;
 use pohmelfs::client::{Client, PutOptions};
 use pohmelfs::types::Cred;
 use pohmelfs::wire::status::{History, HistoryPoint};
+use pohmelfs_kit::{Cluster, Shape, http, until};
 use serde_json::json;
 
 use super::browser::{Browser, FOREIGN_HOST};
 use super::{installed, writer};
-use crate::common::{Cluster, Shape, http, until};
 
 /// A name full of characters that must be escaped in HTML and in URLs.
 const ODD: &str = "<img src=x onerror=fail()> #?&+%41 \u{e9}";

@@ -5,9 +5,9 @@ use std::io::Read;
 use std::process::Stdio;
 
 use pohmelfs::wire::status::Activity;
+use pohmelfs_kit::{Cluster, node, until};
 
 use super::writer;
-use crate::common::{Cluster, node, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn top_says_who_reads_and_who_writes() {

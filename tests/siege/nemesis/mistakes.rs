@@ -59,7 +59,7 @@ impl Nemesis {
 
     /// Makes a dump whose output has no room.
     pub(super) fn fail_dump(&mut self, at: usize) {
-        let mut dump = crate::common::node::program();
+        let mut dump = pohmelfs_kit::node::program();
         dump.args(["--cluster", &self.cluster.nodes[at].address, "dump", "-"]);
         let output = dump.stdout(fs::File::create("/dev/full").unwrap()).output().unwrap();
         if output.status.code() != Some(1) {

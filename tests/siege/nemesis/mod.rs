@@ -22,12 +22,12 @@ use std::time::{Duration, Instant};
 
 use pohmelfs::runtime::disk::CrashKeeps;
 use pohmelfs::wire::status::ServerRole;
+use pohmelfs_kit::{Cluster, until};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rustix::io::Errno;
 use serde_json::Value;
 
-use super::common::{Cluster, until};
 use super::disk::Trouble;
 use super::faults::{Kind, Victims};
 use super::hosts::{DISK_LEN, Hosts};

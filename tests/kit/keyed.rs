@@ -4,9 +4,9 @@ use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 
-use pohmelfs::net::{Authority, Key};
-use pohmelfs::types::{KeyInfo, KeyRole, KeySerial};
-use pohmelfs::{Client, ClientOptions};
+use pohmelfs_base::types::{KeyInfo, KeyRole, KeySerial};
+use pohmelfs_client::{Client, ClientOptions};
+use pohmelfs_transport::net::{Authority, Key};
 
 use super::node::Place;
 use super::{Cluster, Shape, until};

@@ -8,10 +8,10 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
-use pohmelfs::client::{Client, ClientOptions};
-use pohmelfs::types::NodeAddress;
-use pohmelfs::wire::message::{MetaReply, MetaRequest};
-use pohmelfs::wire::status::{ClusterStatus, MetaStatus, ServerRole, ServerStatus};
+use pohmelfs_base::types::NodeAddress;
+use pohmelfs_base::wire::message::{MetaReply, MetaRequest};
+use pohmelfs_base::wire::status::{ClusterStatus, MetaStatus, ServerRole, ServerStatus};
+use pohmelfs_client::{Client, ClientOptions};
 use rand::RngExt;
 use tempfile::TempDir;
 use tokio::sync::{Mutex, MutexGuard};
@@ -83,7 +83,7 @@ pub struct Cluster {
     /// All servers: first the metadata servers, then the data servers.
     pub nodes: Vec<Node>,
     /// The key that new clients show.
-    pub key: Option<pohmelfs::Key>,
+    pub key: Option<pohmelfs_transport::net::Key>,
     meta_count: usize,
     shape: Shape,
     /// Ids of metadata servers that were not there at the start.

@@ -13,7 +13,7 @@ pub mod whole_namespace;
 pub mod whole_replicas;
 pub mod whole_roll;
 
-use pohmelfs::wire::status::MetaStatus;
+use pohmelfs_base::wire::status::MetaStatus;
 
 /// Rules that are checked all the time, with what they have seen.
 #[derive(Default)]

@@ -4,9 +4,9 @@
 
 use std::cell::OnceCell;
 
-use pohmelfs::net::{Authority, Key};
-use pohmelfs::runtime::random_u64;
-use pohmelfs::types::{KeyInfo, KeyRole, KeySerial};
+use pohmelfs_base::types::{KeyInfo, KeyRole, KeySerial};
+use pohmelfs_transport::net::{Authority, Key};
+use pohmelfs_transport::runtime::random_u64;
 
 thread_local! {
     static AUTHORITY: OnceCell<Authority> = const { OnceCell::new() };

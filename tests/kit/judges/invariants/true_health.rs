@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{join, join_all};
-use pohmelfs::client::Client;
-use pohmelfs::net::{Channel, ChannelOptions};
-use pohmelfs::runtime::{self, Instant};
-use pohmelfs::types::{
+use pohmelfs_base::types::{
     BlockId, Cred, KeyRole, NodeAddress, NodeId, NodeState, RequestId, SessionId, Update, codec,
 };
-use pohmelfs::wire::message::{DataReply, DataRequest, MetaReply, MetaRequest, UpdateRequest, kind};
-use pohmelfs::wire::status::{ClusterStatus, Health};
-use pohmelfs::wire::{Class, Hello, Role};
+use pohmelfs_base::wire::message::{DataReply, DataRequest, MetaReply, MetaRequest, UpdateRequest, kind};
+use pohmelfs_base::wire::status::{ClusterStatus, Health};
+use pohmelfs_base::wire::{Class, Hello, Role};
+use pohmelfs_client::Client;
+use pohmelfs_transport::net::{Channel, ChannelOptions};
+use pohmelfs_transport::runtime::{self, Instant};
 
 use super::super::{keys, workload};
 

@@ -13,10 +13,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pohmelfs::client::{Client, ClientError, ClientOptions};
-use pohmelfs::net::Key;
-use pohmelfs::types as fs;
-use pohmelfs::types::{FileKind, FsError, InodeId, KeyRole, NodeAddress, RenameMode, SetAttr, XattrMode};
+use pohmelfs_base::types as fs;
+use pohmelfs_base::types::{
+    FileKind, FsError, InodeId, KeyRole, NodeAddress, RenameMode, SetAttr, XattrMode,
+};
+use pohmelfs_client::{Client, ClientError, ClientOptions};
+use pohmelfs_transport::net::Key;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -289,7 +291,7 @@ pub async fn connect_with(key: Option<Key>, label: &str, addresses: &[NodeAddres
         };
         match Client::connect_with_key(addresses, options, key.clone()).await {
             Ok(client) => return client,
-            Err(_) => pohmelfs::runtime::sleep(Duration::from_millis(500)).await,
+            Err(_) => pohmelfs_transport::runtime::sleep(Duration::from_millis(500)).await,
         }
     }
 }
@@ -297,7 +299,7 @@ pub async fn connect_with(key: Option<Key>, label: &str, addresses: &[NodeAddres
 /// Reports a read of a file and of its directory, as a mount does for their access times.
 pub async fn report_read(client: &Client, dir: InodeId, name: &fs::Name) -> Result<(), ClientError> {
     let attrs = [client.getattr(dir).await?, client.lookup(dir, name).await?.attr];
-    let at = pohmelfs::runtime::wall_clock();
+    let at = pohmelfs_transport::runtime::wall_clock();
     client
         .report_reads(attrs.map(|attr| fs::Accessed { inode: attr.inode, before: attr.atime, at }).into())
         .await
@@ -322,7 +324,7 @@ impl Worker {
             self.call(&client).await;
             if self.dice.random_range(0..BURST) == 0 {
                 let pause = self.dice.random_range(Duration::ZERO..=self.work.pause_max);
-                pohmelfs::runtime::sleep(pause).await;
+                pohmelfs_transport::runtime::sleep(pause).await;
             }
         }
         client.close().await;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use pohmelfs::wire::status::MetaStatus;
+use pohmelfs_base::wire::status::MetaStatus;
 
 /// The hash that was first seen at each index, and the server that had it.
 #[derive(Default)]

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use pohmelfs::types::NodeId;
-use pohmelfs::wire::status::MetaStatus;
+use pohmelfs_base::types::NodeId;
+use pohmelfs_base::wire::status::MetaStatus;
 
 /// Ids of removed servers.
 #[derive(Default)]
@@ -54,7 +54,7 @@ impl Removed {
 
 #[cfg(test)]
 mod tests {
-    use pohmelfs::wire::status::MemberStatus;
+    use pohmelfs_base::wire::status::MemberStatus;
 
     use super::*;
 

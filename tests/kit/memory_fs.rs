@@ -4,8 +4,6 @@
 //! A file whose name begins with `wait` can be opened, but its reads last until the caller gets a signal. A
 //! lookup of `panic` panics, and a lookup of `nonsense` gets an answer of the wrong kind.
 
-#![allow(dead_code, reason = "the benchmark uses less of it than the tests")]
-
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,11 +11,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use pohmelfs::mount::fuse::{
+use pohmelfs_base::types::{FileKind, SetTime, Timestamp};
+use pohmelfs_mount::fuse::{
     Answer, Attr, DirPage, Entry, Errno, Filesystem, Interrupt, Lock, LockCall, LockKind, Notification,
     Notifier, Op, OpenFlags, Opened, Request, Seek, SetAttr, Statfs, XattrMode,
 };
-use pohmelfs::types::{FileKind, SetTime, Timestamp};
 use tokio::sync::{Notify, watch};
 
 /// The filesystem.
@@ -74,7 +72,7 @@ impl Drop for Waiting<'_> {
 }
 
 fn now() -> Timestamp {
-    pohmelfs::runtime::wall_clock()
+    pohmelfs_transport::runtime::wall_clock()
 }
 
 impl Inode {

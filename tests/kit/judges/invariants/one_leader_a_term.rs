@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use pohmelfs::wire::status::MetaStatus;
+use pohmelfs_base::wire::status::MetaStatus;
 
 /// The leader that was seen in each term.
 #[derive(Default)]

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use pohmelfs::net::{Channel, ChannelOptions};
-use pohmelfs::types::{Cred, Epoch, KeyRole, NodeAddress, NodeId, Query, codec};
-use pohmelfs::wire::message::{MetaReply, MetaRequest, Reading, kind};
-use pohmelfs::wire::{Class, Hello, Role, RpcError};
+use pohmelfs_base::types::{Cred, Epoch, KeyRole, NodeAddress, NodeId, Query, codec};
+use pohmelfs_base::wire::message::{MetaReply, MetaRequest, Reading, kind};
+use pohmelfs_base::wire::{Class, Hello, Role, RpcError};
+use pohmelfs_transport::net::{Channel, ChannelOptions};
 
 use super::super::keys;
 

@@ -6,8 +6,8 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 
-use pohmelfs::types::NodeAddress;
-use pohmelfs::wire::status::{ServerRole, ServerStatus};
+use pohmelfs_base::types::NodeAddress;
+use pohmelfs_base::wire::status::{ServerRole, ServerStatus};
 use rustix::process::{Pid, Signal};
 
 use super::http;
@@ -29,8 +29,14 @@ pub fn program_at(place: &Place) -> Command {
 
 /// The path of the program under test. `POHMELFS_BIN` can name another build, such as an optimised one for
 /// measuring.
-fn program_path() -> PathBuf {
-    std::env::var_os("POHMELFS_BIN").map_or_else(|| env!("CARGO_BIN_EXE_pohmelfs").into(), PathBuf::from)
+pub fn program_path() -> PathBuf {
+    if let Some(named) = ["POHMELFS_BIN", "CARGO_BIN_EXE_pohmelfs"].into_iter().find_map(std::env::var_os) {
+        return named.into();
+    }
+    // Cargo puts programs into the folder of their profile, and tests into `deps` below it.
+    let this = std::env::current_exe().unwrap();
+    let built = this.ancestors().skip(1).take(2).map(|folder| folder.join("pohmelfs")).find(|p| p.is_file());
+    built.unwrap_or_else(|| panic!("no pohmelfs near {}: build it, or set POHMELFS_BIN", this.display()))
 }
 
 /// Where and how a server runs.

@@ -4,13 +4,13 @@
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use pohmelfs::types::{
+use pohmelfs_base::types::{
     ClusterId, Cred, Epoch, FileKind, FsResult, InodeId, MakeNode, Name, OpenSession, Query, QueryReply,
     ROOT_INODE, RequestId, SessionId, Update, UpdateReply, UpdateResult, codec,
 };
-use pohmelfs::wire::frame::{Decoder, Flags, Frame, Header, KIND_HELLO, widest};
-use pohmelfs::wire::message::{MetaReply, MetaRequest, Reading, UpdateRequest, kind};
-use pohmelfs::wire::{Class, Greeting, Hello, PROTOCOL_VERSION, Role, RpcError};
+use pohmelfs_base::wire::frame::{Decoder, Flags, Frame, Header, KIND_HELLO, widest};
+use pohmelfs_base::wire::message::{MetaReply, MetaRequest, Reading, UpdateRequest, kind};
+use pohmelfs_base::wire::{Class, Greeting, Hello, PROTOCOL_VERSION, Role, RpcError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 

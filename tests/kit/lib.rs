@@ -1,18 +1,21 @@
-//! A whole cluster of real processes, for tests that disturb it.
+//! What tests and benchmarks share: a cluster of real processes, its mounts, a load, and the [`judges`].
 //!
-//! Used through `mod common` by `tests/backup`, `limits`, `membership`, `mount`, `pauses`, `proof`, `siege`
-//! and `upgrade`. Holds: every process is killed when its [`Cluster`] is dropped; every wait is for a
-//! condition, with a deadline that is missed only if something is broken; at most two clusters run on a
-//! machine at a time, whatever runs the tests.
+//! The kit runs the program and does not link it, so cargo builds the two side by side.
+//! Holds: every process is killed when its [`Cluster`] is dropped; every wait is for a condition, with a
+//! deadline that is missed only if something is broken; only a few clusters run on a machine at a time,
+//! whatever runs the tests ([`cluster::Turn`]).
 //! Not here: what is promised. The tests say that.
-#![allow(dead_code, unused_imports, reason = "each test binary uses its part")]
+#![allow(missing_docs, reason = "only our own tests use this crate")]
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
 pub mod cluster;
 pub mod grpc;
 pub mod http;
+pub mod judges;
 pub mod keyed;
 pub mod load;
+pub mod memory_fs;
+pub mod mounts;
 pub mod node;
 pub mod raw;
 pub mod small_disk;

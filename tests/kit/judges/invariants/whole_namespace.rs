@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use pohmelfs::client::Client;
-use pohmelfs::wire::message::{MetaReply, MetaRequest};
+use pohmelfs_base::wire::message::{MetaReply, MetaRequest};
+use pohmelfs_client::Client;
 
 /// Asks a server to check its whole state.
 pub async fn broken(client: &Client) -> Vec<String> {

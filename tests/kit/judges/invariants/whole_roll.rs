@@ -1,8 +1,8 @@
 //! Every metadata server knows its role: voters and learners have the same state at the same index, and
 //! servers that were removed or never added say so.
 
-use pohmelfs::types::NodeId;
-use pohmelfs::wire::status::MetaStatus;
+use pohmelfs_base::types::NodeId;
+use pohmelfs_base::wire::status::MetaStatus;
 
 /// Checks the statuses of the running metadata servers, and returns what is wrong. `voters` are the expected
 /// voters.
@@ -48,7 +48,7 @@ fn shown<'a>(statuses: &'a [(NodeId, &MetaStatus)]) -> Vec<(NodeId, &'a str, u64
 
 #[cfg(test)]
 mod tests {
-    use pohmelfs::wire::status::MemberStatus;
+    use pohmelfs_base::wire::status::MemberStatus;
 
     use super::*;
 

@@ -6,8 +6,8 @@ use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Signal};
 
-use crate::common::node::{Place, program_at};
-use crate::common::{Cluster, until};
+use super::node::{Place, program_at};
+use super::{Cluster, until};
 
 /// True if this machine can mount; otherwise prints why not.
 pub fn possible() -> bool {

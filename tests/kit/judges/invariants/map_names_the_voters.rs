@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pohmelfs::client::Client;
-use pohmelfs::types::{NodeAddress, NodeId};
+use pohmelfs_base::types::{NodeAddress, NodeId};
+use pohmelfs_client::Client;
 
 /// The map is fetched at most this many times. By the last time, the leader must have updated it.
 const LOOKS_MAX: usize = 50;
@@ -25,7 +25,7 @@ pub async fn broken(client: &Client, voters: &BTreeMap<NodeId, NodeAddress>) -> 
             }
             Err(error) => told = format!("no cluster map: {error}"),
         }
-        pohmelfs::runtime::sleep(BETWEEN_LOOKS).await;
+        pohmelfs_transport::runtime::sleep(BETWEEN_LOOKS).await;
     }
     vec![told]
 }

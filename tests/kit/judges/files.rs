@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use pohmelfs::client::{Client, ClientError, OpenOptions};
-use pohmelfs::types::{INLINE_LEN_MAX, InodeId};
+use pohmelfs_base::types::{INLINE_LEN_MAX, InodeId};
+use pohmelfs_client::{Client, ClientError, OpenOptions};
 use rand::RngExt;
 use rand::rngs::StdRng;
 
@@ -45,6 +45,12 @@ pub struct Written {
 /// All files that clients write to.
 #[derive(Clone)]
 pub struct Files(Vec<Written>);
+
+impl Default for Files {
+    fn default() -> Self {
+        Self::new()
+    }
+}
 
 impl Files {
     pub fn new() -> Self {
@@ -138,7 +144,7 @@ async fn put_claimed(
     let session = client.session_id();
     file.write_coherently(client.cred(), offset, bytes).await?;
     let claimed_at = (client.claim_use().held > 0).then(&now);
-    pohmelfs::runtime::sleep(UNPUBLISHED).await;
+    pohmelfs_transport::runtime::sleep(UNPUBLISHED).await;
     file.close().await?;
     // A claim ends with its session. If the session has ended, others see the record only after the close.
     Ok(claimed_at.filter(|_| client.session_id() == session).unwrap_or_else(now))

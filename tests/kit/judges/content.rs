@@ -53,6 +53,10 @@ impl Content {
         self.len
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
     /// A hash of the bytes. It does not depend on how they are divided into pieces.
     pub fn hash(&self) -> u64 {
         self.hash

@@ -14,8 +14,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::StreamExt;
 use parking_lot::Mutex;
-use pohmelfs::client::{Client, ClientError, ClientOptions, OpenOptions};
-use pohmelfs::types::{Extent, ExtentSource, FileKind, FsError, InodeId, MakeNode, Name, Rename, RenameMode};
+use pohmelfs_base::types::{
+    Extent, ExtentSource, FileKind, FsError, InodeId, MakeNode, Name, Rename, RenameMode,
+};
+use pohmelfs_client::{Client, ClientError, ClientOptions, OpenOptions};
 use tokio::task::JoinHandle;
 
 use super::cluster::Cluster;

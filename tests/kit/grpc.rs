@@ -2,7 +2,6 @@
 //! hand.
 //!
 //! Used by `benches/etcd.rs` and `tests/pauses`. Not here: what is measured.
-#![allow(dead_code, reason = "each user takes its part")]
 
 use bytes::{BufMut, Bytes, BytesMut};
 use http::Request;

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pohmelfs::client::Client;
-use pohmelfs::types::{BlockRef, NodeId};
-use pohmelfs::wire::message::{DataReply, DataRequest, MetaReply, MetaRequest, ReplicaState};
+use pohmelfs_base::types::{BlockRef, NodeId};
+use pohmelfs_base::wire::message::{DataReply, DataRequest, MetaReply, MetaRequest, ReplicaState};
+use pohmelfs_client::Client;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Maximum number of blocks in one request.
@@ -25,7 +25,7 @@ pub async fn broken(client: &Client) -> Vec<String> {
     let mut problems = Vec::new();
     for look in 0..LOOKS_MAX {
         if look > 0 {
-            pohmelfs::runtime::sleep(BETWEEN_LOOKS).await;
+            pohmelfs_transport::runtime::sleep(BETWEEN_LOOKS).await;
         }
         problems = look_at_all(client).await;
         if problems.is_empty() {

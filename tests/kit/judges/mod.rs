@@ -1,11 +1,10 @@
 //! Judges what a cluster has done. The judges check that a history of calls is linearizable against a model
 //! of the filesystem, and that files have the right contents.
 //!
-//! Used through `mod judges` by `tests/simulation` and `tests/siege`. Clients (`workload`) call a cluster,
+//! Used by `tests/simulation` and `tests/siege`. Clients (`workload`) call a cluster,
 //! simulated or made of processes, and record what they asked for and what they were told. The judges do not
 //! depend on the kind of cluster.
 //! Holds: a verdict is final, whoever ran the clients. Not here: causing faults in the cluster.
-#![allow(dead_code, reason = "each test binary uses its part")]
 
 pub mod content;
 pub mod contents;
@@ -20,8 +19,14 @@ pub mod linearizability;
 pub mod model;
 pub mod overwrites;
 pub mod records;
-pub mod stories;
 pub mod workload;
+
+#[cfg(test)]
+mod model_rules;
+#[cfg(test)]
+mod random_histories;
+#[cfg(test)]
+mod stories;
 
 use std::sync::Arc;
 
