@@ -9,7 +9,7 @@ use pohmelfs_kit::raw::Raw;
 use pohmelfs_kit::{Cluster, Load, Shape, content_of, load, until};
 use serde_json::Value;
 
-use crate::{dump, lose_all_metadata, restore, run};
+use super::{dump, lose_all_metadata, restore, run};
 
 fn is_wrong_cluster(error: &ClientError) -> bool {
     match error {

@@ -7,7 +7,7 @@ use pohmelfs::wire::status::GraceStatus;
 use pohmelfs_kit::{Cluster, Shape, content_of, load, until};
 use serde_json::Value;
 
-use crate::{dump, lose_all_metadata, restore, run};
+use super::{dump, lose_all_metadata, restore, run};
 
 /// Length of each file, in bytes: one block, with three replicas.
 const LEN: usize = 300_000;

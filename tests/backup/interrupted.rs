@@ -8,7 +8,7 @@ use pohmelfs::wire::message::{MetaReply, MetaRequest};
 use pohmelfs_kit::raw::Raw;
 use pohmelfs_kit::{Cluster, Shape, content_of, load, until};
 
-use crate::{dump, lose_all_metadata, restore, run};
+use super::{dump, lose_all_metadata, restore, run};
 
 /// Fetches a dump from the first metadata server over a raw connection. Returns the stamp and the blocks of
 /// the dump.

@@ -5,8 +5,8 @@ use pohmelfs::client::OpenOptions;
 use pohmelfs::types::ROOT_INODE;
 use pohmelfs_kit::content_of;
 
-use crate::retention::{assert_whole, recover, rewrite, shape, start, write};
-use crate::{dump, lose_all_metadata, restore, run};
+use super::retention::{assert_whole, recover, rewrite, shape, start, write};
+use super::{dump, lose_all_metadata, restore, run};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deleted_blocks_that_no_restored_file_needs_are_not_missed() {

@@ -9,7 +9,7 @@ use pohmelfs_kit::node::program;
 use pohmelfs_kit::raw::Raw;
 use pohmelfs_kit::{Cluster, Load, Shape};
 
-use crate::{dump, lose_all_metadata, run};
+use super::{dump, lose_all_metadata, run};
 
 fn refused(cluster: &Cluster, arguments: &[&str], words: &[&str]) {
     let told = run(cluster, arguments).expect_err(&format!("{arguments:?} was done"));

@@ -7,7 +7,7 @@ use std::process::Command;
 use pohmelfs::client::Place;
 use pohmelfs_kit::{Cluster, Shape, content_of, load, until};
 
-use crate::{dump, lose_all_metadata, restore, run};
+use super::{dump, lose_all_metadata, restore, run};
 
 /// Length of each file: one block, or two after [`rewrite`].
 const LEN: usize = 200_000;

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use pohmelfs::wire::status::ServerStatus;
 use pohmelfs_kit::{Cluster, Load, Shape, http, until};
 
-use crate::{dump, lose_all_metadata, restore};
+use super::{dump, lose_all_metadata, restore};
 
 /// Keeps asking a server for its state hash until `stop` is set. Notes each hash with its log index.
 async fn watch(http: String, seen: Arc<Mutex<BTreeMap<u64, String>>>, stop: Arc<AtomicBool>) {

@@ -9,7 +9,7 @@ use pohmelfs::wire::message::{Holder, MetaReply, MetaRequest, RecordsRequest};
 use pohmelfs_kit::raw::{self, Raw};
 use pohmelfs_kit::{Cluster, Shape};
 
-use crate::{MIB, resident};
+use super::{MIB, resident};
 
 const SESSIONS: u64 = 1000;
 /// A session that lists these files takes 1,000 leases: one for each file, and one for the directory.

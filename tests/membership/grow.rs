@@ -3,7 +3,7 @@
 
 use pohmelfs_kit::{Cluster, Load, Shape, until};
 
-use crate::{already, cluster_command, done, noticed, stranger, with_role};
+use super::{already, cluster_command, done, noticed, stranger, with_role};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn all_three_voters_are_replaced_one_by_one_under_load() {

@@ -7,7 +7,7 @@ use pohmelfs::types::{Cookie, Cred, Query, QueryReply, ROOT_INODE, SessionId, Se
 use pohmelfs::wire::message::{LeaseRequest, MetaReply, MetaRequest};
 use pohmelfs_kit::{Cluster, LONG, until};
 
-use crate::done;
+use super::done;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_knows_no_recalls_gets_an_exact_answer_and_no_lease() {

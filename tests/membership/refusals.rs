@@ -8,7 +8,7 @@ use pohmelfs_kit::node::program;
 use pohmelfs_kit::raw::Raw;
 use pohmelfs_kit::{Cluster, Shape, until};
 
-use crate::{already, cluster_command, done, stranger, with_role};
+use super::{already, cluster_command, done, stranger, with_role};
 
 fn refused(cluster: &Cluster, arguments: &[&str], words: &[&str]) {
     let told = cluster_command(cluster, arguments).expect_err(&format!("{arguments:?} was done"));

@@ -3,7 +3,7 @@
 
 use pohmelfs_kit::{Cluster, Load, Shape};
 
-use crate::{cluster_command, done, noticed, stranger, with_role};
+use super::{cluster_command, done, noticed, stranger, with_role};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_server_is_replaced_under_load() {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use pohmelfs_kit::{Cluster, Load, Shape, rounds, until};
 
-use crate::done;
+use super::done;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_pause_only_briefly_when_leadership_moves() {

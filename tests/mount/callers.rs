@@ -17,7 +17,7 @@ use pohmelfs_kit::mounts::{Mount, blocking, possible};
 use pohmelfs_kit::node::Place;
 use rustix::fs::{XattrFlags, setxattr};
 
-use crate::record_lock::{Family, Want, holder, set};
+use super::record_lock::{Family, Want, holder, set};
 
 /// Runs `script` in `dir` under setpriv(1), with the arguments `setpriv`. Returns the script's output.
 fn says(setpriv: &[&str], dir: &Path, script: &str) -> String {

@@ -13,8 +13,8 @@ use pohmelfs_kit::{Cluster, Shape, seed};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::two_mounts::{past, steps};
-use crate::write_back::stats;
+use super::two_mounts::{past, steps};
+use super::write_back::stats;
 
 /// Upper limit for both the offset and the length of a write.
 const SPAN: usize = 20_000;

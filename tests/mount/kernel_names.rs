@@ -13,7 +13,7 @@ use pohmelfs_kit::{Cluster, until};
 use rustix::fs::{CWD, FileType, Mode, RenameFlags, mknodat, renameat_with};
 use rustix::process::Uid;
 
-use crate::write_back::WRITE_BACK;
+use super::write_back::WRITE_BACK;
 
 /// Two mounts of a small cluster; `flags` are for the first one.
 pub async fn two_machines(flags: &[&str]) -> (Cluster, Mount, Mount) {

@@ -7,8 +7,8 @@ use std::os::unix::fs::FileExt;
 
 use pohmelfs_kit::mounts::possible;
 
-use crate::kernel_names::two_machines;
-use crate::mappings::{Mapping, PAGE, open};
+use super::kernel_names::two_machines;
+use super::mappings::{Mapping, PAGE, open};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_open_keeps_mapped_pages_unless_the_file_has_changed() {

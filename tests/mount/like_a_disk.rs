@@ -14,8 +14,8 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rustix::fs::{FallocateFlags, XattrFlags, fallocate, lgetxattr, lsetxattr};
 
-use crate::two_mounts::steps;
-use crate::write_back::{WRITE_BACK, contents, stats};
+use super::two_mounts::steps;
+use super::write_back::{WRITE_BACK, contents, stats};
 
 const CALLS_OF_A_ROUND: u32 = 40;
 /// Number of rounds from one fault to the next in a long run. A short run has a fault in every round.

@@ -12,8 +12,8 @@ use pohmelfs_kit::mounts::{Mount, blocking, possible};
 use pohmelfs_kit::wait::until_within;
 use pohmelfs_kit::{Cluster, LONG};
 
-use crate::locks::{flock_process, in_flight, waiting};
-use crate::record_lock::{Family, Want, is_free, set, set_waiting};
+use super::locks::{flock_process, in_flight, waiting};
+use super::record_lock::{Family, Want, is_free, set, set_waiting};
 
 /// Number of one-byte locks that the test holds only to use up room: locks and waiters count against the same
 /// limit. Filling that room with waiters would take minutes, because each waiter is compared with all others.

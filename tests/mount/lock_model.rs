@@ -14,7 +14,7 @@ use pohmelfs_kit::LONG;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
-use crate::record_lock::{Family, Want, is_free, set};
+use super::record_lock::{Family, Want, is_free, set};
 
 /// Locks are taken on this many bytes of a file. The number is small, so that locks often overlap.
 const BYTES: usize = 10;

@@ -9,7 +9,7 @@ use pohmelfs_kit::mounts::{Mount, blocking, possible};
 use pohmelfs_kit::{Cluster, Shape, until};
 use rustix::fs::{FlockOperation, fcntl_lock};
 
-use crate::record_lock::{Family, Want, set};
+use super::record_lock::{Family, Want, set};
 
 /// Number of waiters on each of the two mounts.
 const WAITERS: usize = 100;

@@ -14,8 +14,8 @@ use pohmelfs_kit::mounts::{Mount, blocking, possible};
 use pohmelfs_kit::{Cluster, rounds};
 use rustix::fs::{SeekFrom, seek};
 
-use crate::locks::waiting;
-use crate::record_lock::{Family, Want, set, set_waiting};
+use super::locks::waiting;
+use super::record_lock::{Family, Want, set, set_waiting};
 
 /// The smallest size of a memory page on any machine, in bytes.
 pub const PAGE: usize = 4096;

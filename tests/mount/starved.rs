@@ -10,7 +10,7 @@ use pohmelfs_kit::rounds;
 use rustix::fs::{AtFlags, statat};
 use rustix::thread::{CpuSet, gettid, sched_getcpu, sched_setaffinity};
 
-use crate::kernel_names::two_machines;
+use super::kernel_names::two_machines;
 
 /// The longest time for which a thread is kept from its processor.
 const BUSY_MAX: Duration = Duration::from_secs(1);

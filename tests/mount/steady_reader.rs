@@ -10,7 +10,7 @@ use pohmelfs_kit::Cluster;
 use pohmelfs_kit::mounts::{Mount, blocking, possible};
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
-use crate::write_back::WRITE_BACK;
+use super::write_back::WRITE_BACK;
 
 /// A mount lets the kernel cache answers for the longest ttl only after a number of questions. This many
 /// files are enough to get there.

@@ -19,7 +19,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::task::JoinHandle;
 
-use crate::lock_model::Locks;
+use super::lock_model::Locks;
 
 /// Number of names in use. It is small, so that calls often hit the same file.
 const NAMES: u32 = 12;

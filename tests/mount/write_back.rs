@@ -13,7 +13,7 @@ use pohmelfs::mount::status::MountStatus;
 use pohmelfs_kit::mounts::{Mount, blocking, possible};
 use pohmelfs_kit::{Cluster, Shape, until};
 
-use crate::two_mounts::past;
+use super::two_mounts::past;
 
 pub const WRITE_BACK: &[&str] = &["-o", "writeback"];
 

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use pohmelfs_kit::{Cluster, Load, until};
 
-use crate::stranded::{dump, mkdirs, refusal, restored};
+use super::stranded::{dump, mkdirs, refusal, restored};
 
 fn take_image(cluster: &Cluster, server: usize) {
     let dir = &cluster.nodes[server].dir;

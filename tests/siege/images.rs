@@ -11,7 +11,7 @@ use pohmelfs_kit::judges::invariants::true_health;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::nemesis::Nemesis;
+use super::nemesis::Nemesis;
 
 const LEN: usize = 50_000;
 /// Time for the data servers to note the newest state, and for the health to show an older one.

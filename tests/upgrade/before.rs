@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use pohmelfs_kit::{Cluster, Load, Shape, until};
 
-use crate::{is_led_by, label, upgrade};
+use super::{is_led_by, label, upgrade};
 
 /// Stops a server cleanly, and starts it again with the binary `program`. `None` means the binary under test.
 async fn restart_with(cluster: &mut Cluster, index: usize, program: Option<&Path>) {

@@ -2,7 +2,7 @@
 
 use pohmelfs_kit::{Load, Shape, until};
 
-use crate::{OLDER, cluster_of, fails_as, is_led_by, label, restart_as, says, upgrade};
+use super::{OLDER, cluster_of, fails_as, is_led_by, label, restart_as, says, upgrade};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn servers_are_upgraded_one_by_one_and_the_level_follows_the_last() {

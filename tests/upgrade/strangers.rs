@@ -3,7 +3,7 @@
 use pohmelfs_kit::node::Node;
 use pohmelfs_kit::{Cluster, Load, Shape, until};
 
-use crate::{NEWER, OLDER, cluster_of, fails_as, says, upgrade};
+use super::{NEWER, OLDER, cluster_of, fails_as, says, upgrade};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_older_program_can_neither_start_in_nor_join_a_newer_cluster() {

@@ -5,7 +5,6 @@
 //! need root and `/dev/fuse`; without them they say so and pass. `POHMELFS_STEPS=10000` makes the random
 //! tests longer.
 //! Holds: no test asserts how long something takes.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
 mod access_times;
 mod bad_input;

@@ -1,6 +1,5 @@
 //! Backup of the metadata with real processes: dumps are taken under load, and lost clusters are restored
 //! from them.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
 mod disaster;
 mod grace;

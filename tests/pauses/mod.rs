@@ -4,7 +4,6 @@
 //! `scripts/faults --pauses` runs these measurements and compares them with what is promised. The tests
 //! themselves only check that writes go on. Each prints lines `PAUSE|system|event|rounds|median ms|worst ms`.
 //! `POHMELFS_ROUNDS` sets the number of rounds (default 3).
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
 mod etcd;
 

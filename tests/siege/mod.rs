@@ -6,7 +6,6 @@
 //! own. The long siege adds partitions, power cuts with torn writes, full and failing disks, and clocks that
 //! jump.
 //! Holds: durations are not judged; the seed is printed, and so is each fault with its time.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
 mod disk;
 mod faults;
@@ -95,7 +94,7 @@ fn a_long_siege_breaks_no_promise() {
         }
         Err(_) => Command::new(me),
     };
-    command.args(["a_siege_inside", "--exact", "--ignored", "--nocapture", "--test-threads=1"]);
+    command.args(["siege::a_siege_inside", "--exact", "--ignored", "--nocapture", "--test-threads=1"]);
     command.env("POHMELFS_SIEGE_PLAIN", can.err().unwrap_or_default());
     let status = command.status().unwrap();
     assert!(status.success(), "the siege broke a promise, or itself");

@@ -1,6 +1,5 @@
 //! Servers are added, replaced and removed while a cluster of real processes works: no call fails,
 //! nothing is lost or done twice, and no configuration has to change first.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
 mod blocks;
 mod grow;

@@ -8,8 +8,6 @@
 //! Otherwise `scripts/image` makes an image for this run. That image holds the program that all other tests
 //! use, with its shared libraries. A static program would need a second build of everything.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};

@@ -1,6 +1,5 @@
 //! Limits of real servers: a client that asks for too much, or reads no answers, does not harm the others,
 //! and no server's memory grows without bound.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
 mod disks;
 mod leases;

@@ -4,7 +4,6 @@
 //! `docs/consistency.md` says what is promised; each file here tries to break one promise.
 //! `POHMELFS_ROUNDS=20` repeats the events as often as `scripts/faults` does. Holds: no test asserts how long
 //! something takes; durations are only printed.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
 mod bad_input;
 mod commands;

@@ -1,7 +1,5 @@
 //! What an operator sees of a server process: exit codes, messages, signals, health.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 mod machine;
 
 use std::io::{BufRead, BufReader, Read};

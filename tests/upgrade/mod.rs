@@ -5,7 +5,6 @@
 //! A server can pretend to be another program (`POHMELFS_PRETEND`, only in builds for tests): it states the
 //! other program's versions, but still runs the current code. The module `before` uses a real older program
 //! instead.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
 mod before;
 mod library;
