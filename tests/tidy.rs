@@ -174,9 +174,9 @@ const LONG_FUNCTIONS: &[(&str, &str)] = &[
     ("tests/kit/memory_fs.rs", "names"),
     ("tests/kit/judges/workload.rs", "call"),
     ("tests/mount/two_mounts.rs", "step"),
-    ("tests/namespace_golden/main.rs", "look"),
-    ("tests/namespace_golden/main.rs", "run"),
-    ("tests/namespace_model.rs", "step"),
+    ("tests/namespace/golden/mod.rs", "look"),
+    ("tests/namespace/golden/mod.rs", "run"),
+    ("tests/namespace/model/mod.rs", "step"),
     // Each of these functions lists samples, metrics or fields, and has little logic.
     ("src/base/golden/messages.rs", "golden_meta_messages"),
     ("src/base/golden/samples.rs", "updates"),

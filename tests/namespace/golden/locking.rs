@@ -3,8 +3,8 @@
 //! An owner is `p1` (a process), `o1` (an open file, for OFD locks) or `f1` (an open file, for `flock`). A
 //! range is `2-5`, or `2-` to the end of the file. A mode is `r` or `w`.
 
-use pohmelfs::namespace::Op;
-use pohmelfs::types::*;
+use pohmelfs_base::namespace::Op;
+use pohmelfs_base::types::*;
 
 use super::{Script, Told, number};
 

@@ -1,8 +1,8 @@
 //! Runs the golden scripts in `tests/golden/`. Each file shows one idea: commands, each followed by its
 //! answer.
 //!
-//! `UPDATE=1 cargo test --test namespace_golden` writes new answers: read the difference as carefully as
-//! code.
+//! `UPDATE=1 cargo test -p pohmelfs-base --test namespace golden` writes new answers: read the difference
+//! as carefully as code.
 //!
 //! ```text
 //! # comment
@@ -28,20 +28,17 @@
 //! `> hold NAME PATH` and `> tmpfile NAME` define such names. Each command takes one second; times are in
 //! seconds since the founding.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 mod lists;
 mod locking;
-#[path = "../namespace_support/mod.rs"]
-mod namespace_support;
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use bytes::Bytes;
-use namespace_support::{T0, World, check, name};
-use pohmelfs::namespace::{Op, map, orphans, reclaim_queue, sessions};
-use pohmelfs::types::*;
+use pohmelfs_base::namespace::{Op, map, orphans, reclaim_queue, sessions};
+use pohmelfs_base::types::*;
+
+use crate::world::{T0, World, check, name};
 
 struct Script {
     world: World,
@@ -471,7 +468,7 @@ fn replay(text: &str) -> String {
 
 #[test]
 fn golden_scripts_answer_as_written() {
-    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
+    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/golden");
     // Skip the subdirectory `bytes`: it contains no scripts, but the bytes of stored and sent values.
     let mut paths: Vec<_> = std::fs::read_dir(folder).unwrap().map(|e| e.unwrap().path()).collect();
     paths.retain(|path| path.is_file());

@@ -1,10 +1,10 @@
 //! A random namespace that is dumped and restored is the same, except for what belonged to sessions and
 //! servers.
 
-use pohmelfs::namespace::{SuperblockInfo, check, lineage, map, superblock};
+use pohmelfs_base::namespace::{SuperblockInfo, check, lineage, map, superblock};
 
-use super::namespace_support::{T0, name, open_session};
 use super::*;
+use crate::world::{T0, name, open_session};
 
 /// Where ids begin after the restores of these tests.
 const FLOOR: u64 = 1_800_000_000 << 24;
@@ -191,7 +191,7 @@ fn only_an_empty_cluster_is_restored() {
     let before = used.clone();
     assert_eq!(apply_to(&mut used, T0 + 9, begin.clone()), Err(FsError::NotEmpty));
     assert_eq!(used, before);
-    let told = pohmelfs::namespace::why_not_empty(&used).unwrap().unwrap();
+    let told = pohmelfs_base::namespace::why_not_empty(&used).unwrap().unwrap();
     assert!(told.contains("files and directories") && told.contains("3 data servers"), "{told}");
     let mut view = empty_cluster();
     apply_to(&mut view, T0 + 3, open_session()).unwrap();

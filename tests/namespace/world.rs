@@ -1,13 +1,11 @@
 //! Shared by the tests of the namespace: a namespace in memory that was just founded, with sessions, paths
 //! and blocks.
 
-#![allow(dead_code, reason = "each test binary uses its part")]
-
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use pohmelfs::namespace::{Command, MemoryView, Op, Reply, Txn, View, apply, query};
-use pohmelfs::types::*;
+use pohmelfs_base::namespace::{Command, MemoryView, Op, Reply, Txn, View, apply, query};
+use pohmelfs_base::types::*;
 
 /// The time when the cluster is founded, in nanoseconds since 1970.
 pub const T0: i64 = 1_700_000_000_000_000_000;
@@ -178,5 +176,5 @@ pub fn name(text: &str) -> Name {
 
 /// The broken invariants of a view.
 pub fn check(view: &dyn View) -> Vec<String> {
-    pohmelfs::namespace::check(view).unwrap()
+    pohmelfs_base::namespace::check(view).unwrap()
 }

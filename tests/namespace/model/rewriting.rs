@@ -1,12 +1,12 @@
 //! Rewrites change neither the contents nor the attributes of a file, whatever happens between plan and swap.
 //! Rewriting always comes to an end. The table in `golden_rewrites` lists which rewrites are expected.
 
-use pohmelfs::namespace::rewrite::{self, FileScan, Looked, Rewrite, SharedBlocks};
-use pohmelfs::namespace::{self, BackupStep, Op};
-use pohmelfs::types::*;
+use pohmelfs_base::namespace::rewrite::{self, FileScan, Looked, Rewrite, SharedBlocks};
+use pohmelfs_base::namespace::{self, BackupStep, Op};
+use pohmelfs_base::types::*;
 
-use super::namespace_support::{World, check, name};
 use super::{Dice, Model, Node, compare, housekeeping, seed, step, steps};
+use crate::world::{World, check, name};
 
 const K: u64 = 1 << 10;
 const M: u64 = 1 << 20;

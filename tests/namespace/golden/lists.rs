@@ -6,7 +6,7 @@
 use std::fmt::Write;
 
 use bytes::Bytes;
-use pohmelfs::types::*;
+use pohmelfs_base::types::*;
 
 use super::{Script, Told};
 

@@ -1,24 +1,20 @@
 //! Random commands have the same results on the namespace and on a simple tree in memory, and all invariants
 //! hold after each command.
 //!
-//! `SEED=7 STEPS=5000 cargo test --test namespace_model` repeats a run.
+//! `SEED=7 STEPS=5000 cargo test -p pohmelfs-base --test namespace model` repeats a run.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod namespace_support;
-#[path = "namespace_support/restored.rs"]
 mod restored;
-#[path = "namespace_support/rewriting.rs"]
 mod rewriting;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use namespace_support::{World, check, name};
-use pohmelfs::namespace::{
+use pohmelfs_base::namespace::{
     BlockUse, Command, Key, MemoryView, Op, Txn, apply, block_refs, orphans, query, reclaim_queue,
 };
-use pohmelfs::types::*;
+use pohmelfs_base::types::*;
+
+use crate::world::{World, check, name};
 
 /// xorshift64*: the same seed gives the same numbers on every machine.
 struct Dice(u64);
@@ -203,7 +199,7 @@ fn step(
     let parent = a_dir(dice);
     let text = dice.pick(&texts).clone();
     let root = Cred::root();
-    let next = pohmelfs::namespace::superblock(&world.view).unwrap().unwrap().next_inode;
+    let next = pohmelfs_base::namespace::superblock(&world.view).unwrap().unwrap().next_inode;
     let (what, update, expected) = match dice.below(19) {
         17.. => {
             let (from, to) = (a_file(dice), a_file(dice));
@@ -663,9 +659,9 @@ mod random_bytes {
 
     /// Runs every check, query and command of the log on this state, whatever the results.
     fn use_all(world: &MemoryView) {
-        let _ = pohmelfs::namespace::check(world);
-        let _ = pohmelfs::namespace::map(world);
-        let _ = pohmelfs::namespace::sessions(world);
+        let _ = pohmelfs_base::namespace::check(world);
+        let _ = pohmelfs_base::namespace::map(world);
+        let _ = pohmelfs_base::namespace::sessions(world);
         let _ = query(
             world,
             &Cred::root(),

@@ -1,0 +1,7 @@
+//! The rules of the namespace, without any server. This is a test of `pohmelfs-base`, so it needs no other
+//! crate of ours: `cargo test -p pohmelfs-base`.
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod golden;
+mod model;
+mod world;
