@@ -2,7 +2,6 @@
 
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::process::Command;
 
 use pohmelfs::client::Place;
 use pohmelfs_kit::{Cluster, Shape, content_of, load, until};
@@ -148,10 +147,8 @@ async fn during_the_grace_only_new_blocks_are_rewritten() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_clock_that_jumps_ends_neither_a_retention_nor_a_grace() {
     let mut cluster = Cluster::prepare(shape(1)).await;
-    let [file, library, clock] = ["dump", "clock.so", "clock"].map(|name| cluster.root().join(name));
-    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/siege/clock.c");
-    let built = Command::new("cc").args(["-shared", "-fPIC", source, "-ldl", "-o"]).arg(&library).status();
-    assert!(built.unwrap().success());
+    let [file, clock] = ["dump", "clock"].map(|name| cluster.root().join(name));
+    let library = pohmelfs_kit::clock::build(cluster.root()).unwrap();
     let shift = std::fs::File::create(&clock).unwrap();
     let set_ahead = |days: i64| shift.write_all_at(&(days * 86_400_000_000_000).to_ne_bytes(), 0).unwrap();
     set_ahead(0);

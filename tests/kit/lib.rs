@@ -8,6 +8,7 @@
 #![allow(missing_docs, reason = "only our own tests use this crate")]
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
+pub mod clock;
 pub mod cluster;
 pub mod grpc;
 pub mod http;

@@ -96,7 +96,7 @@ impl Hosts {
             Ok(()) => hosts.abilities.network = true,
             Err(e) => hosts.missing.push(format!("no partitions, loss and slow links: {e}")),
         }
-        let library = build_clock(root);
+        let library = pohmelfs_kit::clock::build(root);
         match &library {
             Ok(_) => hosts.abilities.clocks = true,
             Err(e) => hosts.missing.push(format!("no clock jumps: {e}")),
@@ -266,13 +266,4 @@ fn connect_all(count: usize) -> Result<(), String> {
         call(&["ip", "netns", "exec", &name, "nft", chain])?;
     }
     Ok(())
-}
-
-/// Builds the library that shifts the wall clock.
-fn build_clock(root: &Path) -> Result<PathBuf, String> {
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/siege/clock.c");
-    let library = root.join("clock.so");
-    let (source, target) = (source.to_string_lossy(), library.to_string_lossy());
-    call(&["cc", "-shared", "-fPIC", "-O2", "-o", &target, &source, "-ldl"])?;
-    Ok(library)
 }
