@@ -42,7 +42,7 @@ cargo clippy --lib --no-default-features --locked -- -D warnings
 
 if [ "${1:-}" != --no-tests ]; then
     step "dependencies and rules of the sources"
-    cargo test --locked --all-features --quiet --test dependencies --test tidy
+    cargo test --workspace --locked --all-features --quiet --test dependencies --test tidy
 fi
 # Check security advisories if cargo-deny is installed and can fetch their list. No other tool here knows that
 # list. scripts/before-release installs cargo-deny.

@@ -9,5 +9,5 @@ if [ "${1:-}" = --help ] || [ "${1:-}" = -h ]; then
     exit 0
 fi
 
-cargo clippy --fix --allow-dirty --allow-staged --all-targets
-cargo fmt
+cargo clippy --fix --allow-dirty --allow-staged --workspace --all-targets --all-features
+cargo fmt --all

@@ -22,7 +22,9 @@ use super::{LONG, http};
 
 /// Ports of servers. They are below the range from which the kernel takes ports for outgoing connections, so
 /// the port of a killed server is still free when it restarts.
-const PORTS: std::ops::Range<u16> = 10_000..32_000;
+const PORTS: std::ops::Range<u16> = 10_000..24_000;
+/// Ports for the servers of tests that take no [`Turn`].
+pub const SPARE_PORTS: std::ops::Range<u16> = 25_000..32_000;
 
 /// What a cluster consists of.
 #[derive(Clone, Debug)]
@@ -92,9 +94,9 @@ pub struct Cluster {
     _turn: Turn,
 }
 
-/// Maximum number of clusters that run on this machine at the same time, over all test processes. Two
-/// clusters fit on two processors, because a cluster under test uses less than half of that capacity.
-const TURNS: u16 = 2;
+/// Maximum number of clusters that run on this machine at the same time, over all test processes. They share
+/// two processors, because they mostly wait. `.config/nextest.toml` has the same number.
+const TURNS: u16 = 4;
 /// The number of the [`Turn`] that this process holds, or held last. Each turn has its own range of ports, so
 /// that no other cluster takes the ports of a killed server.
 static TURN: AtomicU16 = AtomicU16::new(0);

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use pohmelfs::client::{Client, ClientOptions};
 use pohmelfs::types::NodeAddress;
+use pohmelfs_kit::cluster::SPARE_PORTS;
 use rand::RngExt;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -77,7 +78,7 @@ impl Folder {
     /// Writes `one.toml` for a cluster of one machine. Returns the first of the ports that the machine uses.
     fn init_one(&self) -> u16 {
         let is_free = |port: &u16| [0, 10, 20, 50].iter().all(|n| pohmelfs::net::is_free(&at(port + n)));
-        let port = std::iter::repeat_with(|| rand::rng().random_range(10_000..32_000)).find(is_free).unwrap();
+        let port = std::iter::repeat_with(|| rand::rng().random_range(SPARE_PORTS)).find(is_free).unwrap();
         let dir = self.0.path().display();
         self.done(&format!("init --hosts {} --meta-dir {dir}/new --data-dirs {dir}/new", at(port)));
         self.write("one.toml", &self.read(&format!("127.0.0.1-{port}.toml")));

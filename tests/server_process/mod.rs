@@ -7,6 +7,7 @@ use std::net::TcpListener;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use pohmelfs_kit::cluster::SPARE_PORTS;
 use rand::RngExt;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -43,7 +44,7 @@ impl Server {
     fn new() -> Self {
         // Choose ports below the range that the system uses for outgoing connections. Otherwise such a
         // connection could take a port before the server binds it.
-        let bind = || TcpListener::bind(("127.0.0.1", rand::rng().random_range(10_000..32_000)));
+        let bind = || TcpListener::bind(("127.0.0.1", rand::rng().random_range(SPARE_PORTS)));
         let held: Vec<TcpListener> = std::iter::repeat_with(bind).flatten().take(2).collect();
         let at = |i: usize| held[i].local_addr().unwrap().to_string();
         let folder = tempfile::tempdir().unwrap();

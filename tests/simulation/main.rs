@@ -79,7 +79,9 @@ fn number(name: &str) -> Option<u64> {
 /// indexes. A run that does not end is killed, and counts as failed.
 fn child(seed: u64, keep: Option<&[usize]>) -> Output {
     let mut command = Command::new("timeout");
-    command.args(["--foreground", "--kill-after=5", RUN_SECS_MAX]).arg(std::env::current_exe().unwrap());
+    command.args(["--foreground", "--kill-after=5", RUN_SECS_MAX]);
+    // Nextest runs real clusters meanwhile. They go first, because their deadlines pass in real time.
+    command.args(std::env::var_os("NEXTEST").map(|_| "nice")).arg(std::env::current_exe().unwrap());
     command.args(["a_run", "--exact", "--ignored", "--nocapture", "--test-threads=1"]);
     command.env("POHMELFS_SEED", seed.to_string());
     if let Some(keep) = keep {
