@@ -456,5 +456,9 @@ fn golden_status_keys() {
         return;
     }
     let new: Vec<&String> = now.iter().filter(|key| !frozen.lines().any(|f| f == **key)).collect();
-    assert!(new.is_empty(), "{}: POHMELFS_GOLDEN=add cargo test --lib golden adds {new:?}", file.display());
+    assert!(
+        new.is_empty(),
+        "{}: POHMELFS_GOLDEN=add cargo test --workspace golden adds {new:?}",
+        file.display()
+    );
 }

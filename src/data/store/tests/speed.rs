@@ -1,5 +1,5 @@
 //! Measures how fast puts and reads are on the disk under the temporary directory. Run by hand, in release:
-//! `cargo test --release --lib data::store::tests::speed -- --ignored --nocapture`.
+//! `cargo test --release -p pohmelfs-data store::tests::speed -- --ignored --nocapture`.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
