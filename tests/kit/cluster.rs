@@ -104,11 +104,13 @@ static TURN: AtomicU16 = AtomicU16::new(0);
 /// The right to run a cluster on this machine: one at a time in each process, and at most [`TURNS`] on the
 /// machine.
 pub struct Turn {
-    _lock: File,
-    _within: MutexGuard<'static, ()>,
+    _locks: Option<(File, MutexGuard<'static, ()>)>,
 }
 
 impl Turn {
+    /// For a program that has a network of its own, and decides itself how many clusters run.
+    pub const UNLIMITED: Self = Self { _locks: None };
+
     pub async fn take() -> Self {
         static WITHIN: Mutex<()> = Mutex::const_new(());
         let within = WITHIN.lock().await;
@@ -122,7 +124,7 @@ impl Turn {
                 match locks[usize::from(turn)].try_lock() {
                     Ok(()) => {
                         TURN.store(turn, Ordering::Relaxed);
-                        return Self { _lock: locks.swap_remove(usize::from(turn)), _within: within };
+                        return Self { _locks: Some((locks.swap_remove(usize::from(turn)), within)) };
                     }
                     Err(TryLockError::WouldBlock) => {}
                     Err(TryLockError::Error(e)) => panic!("the lock of turn {turn}: {e}"),

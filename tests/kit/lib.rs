@@ -10,6 +10,8 @@
 
 pub mod clock;
 pub mod cluster;
+pub mod etcd;
+pub mod fragments;
 pub mod grpc;
 pub mod http;
 pub mod judges;

@@ -5,11 +5,9 @@
 //! themselves only check that writes go on. Each prints lines `PAUSE|system|event|rounds|median ms|worst ms`.
 //! `POHMELFS_ROUNDS` sets the number of rounds (default 3).
 
-mod etcd;
-
 use std::time::Duration;
 
-use pohmelfs_kit::{Cluster, Load, Shape, rounds, until};
+use pohmelfs_kit::{Cluster, Load, Shape, etcd, rounds, until};
 
 /// Number of clients. Each client makes one call at a time.
 const WRITERS: usize = 4;

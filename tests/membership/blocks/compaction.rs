@@ -3,72 +3,17 @@
 //! `scripts/bench-compaction` runs the long form of the test. There, `POHMELFS_BIN` names the program that
 //! runs the servers and reads the files.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use pohmelfs::client::{Client, OpenOptions, Place};
 use pohmelfs::types::Level;
+use pohmelfs_kit::Cluster;
+use pohmelfs_kit::fragments::{BLOCK, append, layout, overwrite};
 use pohmelfs_kit::wait::until_within;
-use pohmelfs_kit::{Cluster, content_of};
-use rand::rngs::StdRng;
-use rand::{RngExt, SeedableRng};
 
 use super::policies::shape;
 use super::{run, work};
-
-const PAGE: usize = 4096;
-const BLOCK: usize = 4 << 20;
-
-/// Writes a file, overwrites `count` random pages, and syncs after every 64 pages. Returns the file's
-/// contents.
-async fn overwrite(client: &Client, len: usize, count: usize) -> Vec<u8> {
-    let (mut bytes, mut dice) = (content_of("image", BLOCK).repeat(len / BLOCK), StdRng::seed_from_u64(27));
-    let file = client.open("/image", OpenOptions::writing()).await.unwrap();
-    file.write_at(0, bytes.clone().into()).await.unwrap();
-    for number in 0..count {
-        if number % 64 == 0 {
-            file.sync().await.unwrap();
-        }
-        let (at, page) = (dice.random_range(0..len / PAGE) * PAGE, format!("{number:16}").repeat(PAGE / 16));
-        bytes[at..at + PAGE].copy_from_slice(page.as_bytes());
-        file.write_at(at as u64, page.into()).await.unwrap();
-    }
-    file.close().await.unwrap();
-    bytes
-}
-
-/// Appends `count` lines of 100 bytes, and syncs after every 40 lines. A sync after each line would give the
-/// same extents, because adjacent inline extents are merged until they reach 4 KiB.
-async fn append(client: &Client, count: usize) -> Vec<u8> {
-    let (file, mut bytes) = (client.open("/log", OpenOptions::writing()).await.unwrap(), Vec::new());
-    for number in 0..count {
-        if number % 40 == 0 {
-            file.sync().await.unwrap();
-        }
-        let line = format!("{number:9} ").repeat(10);
-        file.write_at(bytes.len() as u64, line.clone().into()).await.unwrap();
-        bytes.extend_from_slice(line.as_bytes());
-    }
-    file.close().await.unwrap();
-    bytes
-}
-
-/// Returns three numbers for a file: its number of extents, the length of its blocks divided by its size, and
-/// the length of its inline bytes divided by its size.
-async fn layout(client: &Client, path: &str) -> (usize, f64, f64) {
-    let (attr, ranges) = client.locate(client.stat(path).await.unwrap().inode).await.unwrap();
-    let (mut blocks, mut inline) = (BTreeMap::new(), 0);
-    for range in &ranges {
-        match range.place {
-            Place::Block { block, .. } => blocks.extend([(block.id, f64::from(block.len))]),
-            _ => inline += range.len,
-        }
-    }
-    let stored = blocks.values().fold(0.0, |sum, len| sum + len);
-    (ranges.len(), stored / attr.size as f64, inline as f64 / attr.size as f64)
-}
 
 /// Reads a file with `program` and compares it. Returns MB/s.
 fn read(cluster: &Cluster, program: &Path, path: &str, bytes: &[u8]) -> f64 {

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use crate::{grpc, until};
 use bytes::BytesMut;
 use parking_lot::Mutex;
-use pohmelfs_kit::{grpc, until};
 use rustix::process::{Pid, Signal};
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
@@ -21,7 +21,8 @@ const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 const MOVE_LEADER: &str = "/etcdserverpb.Maintenance/MoveLeader";
 /// After this time without an answer, a client asks another member.
 const TRY: Duration = Duration::from_secs(1);
-const VALUE_LEN: usize = 128;
+/// Size of the value of each put: about as much as the records of a small file.
+pub const VALUE_LEN: usize = 128;
 
 /// The installed version of etcd, if there is one.
 pub fn version() -> Option<String> {
@@ -40,7 +41,7 @@ pub struct Etcd {
 impl Etcd {
     /// Starts three members, and waits until they are ready.
     pub async fn start() -> Self {
-        let ports = pohmelfs_kit::cluster::free_ports(6);
+        let ports = crate::cluster::free_ports(6);
         let mut etcd = Self {
             dir: tempfile::tempdir().unwrap(),
             clients: ports[..3].to_vec(),
@@ -105,7 +106,7 @@ impl Etcd {
         grpc::call(&send, MOVE_LEADER, &grpc::with_number(1, target)).await.unwrap();
     }
 
-    fn address(&self, member: usize) -> String {
+    pub fn address(&self, member: usize) -> String {
         format!("127.0.0.1:{}", self.clients[member])
     }
 
@@ -233,7 +234,7 @@ async fn write(shared: Arc<Shared>, addresses: Vec<String>, writer: usize) {
             if matches!(tokio::time::timeout(TRY, put).await, Ok(Ok(_))) {
                 break;
             }
-            assert!(began.elapsed() < pohmelfs_kit::LONG, "etcd does not come back");
+            assert!(began.elapsed() < crate::LONG, "etcd does not come back");
             link = None;
             turn += 1;
             // A pause, so that members which refuse at once are not asked in a busy loop.
