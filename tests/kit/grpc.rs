@@ -1,7 +1,7 @@
 //! Just enough of gRPC over HTTP/2 to put load on etcd. The messages are a few bytes each, and are encoded by
 //! hand.
 //!
-//! Used by `benches/etcd.rs` and `tests/pauses`. Not here: what is measured.
+//! Used by `benches/compare` and `tests/pauses`. Not here: what is measured.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use http::Request;

@@ -2,7 +2,7 @@
 //!
 //! Holds: only acknowledged operations are counted; a bench removes all files it made, also after a failure
 //! or Ctrl-C.
-//! Not here: comparisons with other systems (`scripts/bench-meta`, `scripts/bench-data`).
+//! Not here: comparisons with other systems (`scripts/bench`).
 
 mod data;
 mod meta;

@@ -1,0 +1,106 @@
+//! The filesystems that are compared: the disk, bindfs, MooseFS, and mounts of ours. Each is called a side.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use pohmelfs_kit::until;
+
+use crate::link::Link;
+use crate::machine::{HOST, has, new_dir, output, sh, shell, wait};
+use crate::ours::Ours;
+
+/// The columns of our mounts, each with its mount option.
+pub const MODES: [(&str, &str); 2] = [("write-through", "nowriteback"), ("write-back", "writeback")];
+
+/// A mounted filesystem. Drop it before its cluster.
+pub struct Side {
+    pub column: String,
+    pub root: PathBuf,
+    mount: Command,
+    unmount: Command,
+}
+
+impl Side {
+    /// Both commands get the mount point as their last argument.
+    fn new(column: &str, mount: Command, mut unmount: Command, link: Option<&Link>) -> Self {
+        let (root, mut mount) = (new_dir(), link.map(|link| link.behind(&mount)).unwrap_or(mount));
+        output(mount.arg(&root));
+        unmount.arg(&root);
+        Self { column: column.into(), root, mount, unmount }
+    }
+
+    pub fn disk() -> Self {
+        Self::new("the disk", shell(":"), shell(":"), None)
+    }
+
+    pub fn bindfs(column: &str, flags: &[&str]) -> Self {
+        let mut mount = Command::new("bindfs");
+        mount.arg("--multithreaded").args(flags).arg(new_dir());
+        Self::new(column, mount, Command::new("umount"), None)
+    }
+
+    pub fn ours(ours: &Ours, column: &str, options: &str, link: Option<&Link>) -> Self {
+        let mut mount = ours.command(&format!("mount -o separate,{options} --log-file"));
+        mount.arg(new_dir().join("log"));
+        Self::new(&ours.build.column(column), mount, ours.command("umount"), link)
+    }
+
+    /// Starts MooseFS if it is installed, and describes it in `method`. It runs until the suite ends.
+    pub fn moosefs(link: Option<&Link>, method: &mut String) -> Option<Self> {
+        if !["mfsmaster", "mfschunkserver", "mfsmount"].into_iter().all(has) {
+            return None;
+        }
+        let master = new_dir();
+        fs::write(master.join("metadata.mfs"), "MFSM NEW").unwrap();
+        start_moosefs("mfsmaster", master, "EXPORTS_FILENAME", "* / rw,alldirs,admin,maproot=0:0", "");
+        for port in 9431..=9433 {
+            let lines = format!("MASTER_HOST = {HOST}\nCSSERV_LISTEN_PORT = {port}\n");
+            let disk = new_dir().display().to_string();
+            start_moosefs("mfschunkserver", new_dir(), "HDD_CONF_FILENAME", &disk, &lines);
+        }
+        let mount = shell(&format!(r#"mfsmount "$1" -H {HOST} && mfssetgoal 3 "$1""#));
+        let side = Self::new("MooseFS", mount, Command::new("umount"), link);
+        wait(until("three copies in MooseFS", async || {
+            let probe = "echo x >probe && sync probe && mfsfileinfo probe && rm probe";
+            let ran = shell(probe).current_dir(&side.root).output().unwrap();
+            if String::from_utf8_lossy(&ran.stdout).contains("copy 3") {
+                Ok(())
+            } else {
+                Err(format!("{ran:?}"))
+            }
+        }));
+        *method += &format!(
+            "\nMooseFS {} keeps three copies; it has one master, no cipher, and does not fsync.",
+            sh("mfsmaster -v | grep -oE '[0-9]+[.][0-9.]+' | head -n1")
+        );
+        Some(side)
+    }
+
+    /// Replaces the mount by a new one, which has neither made nor seen any file.
+    pub fn remount(&mut self) {
+        output(&mut self.unmount);
+        output(&mut self.mount);
+    }
+}
+
+impl Drop for Side {
+    fn drop(&mut self) {
+        // After a failure, the mount goes away with the suite's namespaces.
+        if !std::thread::panicking() {
+            output(&mut self.unmount);
+        }
+    }
+}
+
+/// Starts a server in `dir`. Each kind needs a second file with a list, which the key `list_key` names.
+fn start_moosefs(program: &str, dir: PathBuf, list_key: &str, list: &str, lines: &str) {
+    let path = dir.display();
+    let config = format!(
+        "WORKING_USER = root\nWORKING_GROUP = root\nNICE_LEVEL = 0\n\
+         DATA_PATH = {path}\n{list_key} = {path}/list\n{lines}"
+    );
+    fs::write(dir.join("list"), format!("{list}\n")).unwrap();
+    fs::write(dir.join("config"), config).unwrap();
+    output(Command::new(program).arg("-c").arg(dir.join("config")).arg("start"));
+}

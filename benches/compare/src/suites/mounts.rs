@@ -1,0 +1,121 @@
+//! The suites that run the work of `files` on several sides: `mount`, `link` and `keys`.
+
+use std::time::Duration;
+
+use super::files::{PARTS, Run};
+use crate::link::Link;
+use crate::machine::{MIB, has, output, sh};
+use crate::ours::Ours;
+use crate::plan::Plan;
+use crate::sides::{MODES, Side};
+use crate::table::Table;
+
+fn clusters(plan: &Plan) -> Vec<Ours> {
+    plan.builds().iter().map(|build| Ours::start(plan, build, 3, 3)).collect()
+}
+
+pub fn mount(plan: &Plan) -> Vec<Table> {
+    let (clusters, time) = (clusters(plan), plan.time(3_000));
+    let mut method = format!("Three replicas, {time:?} for each rate. A cold row begins with a new mount.");
+    let mut sides = vec![Side::disk()];
+    if has("bindfs") {
+        let nothing_kept = ["-o", "entry_timeout=0,attr_timeout=0,negative_timeout=0"];
+        sides.push(Side::bindfs("passthrough, no names kept", &nothing_kept));
+        sides.push(Side::bindfs("passthrough", &[]));
+        method += &format!(" The passthrough is {}.", sh("bindfs --version | head -n1"));
+    }
+    sides.extend(Side::moosefs(None, &mut method));
+    let first = sides.len();
+    sides.extend(
+        clusters.iter().flat_map(|ours| MODES.map(|(name, mode)| Side::ours(ours, name, mode, None))),
+    );
+    let stats = output(clusters[0].command("stats").arg(&sides[first].root));
+    let transport =
+        stats.split_once("transport ").unwrap().1.split(|c: char| !c.is_alphabetic()).next().unwrap();
+    let mut table = Table::new(format!("{method}\nOur mounts use the transport `{transport}`."))
+        .ratio("write-through", "passthrough")
+        .ratio("write-back", "passthrough")
+        .ratio("write-back", "MooseFS");
+    for _ in 0..plan.runs(3) {
+        for part in PARTS.into_iter().filter(|part| plan.has(part)) {
+            Run::part(part, plan, time, &mut sides, &mut table);
+        }
+        for ours in clusters.iter().filter(|_| plan.has("metadata")) {
+            creates(ours, time, &ours.build.column("write-through"), &mut table);
+        }
+    }
+    vec![table]
+}
+
+pub fn link(plan: &Plan) -> Vec<Table> {
+    let (clusters, link) = (clusters(plan), Link::new(Duration::from_millis(1)));
+    let mut method = format!(
+        "Three replicas. A round trip between mount and servers takes {:.2} ms.\n\
+         A cold row begins with a new mount.",
+        link.round_trip_ms()
+    );
+    let mut sides = Vec::from_iter(Side::moosefs(Some(&link), &mut method));
+    sides.extend(clusters.iter().map(|ours| Side::ours(ours, "write-back", "writeback", Some(&link))));
+    let mut table = Table::new(method).ratio("write-back", "MooseFS");
+    let parts = if plan.only.is_empty() { vec!["tree".into()] } else { plan.only.clone() };
+    for part in (0..plan.runs(3)).flat_map(|_| &parts) {
+        Run::part(part, plan, plan.time(3_000), &mut sides, &mut table);
+    }
+    vec![table]
+}
+
+/// The turns are short, because the speed of a disk drifts. They make few files, because background work
+/// slows both clusters down. Each run has new clusters, because the ratio of one pair can be off by a tenth
+/// for as long as that pair runs. Lookups are left out, because clients answer them from their own records.
+pub fn keys(plan: &Plan) -> Vec<Table> {
+    let (time, size, turn_count) = (plan.time(100), plan.mebibytes(64), plan.size(20, 1));
+    let mut table = Table::new(format!(
+        "In each run, a new cluster with keys and one without take {turn_count} turns\n\
+         of {time:?} or {size} MiB. \
+         The mounts write through."
+    ))
+    .ratio("with keys", "without keys");
+    for _ in 0..plan.runs(5) {
+        let (mut clusters, mut sides, mut turns) = (Vec::new(), Vec::new(), Table::default());
+        for build in plan.builds() {
+            for (name, no_keys) in [("without keys", true), ("with keys", false)] {
+                let mut plan = plan.clone();
+                plan.no_keys = no_keys;
+                let ours = Ours::start(&plan, &build, 3, 3);
+                sides.extend(plan.has("mount").then(|| Side::ours(&ours, name, "nowriteback", None)));
+                clusters.push((ours, build.column(name)));
+            }
+        }
+        for part in ["calls", "mount", "bulk"].into_iter().filter(|part| plan.has(part)) {
+            for _ in 0..turn_count {
+                match part {
+                    "calls" => {
+                        clusters.iter().for_each(|(ours, column)| creates(ours, time, column, &mut turns))
+                    }
+                    "bulk" => clusters.iter().for_each(|(ours, column)| bulk(ours, size, column, &mut turns)),
+                    _ => ["metadata", "small"]
+                        .iter()
+                        .for_each(|part| Run::part(part, plan, time, &mut sides, &mut turns)),
+                }
+                clusters.reverse();
+                sides.reverse();
+            }
+        }
+        table.add_medians(&turns);
+    }
+    vec![table]
+}
+
+fn creates(ours: &Ours, time: Duration, column: &str, table: &mut Table) {
+    for line in ours.bench_meta(time, "--no-lookups --callers 1,16") {
+        let row = format!("without a mount: create, {} at a time, 1/s", line["callers"]);
+        table.add(&row, column, line["rate"].as_f64().unwrap());
+    }
+}
+
+fn bulk(ours: &Ours, size: usize, column: &str, table: &mut Table) {
+    for line in ours.bench(&format!("data --size {size}M")) {
+        let row = format!("without a mount: {}, MiB/s", line["what"].as_str().unwrap());
+        table.add(&row, column, line["bytes_per_second"].as_f64().unwrap() / MIB as f64);
+    }
+}
