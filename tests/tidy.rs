@@ -207,12 +207,6 @@ const LONG_FUNCTIONS: &[(&str, &str)] = &[
 /// files, the one idea that these files implement together). The list may only become shorter.
 const CIRCLES: &[(&str, &[&str], &str)] = &[
     (
-        "src/client",
-        &["blocks", "claims", "connection", "owner", "records", "ticket"],
-        "the connection holds the state of each part, and the calls are recursive: a query may flush the \
-         owner's log, which uploads a block, which fetches the cluster map by a query",
-    ),
-    (
         "src/meta/state",
         &["core", "memory", "writer"],
         "the state in memory, and the thread that writes it to disk",

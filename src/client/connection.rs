@@ -1,96 +1,72 @@
-//! The state that all clones of a client share (servers, session, cluster map), and the calls that use it.
+//! The first layer of a client: the metadata servers, the session, the tokens and the cluster map.
 //!
-//! Every call of the library ends in [`Core::update`], [`Core::query`] or [`Core::request`].
-//! Holds: an update keeps its request id, however often it is sent. After a session is gone, the next call
-//! opens a new one for all callers. The parts of a call that need a server are boxed, so that a call that is
-//! answered locally does not allocate and copy their large futures.
-//! Not here: the background workers (`workers`), what the calls mean (`names`).
+//! `blocks` and `core` send their requests to metadata servers through here.
+//! Holds: no answer comes from a cache, and no request waits for a higher layer. After a session is gone, the
+//! next call opens a new one for all callers.
+//! Not here: updates (`updates`), the background workers (`workers`), what the calls mean (`names`).
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::{Notify, Semaphore, mpsc};
+use tokio::sync::Notify;
 
 use crate::runtime::{self, Handle, Instant, Tasks};
 use crate::types::{
-    ClusterMap, Cred, Epoch, FsError, LogIndex, OpenSession, Query, QueryReply, RequestId, SessionId, Update,
-    UpdateReply, codec,
+    BlockId, ClusterMap, Cred, Epoch, FsError, LogIndex, OpenSession, Query, QueryReply, RequestId,
+    SessionId, Token, Update, UpdateReply, codec,
 };
 use crate::wire::claims::ClaimsRequest;
 use crate::wire::message::{MetaReply, MetaRequest, Reading, UpdateRequest};
 use crate::wire::needs::Need;
+use crate::wire::rights::RightsRequest;
 use crate::wire::{Applied, RpcError};
 
-use super::blocks::budget::FailedLen;
-use super::blocks::data_servers::DataServers;
-use super::blocks::known_policies::KnownPolicies;
-use super::blocks::sector_cache::SectorCache;
-use super::claims::Claims;
 use super::error::ClientError;
 use super::metadata::majority_read::{Answer, MajorityReads, Question};
 use super::metadata::retry::{Patience, Watch, exchange};
 use super::metadata::servers::MetaServers;
 use super::metadata::session::Session;
 use super::options::ClientOptions;
-use super::owner::Ownership;
-use super::records::KeptRecords;
-use super::ticket::Ticket;
 use super::tokens::Tokens;
-
-/// Pause before the client resends an update that the cluster has deferred ([`FsError::TooManyInFlight`]).
-const NO_ROOM_PAUSE: Duration = Duration::from_millis(20);
 
 /// Pause between two requests for the map of a new cluster. The first leader needs a few fsyncs to found the
 /// cluster.
 const FOUNDING_PAUSE: Duration = Duration::from_millis(100);
 
-/// An update without a deadline is sent in rounds, each as long as an ordinary call. This is the pause
-/// between two rounds.
-const UNSETTLED_PAUSE: Duration = Duration::from_millis(500);
-
 /// How long the client avoids [`Query::Here`] after an older server refused it. Servers are upgraded one
 /// after the other, within minutes.
 const UNKNOWN_PAUSE: Duration = Duration::from_secs(10);
 
-/// If a query finds claims of other clients, this client recalls the claims and repeats the query, at most
-/// this many times. Each repeat may find new claimed files, even under the same names. Without a bound,
-/// listing a directory would never end while another client keeps filling it.
-const RECALL_ROUNDS_MAX: usize = 3;
+/// A cache whose contents depend on the map or the session. It hears of a new one before the call that has
+/// brought it returns. The connection may hold a lock meanwhile, so no method may wait or use the connection.
+pub(super) trait Observer: Send + Sync {
+    fn follow_map(&self, map: &ClusterMap);
 
-/// Shared state of a client.
-pub(super) struct Core {
+    fn follow_session(&self, _session: SessionId) {}
+}
+
+/// A client's connection to the metadata servers.
+pub(super) struct Connection {
     pub(super) options: ClientOptions,
     /// The runtime that the client was made in; calls may come from other runtimes.
     pub(super) home: Handle,
     pub(super) servers: MetaServers,
     majority_reads: MajorityReads,
     pub(super) tokens: Arc<Tokens>,
-    pub(super) data: DataServers,
-    pub(super) policies: KnownPolicies,
-    /// The unused part of the memory budget for blocks in flight (see [`super::blocks::budget`]).
-    pub(super) budget: Arc<Semaphore>,
-    /// The unused part of a second memory budget, for blocks that are read ahead.
-    pub(super) ahead: Arc<Semaphore>,
-    /// Cached sectors of blocks.
-    pub(super) sectors: SectorCache,
-    pub(super) records: Arc<KeptRecords>,
-    pub(super) claims: Arc<Claims>,
-    pub(super) owner: Ownership,
-    /// The dirty bytes of all files: programs wrote them, and their upload has not begun.
-    dirty: AtomicUsize,
-    /// The total size of the blocks that could not be stored, over all files.
-    pub(super) failed: FailedLen,
+    observers: Vec<Arc<dyn Observer>>,
     pub(super) tasks: Tasks,
     /// Wakes the worker that fetches the map: an answer showed a newer epoch.
     pub(super) map_wanted: Notify,
     /// Wakes the probing worker: a metadata server failed.
     pub(super) probe_wanted: Notify,
-    pub(super) settle: mpsc::UnboundedSender<Ticket>,
     map: RwLock<Arc<ClusterMap>>,
     epoch: AtomicU64,
+    /// See [`Connection::newest_epoch`].
+    seen_epoch: AtomicU64,
+    /// How often the client has begun to send a log again. A map that is on its way then is fetched again.
+    pub(super) resends: AtomicU64,
     session: RwLock<Option<Arc<Session>>>,
     renewing: tokio::sync::Mutex<()>,
     closed: AtomicBool,
@@ -116,41 +92,31 @@ impl Watch for Plain<'_> {
     }
 }
 
-impl Core {
-    /// Makes a core that has no session and no map yet.
+impl Connection {
+    /// Makes a connection that has no session and no map yet.
     pub(super) fn new(
         servers: MetaServers,
         options: ClientOptions,
-        settle: mpsc::UnboundedSender<Ticket>,
+        observers: Vec<Arc<dyn Observer>>,
     ) -> Self {
-        let budget = Arc::new(Semaphore::new(super::blocks::budget::units(options.memory_max)));
-        let (key, tokens) = (servers.key.clone(), servers.tokens.clone());
         Self {
+            options,
             home: Handle::current(),
+            tokens: servers.tokens.clone(),
             servers,
             majority_reads: MajorityReads::default(),
-            data: DataServers::new(options.label.clone(), key, tokens.clone(), Handle::current()),
-            tokens,
-            budget,
-            policies: KnownPolicies::default(),
-            ahead: Arc::new(Semaphore::new(super::blocks::budget::units(options.read_ahead_max))),
-            sectors: SectorCache::new(options.cache_max),
-            records: Arc::default(),
-            claims: Arc::default(),
-            owner: Ownership::default(),
-            dirty: AtomicUsize::new(0),
-            failed: FailedLen::default(),
+            observers,
             tasks: Tasks::new(),
             map_wanted: Notify::new(),
             probe_wanted: Notify::new(),
-            settle,
             map: RwLock::new(Arc::new(ClusterMap::default())),
             epoch: AtomicU64::new(0),
+            seen_epoch: AtomicU64::new(0),
+            resends: AtomicU64::new(0),
             session: RwLock::new(None),
             renewing: tokio::sync::Mutex::new(()),
             closed: AtomicBool::new(false),
             here_unknown: Mutex::default(),
-            options,
         }
     }
 
@@ -169,30 +135,16 @@ impl Core {
         Epoch(self.epoch.load(Ordering::Relaxed))
     }
 
+    /// The newest epoch that an answer has shown. The client may not have fetched that map yet.
+    pub(super) fn newest_epoch(&self) -> Epoch {
+        Epoch(self.seen_epoch.load(Ordering::Relaxed)).max(self.epoch())
+    }
+
     pub(super) fn saw_epoch(&self, epoch: Epoch) {
         if epoch > self.epoch() {
-            self.policies.saw(epoch);
+            self.seen_epoch.fetch_max(epoch.0, Ordering::Relaxed);
             self.map_wanted.notify_one();
         }
-    }
-
-    /// Updates the total when the dirty bytes of one file change from `before` to `now`.
-    pub(super) fn count_dirty(&self, before: usize, now: usize) {
-        if now >= before {
-            self.dirty.fetch_add(now - before, Ordering::Relaxed);
-        } else {
-            self.dirty.fetch_sub(before - now, Ordering::Relaxed);
-        }
-    }
-
-    /// Dirty bytes of all files.
-    pub(super) fn dirty_len(&self) -> usize {
-        self.dirty.load(Ordering::Relaxed)
-    }
-
-    /// True if all files together hold more dirty bytes than allowed.
-    pub(super) fn is_dirty_full(&self) -> bool {
-        self.dirty_len() > self.options.dirty_max
     }
 
     /// Marks the client as closed, so that new calls fail.
@@ -210,7 +162,13 @@ impl Core {
         *self.here_unknown.lock() = Some(runtime::now() + UNKNOWN_PAUSE);
     }
 
-    fn check_open(&self) -> Result<(), ClientError> {
+    /// Fails if the client is closed, or its key does not allow `query`.
+    pub(super) fn may_ask(&self, query: &Query) -> Result<(), ClientError> {
+        self.check_open()?;
+        self.require(Need::of_query(query))
+    }
+
+    pub(super) fn check_open(&self) -> Result<(), ClientError> {
         if self.closed.load(Ordering::Relaxed) { Err(ClientError::Closed) } else { Ok(()) }
     }
 
@@ -228,7 +186,7 @@ impl Core {
         Ok(self.exchange(deadline, patience, &mut Plain(request)).await?)
     }
 
-    async fn exchange(
+    pub(super) async fn exchange(
         &self,
         deadline: Instant,
         patience: Patience,
@@ -237,77 +195,19 @@ impl Core {
         Box::pin(exchange(&self.servers, deadline, patience, || self.probe_wanted.notify_one(), watch)).await
     }
 
-    /// Sends a query to the namespace.
-    ///
-    /// # Errors
-    /// When the namespace answers with an error; when no server answers before the call's deadline.
-    pub(super) async fn query(&self, cred: &Cred, query: Query) -> Result<QueryReply, ClientError> {
-        self.query_until(cred, query, self.deadline()).await
-    }
-
-    /// As [`Core::query`], with the caller's own deadline.
-    ///
-    /// # Errors
-    /// As [`Core::query`].
-    pub(super) async fn query_until(
-        &self,
-        cred: &Cred,
-        query: Query,
-        deadline: Instant,
-    ) -> Result<QueryReply, ClientError> {
-        self.check_open()?;
-        self.require(Need::of_query(&query))?;
-        if let Some(result) = self.answer_from_here(cred, &query) {
-            return Ok(result?);
-        }
-        Ok(Box::pin(self.query_since(cred, query, None, deadline)).await?.0)
-    }
-
-    /// As [`Core::query_until`], but the answer need only include the updates up to the log index `since`.
-    /// Also returns the log index that the answer has reached, if that index is known.
-    ///
-    /// # Errors
-    /// As [`Core::query`].
-    pub(super) async fn query_since(
-        &self,
-        cred: &Cred,
-        query: Query,
-        since: Option<LogIndex>,
-        deadline: Instant,
-    ) -> Result<(QueryReply, Option<LogIndex>), ClientError> {
-        let mut answer = self.query_past_owners(cred, &query, since, false, deadline).await?;
-        // Recall each file only once. If the file is claimed again, the writes under the new claim began
-        // after this query, so the answer need not show them.
-        let mut recalled = BTreeSet::new();
-        for _ in 0..RECALL_ROUNDS_MAX {
-            let is_own = |session| self.live_session().is_some_and(|own| own.id() == session);
-            answer.claims.retain(|claim| !is_own(claim.session) && recalled.insert(claim.inode));
-            if answer.claims.is_empty() {
-                break;
-            }
-            self.recall_claims(answer.claims, deadline).await?;
-            answer = self.query_past_owners(cred, &query, None, false, deadline).await?;
-        }
-        Ok((answer.result?, answer.as_of))
-    }
-
-    /// As [`Core::query_since`], but recalls nothing: the answer may lack unpublished writes, and changes
-    /// that owners have not sent yet.
+    /// Sends a query to the servers. The answer includes the updates up to the log index `since`, or all
+    /// updates. It lacks what clients have not published or sent yet, and names their claims and grants.
     ///
     /// # Errors
     /// When there was no answer before the deadline.
-    pub(super) async fn query_published(
+    pub(super) async fn query(
         &self,
         cred: &Cred,
         query: &Query,
         since: Option<LogIndex>,
         deadline: Instant,
     ) -> Result<Answer, ClientError> {
-        self.check_open()?;
-        self.require(Need::of_query(query))?;
-        if let Some(result) = self.answer_by_records(cred, query).await {
-            return Ok(Answer { result, epoch: self.epoch(), as_of: None, claims: Vec::new() });
-        }
+        self.may_ask(query)?;
         let mut question = Question { cred, query: query.clone(), epoch: self.epoch(), since };
         // Use a majority read, with two exceptions. `LockWaits` is answered only after an event, long after
         // the witnesses have answered, so comparing their log ends would prove nothing. And for a confined
@@ -331,181 +231,6 @@ impl Core {
         let answer = Answer::of(reply).map_err(|other| unexpected(&other))?;
         self.saw_epoch(answer.epoch);
         Ok(answer)
-    }
-
-    /// Changes the namespace exactly once, however often the update has to be sent.
-    ///
-    /// # Errors
-    /// When the namespace refuses the update; when the session expired while the outcome was unknown; when
-    /// the call's deadline has passed.
-    pub(super) async fn update(&self, cred: &Cred, update: Update) -> Result<UpdateReply, ClientError> {
-        let deadline = self.deadline();
-        loop {
-            let session = self.session(deadline).await?;
-            match self.update_in(&session, cred, update.clone(), deadline).await {
-                // This call is the first to learn that the session is gone. The update had no effect, so the
-                // loop sends it again in a new session.
-                Err(ClientError::SessionExpired { applied: Applied::No, .. }) => {}
-                other => return other,
-            }
-        }
-    }
-
-    /// As [`Core::update`], but only in `session`, because the update depends on that session's blocks or
-    /// handles.
-    ///
-    /// # Errors
-    /// As [`Core::update`].
-    pub(super) async fn update_in(
-        &self,
-        session: &Arc<Session>,
-        cred: &Cred,
-        update: Update,
-        deadline: Instant,
-    ) -> Result<UpdateReply, ClientError> {
-        self.check_open()?;
-        if session.is_gone() {
-            return Err(ClientError::SessionExpired { session: session.id(), applied: Applied::No });
-        }
-        if self.owner.has_no_loss()
-            && let Some(result) = self.log_now(session, cred, &update)
-        {
-            return Ok(result?);
-        }
-        Box::pin(self.send_in(session, cred, update, deadline)).await
-    }
-
-    /// The part of [`Core::update_in`] that may have to wait.
-    async fn send_in(
-        &self,
-        session: &Arc<Session>,
-        cred: &Cred,
-        update: Update,
-        deadline: Instant,
-    ) -> Result<UpdateReply, ClientError> {
-        if self.owner.is_on()
-            && let Some(reply) =
-                Box::pin(self.update_as_owner(session, cred, &update, Some(deadline))).await?
-        {
-            return Ok(reply);
-        }
-        let began = runtime::now();
-        let taken = runtime::timeout_at(deadline, Ticket::take(session, cred, update, &self.settle)).await;
-        let Ok(mut ticket) = taken else {
-            // The update got no request id in time, because earlier updates of the session still wait for
-            // their answers.
-            let last = Box::new(RpcError::NoLeader);
-            return Err(ClientError::Rpc { last, attempts: 0, after: began.elapsed(), applied: Applied::No });
-        };
-        ticket.begin_updating(&self.records);
-        self.run(&mut ticket, deadline).await.inspect(|reply| self.note_sent(reply))
-    }
-
-    /// As [`Core::update_in`], without a deadline: returns only with an answer, or when the session is gone.
-    ///
-    /// # Errors
-    /// When the namespace refuses the update; when the session is gone, in which case the outcome may stay
-    /// unknown for good.
-    pub(super) async fn update_for_sure(
-        &self,
-        session: &Arc<Session>,
-        cred: &Cred,
-        update: Update,
-    ) -> Result<UpdateReply, ClientError> {
-        if self.owner.is_on()
-            && let Some(reply) = Box::pin(self.update_as_owner(session, cred, &update, None)).await?
-        {
-            return Ok(reply);
-        }
-        self.send_for_sure(session, cred, update).await
-    }
-
-    /// As [`Core::update_for_sure`], but the update goes straight to the cluster, never into an owner's log.
-    pub(super) async fn send_for_sure(
-        &self,
-        session: &Arc<Session>,
-        cred: &Cred,
-        update: Update,
-    ) -> Result<UpdateReply, ClientError> {
-        if session.is_gone() {
-            return Err(ClientError::SessionExpired { session: session.id(), applied: Applied::No });
-        }
-        let mut ticket = Ticket::take(session, cred, update, &self.settle).await;
-        ticket.begin_updating(&self.records);
-        loop {
-            match self.run(&mut ticket, self.deadline()).await {
-                // An attempt of this round or an earlier one may have taken effect.
-                Err(ClientError::Rpc { applied, last, .. })
-                    if Applied::Maybe == applied || ticket.applied() == Applied::Maybe =>
-                {
-                    if session.is_gone() {
-                        let applied = Applied::Maybe;
-                        return Err(ClientError::SessionExpired { session: session.id(), applied });
-                    }
-                    logs::debug!(error = %last, "an update of a file has no answer yet");
-                    runtime::sleep(UNSETTLED_PAUSE).await;
-                }
-                settled => return settled,
-            }
-        }
-    }
-
-    /// Sends the request of a ticket until it is answered.
-    ///
-    /// # Errors
-    /// As [`Core::update`].
-    pub(super) async fn run(
-        &self,
-        ticket: &mut Ticket,
-        deadline: Instant,
-    ) -> Result<UpdateReply, ClientError> {
-        let began = runtime::now();
-        loop {
-            let reply = self.exchange(deadline, Patience::Short, ticket).await;
-            if reply.as_ref().is_err_and(|e| e.is_denial()) && ticket.is_refused_in_doubt(FsError::Denied) {
-                continue;
-            }
-            let (result, epoch, then) = match reply? {
-                MetaReply::Updated { result, epoch } => (result, epoch, None),
-                MetaReply::Changed { result, epoch, then } => (result, epoch, then),
-                MetaReply::SessionGone => (Err(FsError::SessionExpired), self.epoch(), None),
-                other => return Err(unexpected(&other)),
-            };
-            match result {
-                Err(FsError::TooManyInFlight) => {
-                    // The cluster does not store this refusal as the reply for the request id. So the update
-                    // can be sent again under the same id, and may then succeed.
-                    ticket.not_applied();
-                    if runtime::now() + NO_ROOM_PAUSE >= deadline {
-                        let reason = FsError::TooManyInFlight.to_string();
-                        return Err(put_off(reason, began, ticket.applied()));
-                    }
-                    // Do not resend a claim under this request id; the caller asks again with a new id. A
-                    // claim may be deferred for a long time. An id that stayed unanswered for so long would
-                    // hold up the session's later updates.
-                    if ticket.is_claim() {
-                        return Err(FsError::TooManyInFlight.into());
-                    }
-                    runtime::sleep(NO_ROOM_PAUSE).await;
-                }
-                Err(FsError::SessionExpired) => {
-                    ticket.answered();
-                    ticket.session().set_gone();
-                    let (session, applied) = (ticket.session().id(), ticket.applied());
-                    return Err(ClientError::SessionExpired { session, applied });
-                }
-                Err(FsError::NoSpace) if ticket.is_refused_in_doubt(FsError::NoSpace) => {}
-                result => {
-                    ticket.answered();
-                    ticket.learn(&result, then);
-                    self.saw_epoch(epoch);
-                    let Some(result) = ticket.meaning(result) else {
-                        return Err(ClientError::GivenUp { after: began.elapsed() });
-                    };
-                    return Ok(result?);
-                }
-            }
-        }
     }
 
     /// The session; opens a new one if the last one is gone.
@@ -545,7 +270,7 @@ impl Core {
                     let mut current = self.session.write();
                     let session = Arc::new(Session::new(session, ttl, current.as_ref()));
                     session.confirm(sent);
-                    self.records.set_session(session.id());
+                    self.observers.iter().for_each(|observer| observer.follow_session(session.id()));
                     *current = Some(session.clone());
                     drop(current);
                     self.saw_epoch(epoch);
@@ -562,10 +287,77 @@ impl Core {
         self.session.read().as_ref().filter(|s| !s.is_gone()).cloned()
     }
 
+    /// True if `session` is the live session of this client.
+    pub(super) fn is_own(&self, session: SessionId) -> bool {
+        self.live_session().is_some_and(|own| own.id() == session)
+    }
+
     /// True if files are open but the client has no session. Without a session, the cluster cannot ask the
     /// client which files it has open.
     pub(crate) fn lacks_session(&self) -> bool {
         self.session.read().as_ref().is_some_and(|last| last.is_gone() && last.is_holding())
+    }
+
+    /// Checks that this client's key has the rights in `need`. If not, returns the error that a server would
+    /// give.
+    pub(super) fn require(&self, need: Need) -> Result<(), ClientError> {
+        let (attempts, after, applied) = (1, Duration::ZERO, Applied::No);
+        self.tokens.check(need).map_err(|last| ClientError::Rpc {
+            last: last.into(),
+            attempts,
+            after,
+            applied,
+        })
+    }
+
+    /// Makes sure that data servers will take blocks of `session`.
+    pub(super) async fn may_store(&self, session: &Session, deadline: Instant) -> Result<(), ClientError> {
+        self.require(Need::Write)?;
+        if self.tokens.lacks(session.id()) {
+            Box::pin(self.ask_tokens(session, deadline)).await
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Call this after a read of `block` has failed. If the block belongs to this client's session and the
+    /// session's token is missing, asks for the token. True if that request succeeded, so that another read
+    /// may work.
+    pub(super) async fn has_new_token(&self, block: BlockId, deadline: Instant) -> bool {
+        match self.live_session().filter(|own| own.id() == block.session && self.tokens.lacks(own.id())) {
+            // If the request for the token fails, drop its error: the caller reports the error of the read.
+            Some(own) => Box::pin(self.ask_tokens(&own, deadline)).await.is_ok(),
+            None => false,
+        }
+    }
+
+    async fn ask_tokens(&self, session: &Session, deadline: Instant) -> Result<(), ClientError> {
+        let request = MetaRequest::Rights(RightsRequest::Tokens(session.id()));
+        match self.request(&request, Patience::Short, deadline).await {
+            Ok(MetaReply::Done) => {}
+            Ok(MetaReply::SessionGone) => {
+                session.set_gone();
+                return Err(ClientError::SessionExpired { session: session.id(), applied: Applied::No });
+            }
+            Ok(other) => return Err(unexpected(&other)),
+            Err(error) if error.is_unknown_to_servers() => {}
+            Err(error) => return Err(error),
+        }
+        self.tokens.asked(session.id());
+        Ok(())
+    }
+
+    pub(super) async fn renew_tokens(&self) -> Result<(), ClientError> {
+        let _one_at_a_time = self.tokens.renewal.lock().await;
+        let session = self.session(self.deadline()).await?;
+        self.ask_tokens(&session, self.deadline()).await?;
+        for due in self.tokens.tidy(|inode| session.holds(inode)).chunks(Token::BATCH_MAX) {
+            self.tokens.set_renewing(due);
+            let asked = self.ask_tokens(&session, self.deadline()).await;
+            self.tokens.set_renewing(&[]);
+            asked?;
+        }
+        Ok(())
     }
 
     /// Fetches the first map. A new cluster has no map until its first leader has founded it. Until then the
@@ -604,14 +396,21 @@ impl Core {
     /// Fetches the map even if its epoch is the same: the free space in the map changes without a new epoch.
     ///
     /// # Errors
-    /// As [`Core::refresh_map`].
+    /// As [`Connection::refresh_map`].
     pub(super) async fn fetch_room(&self, deadline: Instant) -> Result<Arc<ClusterMap>, ClientError> {
         self.fetch_map(Epoch(0), deadline).await
     }
 
     async fn fetch_map(&self, newer_than: Epoch, deadline: Instant) -> Result<Arc<ClusterMap>, ClientError> {
         let query = Query::Map { newer_than };
-        match self.query_until(&Cred::root(), query, deadline).await? {
+        let answer = loop {
+            let resends = self.resends.load(Ordering::Relaxed);
+            let answer = Box::pin(self.query(&Cred::root(), &query, None, deadline)).await?;
+            if resends == self.resends.load(Ordering::Relaxed) {
+                break answer;
+            }
+        };
+        match answer.result? {
             QueryReply::Map(Some(map)) => {
                 let map = Arc::<ClusterMap>::from(map);
                 {
@@ -624,8 +423,7 @@ impl Core {
                 }
                 let _home = self.home.enter();
                 self.servers.learn(&map);
-                self.data.learn(&map);
-                self.records.follow_map(map.epoch);
+                self.observers.iter().for_each(|observer| observer.follow_map(&map));
                 // The probing worker contacts servers that are new in the map.
                 self.probe_wanted.notify_one();
                 logs::debug!(epoch = map.epoch.0, "got a new cluster map");

@@ -9,11 +9,15 @@
 //! Not here: what the namespace permits (`namespace`), what servers do (`meta`, `data`), the kernel
 //! (`mount`).
 //!
-//! Reading order: `options`, `error`; `metadata` (requests to metadata servers), `blocks` (requests to data
-//! servers), `connection` (all calls pass through it), `ticket` (an update on its way), `records` (the cache
-//! of names and attributes), `names` (directories, attributes, locks), `file` (open files, whole files),
-//! `claims` and `owner` (changes that are not durable yet), `tokens` and `rights` (confined keys),
-//! `shortcuts` (calls as in `std::fs`), `workers`.
+//! Reading order: `options`, `error`, and then the three layers, each of which uses only the earlier ones:
+//!
+//! 1. `connection`: uncached requests to metadata servers, with `tokens` and `metadata`.
+//! 2. `blocks`: requests to data servers.
+//! 3. `core`: coherent queries and updates. It joins `records` (the cache of names and attributes), `ticket`
+//!    and `updates` (updates on their way), and `claims` and `owner` (changes that are not durable yet).
+//!
+//! On top are `workers` and the calls of [`Client`]: `names` (directories, attributes, locks), `file` (open
+//! files, whole files), `write_back`, `rights` (keys), `shortcuts` (calls as in `std::fs`).
 
 use pohmelfs_base::{namespace, placement, types, wire};
 use pohmelfs_transport::{net, runtime};
@@ -21,6 +25,7 @@ use pohmelfs_transport::{net, runtime};
 mod blocks;
 mod claims;
 mod connection;
+mod core;
 mod error;
 mod file;
 mod metadata;
@@ -32,7 +37,9 @@ mod rights;
 mod shortcuts;
 mod ticket;
 mod tokens;
+mod updates;
 mod workers;
+mod write_back;
 
 #[doc(hidden)]
 #[allow(clippy::unwrap_used, reason = "a test fails by panicking")]
@@ -48,20 +55,20 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 use crate::net::Key;
-use crate::types::{ClusterMap, Cred, NodeAddress, NodeId, SessionId};
+use crate::types::{ClusterMap, Cred, InodeId, NodeAddress, NodeId, SessionId};
 use crate::wire::RpcError;
 use crate::wire::message::{DataReply, DataRequest, MetaReply, MetaRequest};
 
-use self::connection::Core;
+use self::core::Core;
 use self::metadata::retry::Patience;
 use self::metadata::servers::MetaServers;
 
-pub use self::blocks::extents::{Located, Place, Replica};
 pub use self::blocks::stream::{BlockReader, BlockWriter};
 pub use self::claims::ClaimUse;
 pub use self::error::ClientError;
 pub use self::file::by_inode::{Held, Opened, SeekFor};
 pub use self::file::cursor::FileCursor;
+pub use self::file::extents::{Located, Place, Replica};
 pub use self::file::overlay::Overlay;
 pub use self::file::put::PutOptions;
 pub use self::file::reader::Reader;
@@ -101,8 +108,8 @@ struct StopOnDrop(Arc<Core>);
 
 impl Drop for StopOnDrop {
     fn drop(&mut self) {
-        self.0.set_closed();
-        self.0.tasks.signal_stop();
+        self.0.connection.set_closed();
+        self.0.connection.tasks.signal_stop();
     }
 }
 
@@ -141,8 +148,8 @@ impl Client {
         let cred = Arc::new(options.cred.clone());
         let deadline = runtime::now() + options.connect_timeout;
         let core = Arc::new(Core::new(MetaServers::new(addresses, &options, key), options, settle));
-        core.first_map(deadline).await?;
-        core.session(deadline).await?;
+        core.connection.first_map(deadline).await?;
+        core.connection.session(deadline).await?;
         workers::start(&core, settling);
         Ok(Self { _owner: Arc::new(StopOnDrop(core.clone())), core, cred, umask: 0 })
     }
@@ -150,7 +157,7 @@ impl Client {
     /// The client's key, if it has one.
     #[must_use]
     pub fn key(&self) -> Option<&Key> {
-        self.core.servers.key.as_ref()
+        self.core.connection.servers.key.as_ref()
     }
 
     /// The same client with the rights of `cred`.
@@ -175,32 +182,32 @@ impl Client {
     /// The current session. `None` from the expiry of a session until the next call opens a new one.
     #[must_use]
     pub fn session_id(&self) -> Option<SessionId> {
-        self.core.live_session().map(|s| s.id())
+        self.core.connection.live_session().map(|s| s.id())
     }
 
     /// Bytes that are dirty in all files of this client: written, but not being sent to data servers yet.
     #[must_use]
     pub fn dirty_len(&self) -> usize {
-        self.core.dirty_len()
+        self.core.transfers.dirty_len()
     }
 
     /// True if more bytes are dirty than `ClientOptions::dirty_max` allows.
     #[must_use]
     pub fn is_dirty_full(&self) -> bool {
-        self.core.is_dirty_full()
+        self.core.transfers.is_dirty_full()
     }
 
     /// True while blocks are being transferred over a slow network. A long wait for a block, or for the
     /// memory that a block occupies, is then no sign of a failure: the caller may go on waiting.
     #[must_use]
     pub fn is_moving(&self) -> bool {
-        self.core.data.is_moving()
+        self.core.transfers.data.is_moving()
     }
 
     /// Statistics of the sector cache: bytes in it, reads that it served, and reads that it could not serve.
     #[must_use]
     pub fn cache_use(&self) -> (u64, u64, u64) {
-        self.core.sectors.usage()
+        self.core.transfers.sectors.usage()
     }
 
     /// Statistics of the cached records, from which this client answers queries about names and attributes by
@@ -208,6 +215,27 @@ impl Client {
     #[must_use]
     pub fn record_use(&self) -> RecordUse {
         self.core.records.usage()
+    }
+
+    /// For `so_long`, the client fetches no records into its cache, and so sends its queries to the servers.
+    /// Call this right after connecting: records that are cached already stay in use.
+    pub fn pause_caching(&self, so_long: Duration) {
+        // A longer time could overflow the clock.
+        const YEAR: Duration = Duration::from_secs(365 * 86_400);
+        self.core.records.pause(so_long.min(YEAR));
+    }
+
+    /// Attaches the kernel that gets this client's answers.
+    #[doc(hidden)]
+    pub fn attach_kernel(&self, kernel: Arc<dyn Kernel>) {
+        self.core.records.attach_kernel(kernel);
+    }
+
+    /// True if, for the next `span`, no other client changes a shown inode without a recall.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_protected(&self, inode: InodeId, span: Duration) -> bool {
+        self.core.records.are_leased_for(span) || self.core.owner.has(inode)
     }
 
     /// The number of files and directories on which this client has a lease now.
@@ -225,7 +253,7 @@ impl Client {
     /// The newest cluster map known to this client.
     #[must_use]
     pub fn map(&self) -> Arc<ClusterMap> {
-        self.core.map()
+        self.core.connection.map()
     }
 
     /// Fetches the cluster map if the cluster has a newer one.
@@ -233,7 +261,7 @@ impl Client {
     /// # Errors
     /// If no server answers.
     pub async fn refresh_map(&self) -> Result<Arc<ClusterMap>, ClientError> {
-        self.core.refresh_map(self.core.deadline()).await
+        self.core.connection.refresh_map(self.core.deadline()).await
     }
 
     /// Sends a request to the metadata servers; meant for tools. The request must do no harm when it is
@@ -244,7 +272,7 @@ impl Client {
     /// If no server answers in time.
     pub async fn request(&self, request: &MetaRequest, timeout: Duration) -> Result<MetaReply, ClientError> {
         let deadline = runtime::now() + timeout;
-        match (self.core.request(request, Patience::Whole, deadline).await?, request) {
+        match (self.core.connection.request(request, Patience::Whole, deadline).await?, request) {
             // The reply says that another client must publish its changes first. But the caller expects
             // `Answered` as the reply to every query. So `query_since` recalls that client's claims or grants
             // and repeats the query.
@@ -256,7 +284,7 @@ impl Client {
                     Ok((reply, _)) => Ok(reply),
                     Err(error) => Err(error.fs().ok_or(error)?),
                 };
-                let map = self.core.refresh_map(deadline).await?;
+                let map = self.core.connection.refresh_map(deadline).await?;
                 let addresses = if map.epoch == *epoch { Vec::new() } else { map.addresses_in(&result) };
                 Ok(MetaReply::Answered { result, epoch: map.epoch, addresses, as_of: None })
             }
@@ -280,7 +308,8 @@ impl Client {
                 reason: format!("data server {node} is not in the cluster map"),
             });
         };
-        let answer = self.core.data.get(&map, server).call(request, bytes::Bytes::new(), timeout).await?;
+        let answer =
+            self.core.transfers.data.get(&map, server).call(request, bytes::Bytes::new(), timeout).await?;
         let reply = answer.reply;
         Ok(reply)
     }
@@ -288,8 +317,8 @@ impl Client {
     /// Ends the session and closes all clones of this client. Bytes that were written to open files but not
     /// flushed are lost.
     pub async fn close(self) {
-        self.core.end_write_back().await;
-        self.core.set_closed();
-        self.core.tasks.stop_within(CLOSE_TIMEOUT).await;
+        self.core.owner.end_write_back(self.core.deadline()).await;
+        self.core.connection.set_closed();
+        self.core.connection.tasks.stop_within(CLOSE_TIMEOUT).await;
     }
 }

@@ -83,7 +83,8 @@ async fn updates_go_to_the_leader_or_to_others_when_it_fails() {
             loop {
                 // This read reveals the leader, whichever server answers: each witness names the leader.
                 client.stat("/").await.unwrap();
-                let server = client.core.servers.pick(client.core.servers.start_of_update(), 0);
+                let server =
+                    client.core.connection.servers.pick(client.core.connection.servers.start_of_update(), 0);
                 if *server.address() == leader.address {
                     return;
                 }
@@ -101,7 +102,7 @@ async fn updates_go_to_the_leader_or_to_others_when_it_fails() {
 async fn a_client_that_only_updates_follows_the_leader() {
     let fake = Fake::start(3, 0).await;
     let client = fake.client().await;
-    let (servers, name) = (&client.core.servers, crate::types::Name::new("f").unwrap());
+    let (servers, name) = (&client.core.connection.servers, crate::types::Name::new("f").unwrap());
     for (leader, node) in fake.meta.iter().zip(1..) {
         *fake.world.leader.lock() = Some(NodeId(node));
         let followed = async {
@@ -133,7 +134,7 @@ async fn calls_may_come_from_any_runtime() {
         tokio::task::spawn_blocking(elsewhere).await.unwrap();
     }
     // At most two runtimes have connections to each server: the test's runtime and the last round's runtime.
-    assert!(client.core.servers.list().iter().all(|server| server.line_count() <= 2));
+    assert!(client.core.connection.servers.list().iter().all(|server| server.line_count() <= 2));
     client.stat("/2").await.unwrap();
 }
 
@@ -163,7 +164,7 @@ async fn a_new_client_gets_to_know_all_servers() {
     let fake = Fake::start(5, 0).await;
     let client = fake.client().await;
     let known = async {
-        while (0..5).any(|start| client.core.servers.majority(start).is_none()) {
+        while (0..5).any(|start| client.core.connection.servers.majority(start).is_none()) {
             runtime::sleep(Duration::from_millis(1)).await;
         }
     };
@@ -265,9 +266,8 @@ async fn calls_go_on_when_a_metadata_server_dies_or_falls_silent() {
     }
     assert_eq!(client.stat("/d").await.unwrap().nlink, 14);
     // By now the client has marked the silent server as suspect, and avoids it.
-    assert!(
-        client.core.servers.list().iter().any(|s| s.address() == &fake.meta[1].address && s.is_suspect())
-    );
+    let servers = client.core.connection.servers.list();
+    assert!(servers.iter().any(|s| s.address() == &fake.meta[1].address && s.is_suspect()));
 }
 
 /// Imitates an election, during which no server can complete an update. One server is alive and makes the
@@ -278,7 +278,7 @@ async fn an_update_waits_at_a_live_server_and_silent_ones_are_found() {
     let fake = Fake::start(3, 0).await;
     let client = fake.connect(ClientOptions::default()).await;
     client.mkdir("/known", 0o755).await.unwrap();
-    let asked = client.core.servers.pick(client.core.servers.start_of_update(), 0);
+    let asked = client.core.connection.servers.pick(client.core.connection.servers.start_of_update(), 0);
     let at = fake.meta.iter().position(|m| m.address == *asked.address()).unwrap();
     let silent = &fake.meta[(at + 1) % 3];
     fake.meta[at].set(Fault::Waits(700));
@@ -291,7 +291,7 @@ async fn an_update_waits_at_a_live_server_and_silent_ones_are_found() {
     }
     assert_eq!(fake.world.update_count.load(Ordering::Relaxed), before + 1, "it was sent once");
     assert!(!asked.is_suspect(), "a server that lets the caller wait is not suspected");
-    let servers = client.core.servers.list();
+    let servers = client.core.connection.servers.list();
     assert!(
         servers.iter().any(|s| *s.address() == silent.address && s.is_suspect()),
         "the silent server is suspected"
@@ -391,7 +391,7 @@ async fn an_update_takes_effect_exactly_once() {
     }
     *fake.world.dice.lock() = None;
     // Dropped calls are settled in the background: wait until all are.
-    let session = client.core.live_session().unwrap();
+    let session = client.core.connection.live_session().unwrap();
     while session.unanswered() > 0 {
         runtime::sleep(Duration::from_millis(5)).await;
     }
@@ -504,7 +504,7 @@ async fn a_read_succeeds_if_its_block_was_replaced_meanwhile() {
     let plan = client.core.plan_page(client.cred(), inode, 0, u64::MAX).await.unwrap();
     let new = pattern(50_000, 6);
     client.put(&new[..], "/f", PutOptions::default()).await.unwrap();
-    let blocks::extents::Source::Block(old, _) = &plan.pieces[0].source else { panic!("{:?}", plan.pieces) };
+    let file::extents::Source::Block(old, _) = &plan.pieces[0].source else { panic!("{:?}", plan.pieces) };
     fake.data.values().for_each(|d| drop(d.blocks.lock().remove(&old.id)));
     let piece = plan.pieces[0].clone();
     let read = async |piece| {
@@ -533,9 +533,7 @@ async fn a_read_shows_one_moment_even_if_a_block_is_replaced_meanwhile() {
 
     for through_reader in [false, true] {
         let plan = client.core.plan_page(client.cred(), inode, 0, u64::MAX).await.unwrap();
-        let blocks::extents::Source::Block(old, _) = plan.pieces[0].source else {
-            panic!("{:?}", plan.pieces)
-        };
+        let file::extents::Source::Block(old, _) = plan.pieces[0].source else { panic!("{:?}", plan.pieces) };
         fake.data.values().for_each(|d| d.set(Fault::Late(300)));
         let reading = client.open("/f", OpenOptions::reading()).await.unwrap();
         let read = tokio::spawn(async move {
@@ -670,7 +668,7 @@ async fn a_late_publish_does_not_overwrite_a_newer_one() {
     fake.meta.iter().for_each(|m| m.set(Fault::None));
     while file.flush().await.is_err() {}
     // Wait until no update of this file is in flight, not even a repeated one.
-    let session = client.core.live_session().unwrap();
+    let session = client.core.connection.live_session().unwrap();
     while session.unanswered() > 0 {
         runtime::sleep(Duration::from_millis(5)).await;
     }

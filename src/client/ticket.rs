@@ -1,6 +1,6 @@
 //! Updates on their way. Each has a request id, and every id gets an answer, however the call ends.
 //!
-//! `connection` sends every update through a [`Ticket`].
+//! `updates` sends every update through a [`Ticket`].
 //! Holds: if a call is dropped while its outcome is unknown, its update is *given up*. The request id then
 //! counts as unanswered until the settling worker (in `workers`) has an answer for that id. To get the
 //! answer, the worker sends an update that changes nothing, under the same id. The worker does not resend the

@@ -2,7 +2,7 @@
 //!
 //! `metadata/retry` and `blocks/data_servers` call this module for every request. Holds: tokens are kept and
 //! sent only if the key has the role of a client; their number is bounded. Not here: asking for tokens
-//! (`rights`).
+//! (`connection`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -17,11 +17,14 @@ use crate::types::{Cred, InodeId, Query, Update, codec};
 use crate::wire::message::{BLOCKS_MAX, KeepAlive, MetaReply, MetaRequest, Reading, kind};
 
 use super::ClientError;
-use super::connection::Core;
+use super::blocks::abandoned;
+use super::connection::Connection;
+use super::core::{Core, recalls};
 use super::metadata::retry::Patience;
 use super::metadata::session::Session;
+use super::owner::sender;
 use super::ticket::Ticket;
-use super::{claims, records, rights};
+use super::{records, rights};
 
 /// Number of keep-alives per ttl of a session. One is not enough: an election may take a second or two, and
 /// several keep-alives may be lost.
@@ -41,19 +44,19 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Starts the workers.
 pub(super) fn start(core: &Arc<Core>, settling: mpsc::UnboundedReceiver<Ticket>) {
-    let tasks = &core.tasks;
+    let (connection, tasks) = (&core.connection, &core.connection.tasks);
     tasks.spawn("client-keep-alive", keep_alive(core.clone(), tasks.stopping()));
-    if core.tokens.is_confined() {
-        tasks.spawn("client-tokens", rights::renew(core.clone(), tasks.stopping()));
+    if connection.tokens.is_confined() {
+        tasks.spawn("client-tokens", rights::renew(connection.clone(), tasks.stopping()));
     }
-    tasks.spawn("client-abandoned", super::blocks::abandoned::report(core.clone(), tasks.stopping()));
-    tasks.spawn("client-map", follow_map(core.clone(), tasks.stopping()));
+    tasks.spawn("client-abandoned", abandoned::report(core.transfers.clone(), tasks.stopping()));
+    tasks.spawn("client-map", follow_map(connection.clone(), tasks.stopping()));
     tasks.spawn("client-settle", settle(core.clone(), settling, tasks.stopping()));
-    tasks.spawn("client-recalls", records::watch(core.clone(), tasks.stopping()));
-    tasks.spawn("client-claims", claims::exchange::serve(core.clone(), tasks.stopping()));
-    tasks.spawn("client-write-back", super::owner::sender::serve(core.clone(), tasks.stopping()));
-    tasks.spawn("client-probe", probe(core.clone(), tasks.stopping()));
-    tasks.spawn("client-leader", follow_leader(core.clone(), tasks.stopping()));
+    tasks.spawn("client-recalls", records::watch(connection.clone(), core.records.clone(), tasks.stopping()));
+    tasks.spawn("client-claims", recalls::serve(core.clone(), tasks.stopping()));
+    tasks.spawn("client-write-back", sender::serve(core.sender(), tasks.stopping()));
+    tasks.spawn("client-probe", probe(connection.clone(), tasks.stopping()));
+    tasks.spawn("client-leader", follow_leader(connection.clone(), tasks.stopping()));
 }
 
 /// Keeps the current session alive. If files are open but there is no session, opens a session. Closes the
@@ -62,19 +65,19 @@ async fn keep_alive(core: Arc<Core>, stop: StopSignal) {
     let mut heard = true;
     let (opening, keeping) = (Failures::default(), Failures::default());
     loop {
-        if core.lacks_session() {
+        if core.connection.lacks_session() {
             tokio::select! {
                 () = stop.stopped() => break,
                 // The stop signal may cancel this call after the cluster has opened the session. That session
                 // then expires by itself.
-                opened = core.session(core.deadline()) => if let Err(error) = opened
+                opened = core.connection.session(core.deadline()) => if let Err(error) = opened
                     && let Some(failures) = opening.failed(&error)
                 {
                     logs::warn!(%error, failures, "files are open, but no session can be opened");
                 }
             }
         }
-        let session = core.live_session();
+        let session = core.connection.live_session();
         // Without a session, pause only briefly: the next call opens a session, and its first keep-alive must
         // be sent in time.
         let pause = match session.as_ref() {
@@ -87,7 +90,7 @@ async fn keep_alive(core: Arc<Core>, stop: StopSignal) {
             // Only a stop cancels this sleep, and no work is lost with it.
             () = runtime::sleep(pause.max(Duration::from_millis(50))) => {}
         }
-        let Some(session) = core.live_session() else { continue };
+        let Some(session) = core.connection.live_session() else { continue };
         tokio::select! {
             () = stop.stopped() => break,
             // The stop signal may cancel this keep-alive. That does no harm, because the session is closed
@@ -95,10 +98,11 @@ async fn keep_alive(core: Arc<Core>, stop: StopSignal) {
             answered = keep_once(&core, &session, &keeping) => heard = answered,
         }
     }
-    if let Some(session) = core.live_session() {
-        let mut ticket = Ticket::take(&session, &Cred::root(), Update::CloseSession, &core.settle).await;
+    if let Some(session) = core.connection.live_session() {
+        let mut ticket =
+            Ticket::take(&session, &Cred::root(), Update::CloseSession, &core.updates.settle).await;
         let deadline = runtime::now() + CLOSE_TIMEOUT;
-        if let Err(error) = core.run(&mut ticket, deadline).await {
+        if let Err(error) = core.updates.run(&mut ticket, deadline).await {
             logs::debug!(session = session.id().0, %error, "cannot close the session: it will expire");
         }
         // Give the session up even if the cluster did not answer. The client then makes no attempt to settle
@@ -113,7 +117,7 @@ async fn keep_once(core: &Core, session: &Session, failures: &Failures) -> bool 
     loop {
         let request = MetaRequest::KeepAlive(KeepAlive { session: session.id(), handles: handles.clone() });
         let sent = runtime::now();
-        match core.request(&request, Patience::Short, sent + session.ttl() / KEEP_ALIVES).await {
+        match core.connection.request(&request, Patience::Short, sent + session.ttl() / KEEP_ALIVES).await {
             Ok(MetaReply::KeptAlive { ask, epoch }) => {
                 session.confirm(sent);
                 if let Some((failures, lasted)) = failures.ended() {
@@ -124,8 +128,8 @@ async fn keep_once(core: &Core, session: &Session, failures: &Failures) -> bool 
                         "keep-alives are answered again"
                     );
                 }
-                if epoch > core.epoch() {
-                    core.map_wanted.notify_one();
+                if epoch > core.connection.epoch() {
+                    core.connection.map_wanted.notify_one();
                 }
                 // Repeat which orphans are held, so that the leader goes on to ask about the others.
                 handles.retain(|(_, is_held)| *is_held);
@@ -164,18 +168,18 @@ async fn keep_once(core: &Core, session: &Session, failures: &Failures) -> bool 
 }
 
 /// Fetches the map whenever an answer showed a newer epoch.
-async fn follow_map(core: Arc<Core>, stop: StopSignal) {
+async fn follow_map(connection: Arc<Connection>, stop: StopSignal) {
     let failures = Failures::default();
     loop {
         tokio::select! {
             () = stop.stopped() => return,
             // Only the stop signal cancels this wait. The client is then closing, and needs no newer map.
-            () = core.map_wanted.notified() => {}
+            () = connection.map_wanted.notified() => {}
         }
         let fetched = tokio::select! {
             () = stop.stopped() => return,
             // It is safe to cancel the fetch: it changes nothing on the server.
-            fetched = core.refresh_map(core.deadline()) => fetched,
+            fetched = connection.refresh_map(connection.deadline()) => fetched,
         };
         if let Err(error) = fetched {
             // The client was closed a moment before this task got the stop signal.
@@ -186,7 +190,7 @@ async fn follow_map(core: Arc<Core>, stop: StopSignal) {
                 logs::warn!(%error, failures, "cannot refresh the cluster map");
             }
             runtime::sleep(RETRY_PAUSE).await;
-            core.map_wanted.notify_one();
+            connection.map_wanted.notify_one();
         }
     }
 }
@@ -209,7 +213,7 @@ async fn settle(core: Arc<Core>, mut dropped: mpsc::UnboundedReceiver<Ticket>, s
 
 async fn settle_one(core: &Core, mut ticket: Ticket) {
     while !ticket.session().is_gone() {
-        match core.run(&mut ticket, core.deadline()).await {
+        match core.updates.run(&mut ticket, core.deadline()).await {
             Err(super::ClientError::Rpc { last, .. }) => {
                 logs::debug!(error = %last, "a dropped call is not settled yet");
                 runtime::sleep(RETRY_PAUSE).await;
@@ -222,7 +226,7 @@ async fn settle_one(core: &Core, mut ticket: Ticket) {
 }
 
 /// Keeps the client's updates going straight to the leader.
-async fn follow_leader(core: Arc<Core>, stop: StopSignal) {
+async fn follow_leader(connection: Arc<Connection>, stop: StopSignal) {
     let following = async {
         // The first pauses are short, so that a program that runs for less than a second also finds the
         // leader. Many programs are that short.
@@ -230,7 +234,7 @@ async fn follow_leader(core: Arc<Core>, stop: StopSignal) {
         loop {
             runtime::sleep(pause).await;
             pause = (pause * 2).min(LEADER_PERIOD);
-            core.servers.check_leader().await;
+            connection.servers.check_leader().await;
         }
     };
     // It is safe to cancel `following`: a check of the leader changes nothing on the servers.
@@ -244,7 +248,7 @@ async fn follow_leader(core: Arc<Core>, stop: StopSignal) {
 /// Probes failed servers until they answer, so that no call has to test them. At the start, this worker also
 /// contacts the servers that no call has gone to yet, because a majority read needs their node ids
 /// (`servers::majority`).
-async fn probe(core: Arc<Core>, stop: StopSignal) {
+async fn probe(connection: Arc<Connection>, stop: StopSignal) {
     let mut pause = Duration::ZERO;
     loop {
         tokio::select! {
@@ -252,18 +256,23 @@ async fn probe(core: Arc<Core>, stop: StopSignal) {
             () = runtime::sleep(pause) => {}
         }
         pause = PROBE_PERIOD;
-        let silent: Vec<_> = core.servers.list().iter().filter(|s| s.is_to_be_probed()).cloned().collect();
+        let silent: Vec<_> =
+            connection.servers.list().iter().filter(|s| s.is_to_be_probed()).cloned().collect();
         if silent.is_empty() {
             tokio::select! {
                 () = stop.stopped() => return,
-                () = core.probe_wanted.notified() => continue,
+                () = connection.probe_wanted.notified() => continue,
             }
         }
-        let query = Query::Map { newer_than: core.epoch() };
+        let query = Query::Map { newer_than: connection.epoch() };
         // Probe with a linearizable query, so that a server that is cut off from the majority fails the
         // probe.
-        let request =
-            MetaRequest::Query { cred: Cred::root(), query, epoch: core.epoch(), reading: Reading::Exact };
+        let request = MetaRequest::Query {
+            cred: Cred::root(),
+            query,
+            epoch: connection.epoch(),
+            reading: Reading::Exact,
+        };
         let Ok(meta) = codec::encode(&request) else { return };
         let ask = silent.iter().map(|server| {
             let meta = meta.clone();
@@ -284,8 +293,8 @@ async fn probe(core: Arc<Core>, stop: StopSignal) {
         // open connections. These must belong to the runtime in which the client was made, so enter that
         // runtime first.
         {
-            let _home = core.home.enter();
-            core.servers.learn(&core.map());
+            let _home = connection.home.enter();
+            connection.servers.learn(&connection.map());
         }
     }
 }

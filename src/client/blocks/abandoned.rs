@@ -7,9 +7,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::super::connection::Core;
+use super::super::connection::Connection;
 use super::super::error::ClientError;
 use super::super::metadata::retry::Patience;
+use super::transfers::Transfers;
 use crate::runtime::{self, StopSignal};
 use crate::types::Unreferenced;
 use crate::wire::message::{BLOCKS_MAX, MetaRequest};
@@ -18,16 +19,16 @@ use crate::wire::message::{BLOCKS_MAX, MetaRequest};
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Sends the abandoned blocks until the client closes.
-pub(crate) async fn report(core: Arc<Core>, stop: StopSignal) {
+pub(crate) async fn report(transfers: Arc<Transfers>, stop: StopSignal) {
     let reports = async {
         loop {
-            core.data.abandoned.added.notified().await;
+            transfers.data.abandoned.added.notified().await;
             runtime::sleep(PAUSE).await;
-            let blocks = std::mem::take(&mut *core.data.abandoned.blocks.lock());
+            let blocks = std::mem::take(&mut *transfers.data.abandoned.blocks.lock());
             // One session at a time, because a request that names an ended session may be refused as a whole.
             for of_session in blocks.chunk_by(have_one_session) {
                 for page in of_session.chunks(BLOCKS_MAX) {
-                    if let Err(error) = send(&core, page).await {
+                    if let Err(error) = send(&transfers.connection, page).await {
                         logs::debug!(%error, "the blocks of failed uploads stay until the session ends");
                     }
                 }
@@ -45,6 +46,9 @@ fn have_one_session(a: &Unreferenced, b: &Unreferenced) -> bool {
     a.block.session == b.block.session
 }
 
-async fn send(core: &Core, blocks: &[Unreferenced]) -> Result<(), ClientError> {
-    core.request(&MetaRequest::Abandon(blocks.to_vec()), Patience::Short, core.deadline()).await.map(drop)
+async fn send(connection: &Connection, blocks: &[Unreferenced]) -> Result<(), ClientError> {
+    connection
+        .request(&MetaRequest::Abandon(blocks.to_vec()), Patience::Short, connection.deadline())
+        .await
+        .map(drop)
 }

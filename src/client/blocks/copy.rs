@@ -7,7 +7,8 @@ use std::ops::Range;
 
 use futures::{StreamExt, stream};
 
-use super::super::{Client, ClientError};
+use super::super::ClientError;
+use super::transfers::Transfers;
 use super::upload::BlockIds;
 use crate::namespace::rewrite::Rewrite;
 use crate::types::{BlockRef, ExtentSource};
@@ -25,11 +26,9 @@ struct Span {
     wanted: Vec<(Range<u32>, u32)>,
 }
 
-impl Client {
+impl Transfers {
     /// Writes the block that `rewrite` describes.
-    #[doc(hidden)]
-    pub async fn copy_block(&self, rewrite: &Rewrite) -> Result<BlockRef, ClientError> {
-        let core = &*self.core;
+    pub(crate) async fn copy_block(&self, rewrite: &Rewrite) -> Result<BlockRef, ClientError> {
         let mut bytes = vec![0; rewrite.len as usize];
         let mut ranges = Vec::new();
         for part in &rewrite.parts {
@@ -46,7 +45,7 @@ impl Client {
         }
         let read = |span: Span| async move {
             let Range { start, end } = span.range;
-            (core.read_block(&span.block, start, end - start, core.deadline()).await, span)
+            (self.read_block(&span.block, start, end - start, self.connection.deadline()).await, span)
         };
         let mut reads = stream::iter(spans(ranges)).map(read).buffer_unordered(READS_IN_FLIGHT);
         while let Some((read, span)) = reads.next().await {
@@ -57,16 +56,18 @@ impl Client {
                 bytes[to as usize..][..range.len()].copy_from_slice(&read[from..][..range.len()]);
             }
         }
-        let session = core.session(core.deadline()).await?;
-        let all =
-            rewrite.class.width().unwrap_or(core.refresh_map(core.deadline()).await?.layout.replica_count);
-        core.upload_in(
+        let session = self.connection.session(self.connection.deadline()).await?;
+        let all = rewrite
+            .class
+            .width()
+            .unwrap_or(self.connection.refresh_map(self.connection.deadline()).await?.layout.replica_count);
+        self.upload_in(
             &session,
             bytes.into(),
             &BlockIds::default(),
             rewrite.class,
             Some(all),
-            core.deadline(),
+            self.connection.deadline(),
         )
         .await
     }

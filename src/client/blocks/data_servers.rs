@@ -21,6 +21,7 @@ use crate::types::{BlockId, Checksum, ClusterMap, DataNode, NodeAddress, NodeId,
 use crate::wire::message::{DataReply, DataRequest, kind};
 use crate::wire::{Class, Hello, Role, RpcError};
 
+use super::super::connection::Observer;
 use super::super::tokens::Tokens;
 use super::short_reads::ShortReads;
 
@@ -351,12 +352,6 @@ impl DataServers {
         server
     }
 
-    /// Drops the connections to servers that were removed or have a new address.
-    pub(crate) fn learn(&self, map: &ClusterMap) {
-        let stays = |s: &DataServer| map.data.get(&s.node).is_some_and(|n| n.address == s.address);
-        self.open.lock().retain(|_, s| stays(s));
-    }
-
     /// True while blocks are being transferred over a slow network, from or to any server.
     pub(crate) fn is_moving(&self) -> bool {
         // A socket takes outgoing bytes in large portions, but delivers incoming bytes in small portions. So
@@ -368,6 +363,14 @@ impl DataServers {
     /// Servers that get no new blocks for now, as long as others can take them.
     pub(super) fn avoided(&self) -> Vec<NodeId> {
         self.open.lock().values().filter(|s| s.is_avoided() || s.is_full()).map(|s| s.node).collect()
+    }
+}
+
+impl Observer for DataServers {
+    /// Drops the connections to servers that were removed or have a new address.
+    fn follow_map(&self, map: &ClusterMap) {
+        let stays = |s: &DataServer| map.data.get(&s.node).is_some_and(|n| n.address == s.address);
+        self.open.lock().retain(|_, s| stays(s));
     }
 }
 

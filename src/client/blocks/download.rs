@@ -1,11 +1,11 @@
 //! Reads one block from the replica that first returns the right bytes.
 //!
-//! `extents` calls [`Core::read_block`]. Holds: the result has exactly the requested length. The server has
-//! verified the bytes; a whole block is also compared with the checksum of its extent. A silent server delays
+//! `file` calls [`Transfers::read_block`]. Holds: the result has exactly the requested length. The server
+//! has verified the bytes; a whole block is also compared with its extent's checksum. A silent server delays
 //! the read only by the *hedge delay*, the wait before a second replica is asked too. A server on a bad link
 //! delays the read only a little longer than a silent server does. If the link is slow to all servers, the
 //! read takes as long as the link needs.
-//! Not here: what to do when no replica can be read (`extents` checks whether the file has changed).
+//! Not here: what to do when no replica can be read (`file/extents` checks whether the file has changed).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,8 +19,8 @@ use crate::types::{BlockRef, Checksum, ClusterMap, NodeAddress, NodeId, NodeStat
 use crate::wire::RpcError;
 use crate::wire::message::{DataReply, DataRequest};
 
-use super::super::connection::Core;
 use super::data_servers::{Answer, Awaited, DataServer, MOVING_GAP, MOVING_MAX, Work};
+use super::transfers::Transfers;
 
 /// The hedge delay (the wait before a second replica is asked too) if the usual time of the first replica is
 /// unknown.
@@ -41,7 +41,7 @@ pub(crate) struct Unread {
     /// True if another attempt may succeed, because some server did not answer at all.
     pub(crate) transient: bool,
     /// True if the attempt took longer than usual because it kept waiting while bytes were arriving.
-    pub(super) is_slow: bool,
+    pub(crate) is_slow: bool,
     /// At least one replica exists but is damaged.
     is_damaged: bool,
 }
@@ -72,7 +72,7 @@ fn rank(state: NodeState, avoided: bool, usual: Option<Duration>, draw: u64) -> 
     (class, micros.saturating_mul(512 + draw) >> 9)
 }
 
-impl Core {
+impl Transfers {
     fn replicas(&self, map: &ClusterMap, block: &BlockRef, offset: u32) -> Vec<Arc<DataServer>> {
         // Any member of the group can answer for a coded block. The keeper of the wanted shard is preferred,
         // because the keeper can answer without asking other servers.
@@ -109,7 +109,7 @@ impl Core {
         }
         let unread = match Box::pin(self.read_replica(block, offset, len, deadline)).await {
             Err(unread) if unread.is_damaged => unread,
-            Err(_) if Box::pin(self.has_new_token(block.id, deadline)).await => {
+            Err(_) if Box::pin(self.connection.has_new_token(block.id, deadline)).await => {
                 return Box::pin(self.read_replica(block, offset, len, deadline)).await;
             }
             done => return done,
@@ -151,9 +151,9 @@ impl Core {
         len: u32,
         deadline: Instant,
     ) -> Result<Bytes, Unread> {
-        let mut map = self.map();
+        let mut map = self.connection.map();
         if !map.groups.contains_key(&block.group)
-            && let Ok(newer) = self.refresh_map(deadline).await
+            && let Ok(newer) = self.connection.refresh_map(deadline).await
         {
             map = newer;
         }
@@ -311,7 +311,7 @@ mod tests {
         let client = fake.client().await;
         let map = client.map();
         for node in map.data.values().skip(1) {
-            let server = client.core.data.get(&map, node);
+            let server = client.core.transfers.data.get(&map, node);
             server.gave(60_000, Duration::from_millis(1));
             // The client avoids the fast servers, so that it asks the slow server first.
             server.avoid();

@@ -3,7 +3,6 @@
 //! Holds: a policy is forgotten as soon as any answer shows a newer epoch of the map.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -19,7 +18,6 @@ const KEPT_MAX: usize = 4096;
 
 #[derive(Default)]
 pub(crate) struct KnownPolicies {
-    newest: AtomicU64,
     known: Mutex<Known>,
 }
 
@@ -31,15 +29,6 @@ struct Known {
 }
 
 impl KnownPolicies {
-    pub(crate) fn saw(&self, epoch: Epoch) {
-        self.newest.fetch_max(epoch.0, Relaxed);
-    }
-
-    /// The newest epoch that an answer has shown. The client may not have fetched that map yet.
-    pub(super) fn newest(&self) -> Epoch {
-        Epoch(self.newest.load(Relaxed))
-    }
-
     /// The last known policy of `inode`, and whether it still holds under `epoch`.
     pub(super) fn get(&self, inode: InodeId, epoch: Epoch) -> Option<(Policy, bool)> {
         let known = self.known.lock();

@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::super::connection::{Core, unexpected};
+use super::super::ClientError;
+use super::super::connection::unexpected;
 use super::super::metadata::retry::Patience;
 use super::super::metadata::session::Session;
-use super::super::{Client, ClientError};
+use super::transfers::Transfers;
 use super::upload::BlockIds;
 use crate::runtime::{self, Instant};
-use crate::types::{BlockRef, INLINE_LEN_MAX, InodeId, Layout, Policy, PolicyOf, StorageClass};
+use crate::types::{BlockRef, INLINE_LEN_MAX, InodeId, Policy, PolicyOf, StorageClass};
 use crate::wire::RpcError;
 use crate::wire::message::{MetaReply, MetaRequest};
 
@@ -24,41 +25,26 @@ const REFRESH_MAX: Duration = Duration::from_secs(1);
 /// The pause between two attempts while too few servers are up to meet the write rule.
 const AGAIN_PAUSE: Duration = Duration::from_millis(100);
 
-impl Client {
-    /// How this client stores new blocks of a file, or of new files in a directory.
-    ///
-    /// # Errors
-    /// When no server answers.
-    pub async fn layout(&self, inode: InodeId) -> Result<Layout, ClientError> {
-        Ok(self.core.policy_of(inode).await?.layout(self.map().layout))
-    }
-
-    /// The policy of a file or directory.
-    ///
-    /// # Errors
-    /// When no server answers, or the servers run a program too old to know policies.
-    pub async fn policy(&self, inode: InodeId) -> Result<PolicyOf, ClientError> {
-        self.core.ask_policy(inode, self.core.deadline()).await
-    }
-}
-
-impl Core {
-    async fn ask_policy(&self, inode: InodeId, deadline: Instant) -> Result<PolicyOf, ClientError> {
-        match self.request(&MetaRequest::Policy(inode), Patience::Short, deadline).await? {
+impl Transfers {
+    pub(crate) async fn ask_policy(
+        &self,
+        inode: InodeId,
+        deadline: Instant,
+    ) -> Result<PolicyOf, ClientError> {
+        match self.connection.request(&MetaRequest::Policy(inode), Patience::Short, deadline).await? {
             MetaReply::Policy(policy) => Ok(policy),
             other => Err(unexpected(&other)),
         }
     }
 
-    /// The policy for new blocks of a file, or of a new file in a directory.
+    /// The policy for new blocks of a file, or of a new file in a directory. The cluster must know `inode`.
     pub(crate) async fn policy_of(&self, inode: InodeId) -> Result<Policy, ClientError> {
-        let inode = self.owner.usable().map_or(inode, |grant| grant.records.policy_source(inode));
-        let epoch = self.policies.newest().max(self.epoch());
+        let epoch = self.connection.newest_epoch();
         let known = self.policies.get(inode, epoch);
         let deadline = match known {
             Some((policy, true)) => return Ok(policy),
-            Some(_) => self.deadline().min(runtime::now() + REFRESH_MAX),
-            None => self.deadline(),
+            Some(_) => self.connection.deadline().min(runtime::now() + REFRESH_MAX),
+            None => self.connection.deadline(),
         };
         let policy = match Box::pin(self.ask_policy(inode, deadline)).await {
             Ok(policy) => policy,
@@ -74,7 +60,7 @@ impl Core {
 
     /// The length of a full block under `policy`.
     pub(crate) fn block_len(&self, policy: Policy) -> usize {
-        (policy.layout(self.map().layout).block_len as usize).max(INLINE_LEN_MAX)
+        (policy.layout(self.connection.map().layout).block_len as usize).max(INLINE_LEN_MAX)
     }
 
     /// The length of a full block of `inode`.
@@ -85,8 +71,8 @@ impl Core {
         self.block_len(policy.ok().and_then(Result::ok).unwrap_or_default())
     }
 
-    /// [`Core::upload`] under `policy`. If no group of the policy's class takes the block, the upload tries
-    /// the default class with the same write rule.
+    /// [`Transfers::upload`] under `policy`. If no group of the policy's class takes the block, the upload
+    /// tries the default class with the same write rule.
     pub(crate) async fn upload_under(
         &self,
         policy: Policy,
@@ -94,11 +80,11 @@ impl Core {
         bytes: Bytes,
         ids: &BlockIds,
     ) -> Result<BlockRef, ClientError> {
-        let deadline = self.deadline();
+        let deadline = self.connection.deadline();
         if (policy.replica_count, policy.durable_min) == (None, None) {
             return self.upload(session, bytes, ids, deadline).await;
         }
-        let (cluster, mut class) = (self.map().layout, policy.class());
+        let (cluster, mut class) = (self.connection.map().layout, policy.class());
         let rule = policy.layout(cluster).durable_min;
         loop {
             match self.upload_in(session, bytes.clone(), ids, class, Some(rule), deadline).await {

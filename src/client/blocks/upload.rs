@@ -1,7 +1,7 @@
 //! Makes one block durable: chooses a group and sends the block to all its members, without waiting long for
 //! slow ones.
 //!
-//! `file` and `file/contents` call [`Core::upload`]. Holds: an upload returns a [`BlockRef`] only after as
+//! `file` and `owner` call [`Transfers::upload`]. Holds: an upload returns a [`BlockRef`] only after as
 //! many members of the group as the write rule asks (`durable_min`) have confirmed that the block is durable.
 //! An attempt with another group uses a new block id, so the copies of an abandoned attempt are garbage that
 //! nobody reads; an attempt with the same group sends the same block again.
@@ -24,10 +24,10 @@ use crate::types::{
 use crate::wire::message::{DataReply, DataRequest};
 use crate::wire::{Applied, RpcError};
 
-use super::super::connection::Core;
 use super::super::error::ClientError;
 use super::super::metadata::session::Session;
 use super::data_servers::{Abandoned, Answer, DataServer, Leaving, MOVING_MAX, Work};
+use super::transfers::Transfers;
 
 /// The minimum time to wait for the remaining members once the write rule is met.
 const STRAGGLER_MIN: Duration = Duration::from_millis(250);
@@ -131,7 +131,7 @@ fn is_full(map: &ClusterMap, demand: Demand, len: u64, full: &[NodeId]) -> bool 
     choose_in(map, demand, len, 0, full).is_none() && choose_in(map, demand, 0, 0, &[]).is_some()
 }
 
-impl Core {
+impl Transfers {
     /// Makes `bytes` (from 1 byte to a full block) durable as a new block. `ids` holds the block ids of
     /// earlier attempts with the same bytes.
     ///
@@ -149,11 +149,11 @@ impl Core {
         self.upload_in(session, bytes, ids, StorageClass::DEFAULT, None, deadline).await
     }
 
-    /// Like [`Core::upload`], into a group of `class`. If `write_rule` is `None`, the cluster's write rule
-    /// applies.
+    /// Like [`Transfers::upload`], into a group of `class`. If `write_rule` is `None`, the cluster's write
+    /// rule applies.
     ///
     /// # Errors
-    /// Those of [`Core::upload`]. If too few servers are usable (they are away or have just failed), an
+    /// Those of [`Transfers::upload`]. If too few servers are usable (they are away or have just failed), an
     /// upload into the default class waits for them. An upload into another class fails at once.
     pub(crate) async fn upload_in(
         &self,
@@ -178,11 +178,11 @@ impl Core {
             if session.is_gone() {
                 return Err(ClientError::SessionExpired { session: session.id(), applied: Applied::No });
             }
-            self.may_store(session, deadline).await?;
+            self.connection.may_store(session, deadline).await?;
             if let Some(target) = self.target(demand, u64::from(len), &full) {
                 let id = ids.id(target.group, session, &self.data.abandoned);
                 let block = BlockRef { id, group: target.group, len, checksum };
-                let durable_min = demand.durable_min(&self.map());
+                let durable_min = demand.durable_min(&self.connection.map());
                 let shards = shards(&target, block, &bytes).await?;
                 let attempt = store(&target, block, &bytes, &shards, durable_min, deadline).await;
                 if attempt.durable_count >= durable_min {
@@ -195,13 +195,14 @@ impl Core {
                 // every attempt.
                 if attempt.is_slow && !is_renewed {
                     is_renewed = true;
-                    deadline = deadline.max(self.deadline());
+                    deadline = deadline.max(self.connection.deadline());
                 }
                 // Some servers were full. Fetch a new map before failing with ENOSPC: other servers may have
                 // gained room that the old map does not show.
                 if !attempt.full.is_empty() {
                     full.extend(attempt.full);
-                    let map = self.fetch_room(deadline).await.unwrap_or_else(|_| self.map());
+                    let map =
+                        self.connection.fetch_room(deadline).await.unwrap_or_else(|_| self.connection.map());
                     if is_full(&map, demand, u64::from(len), &full) {
                         return Err(FsError::NoSpace.into());
                     }
@@ -216,7 +217,7 @@ impl Core {
                 failed_count += 1;
             } else if runtime::now() < deadline {
                 // A newer map may show servers that are back.
-                match self.fetch_room(deadline).await {
+                match self.connection.fetch_room(deadline).await {
                     // Servers are up but have no room: waiting would not help.
                     Ok(map) if is_full(&map, demand, u64::from(len), &full) => {
                         return Err(FsError::NoSpace.into());
@@ -240,7 +241,7 @@ impl Core {
     /// Chooses a group and the members to send the block to. Servers that failed lately are avoided while
     /// there are others; servers in `full`, which have just refused this block, are never chosen.
     fn target(&self, demand: Demand, len: u64, full: &[NodeId]) -> Option<Target> {
-        let map = self.map();
+        let map = self.connection.map();
         let mut avoided = self.data.avoided();
         avoided.extend(full);
         let seed = runtime::random_u64();

@@ -6,6 +6,7 @@
 //! Not here: when a file is claimed and published (`file/claimed`).
 
 pub(super) mod exchange;
+pub(super) mod grants;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -22,6 +23,12 @@ use crate::types::{Claim, InodeId};
 /// After the cluster has refused a claim because its format level is too low, the client claims no file for
 /// this long.
 const REFUSED_PAUSE: Duration = Duration::from_secs(5);
+
+/// Dropped claims are collected for this long, so that one command ends many of them.
+const GATHER: Duration = Duration::from_millis(50);
+
+/// Time between two searches for idle claims.
+const IDLE_PERIOD: Duration = Duration::from_secs(1);
 
 /// An open file that may hold a claim.
 pub(super) trait Claimant: Send + Sync {
@@ -87,6 +94,39 @@ impl Claims {
     /// Makes the client listen for recalls.
     pub(super) fn listen(&self) {
         self.used.notify_one();
+    }
+
+    /// Returns when the client must listen for recalls.
+    pub(super) async fn first_use(&self) {
+        self.used.notified().await;
+    }
+
+    /// Makes the file of a recalled claim publish its writes. True if the claim is no longer held.
+    pub(super) async fn give_back(&self, number: u64) -> bool {
+        let claimant = self.table.lock().held.get(&number).cloned().flatten();
+        if let Some(claimant) = claimant.as_ref().and_then(Weak::upgrade) {
+            claimant.give_back(number).await;
+        }
+        let mut table = self.table.lock();
+        let is_dropped = !table.held.contains_key(&number);
+        table.recalled += u64::from(is_dropped);
+        is_dropped
+    }
+
+    /// Waits for dropped claims that the cluster must hear of.
+    pub(super) async fn next_dropped(&self) -> Vec<Claim> {
+        self.dropped.notified().await;
+        runtime::sleep(GATHER).await;
+        std::mem::take(&mut self.table.lock().dropped)
+    }
+
+    /// Drops claims when they have become idle. Never returns.
+    pub(super) async fn drop_idle(&self) {
+        loop {
+            runtime::sleep(IDLE_PERIOD).await;
+            let claimants: Vec<_> = self.table.lock().held.values().flatten().cloned().collect();
+            claimants.iter().filter_map(Weak::upgrade).for_each(|claimant| claimant.drop_idle_claim());
+        }
     }
 
     /// Notes that the cluster's format level is too low for claims.

@@ -65,9 +65,10 @@ impl File {
             let mut offset = 0;
             let mut running: VecDeque<Task<_>> = VecDeque::new();
             while !rest.is_empty() || !running.is_empty() {
-                if !rest.is_empty() && running.len() < self.core().options.blocks_in_flight.max(1) {
+                if !rest.is_empty() && running.len() < self.core().connection.options.blocks_in_flight.max(1)
+                {
                     let part = rest.split_to(rest.len().min(self.full_len()));
-                    let permit = budget::take(&self.core().budget, part.len()).await;
+                    let permit = budget::take(&self.core().transfers.budget, part.len()).await;
                     running.push_back(self.upload_task(part, BlockIds::default(), permit));
                 } else if let Some(task) = running.pop_front() {
                     let block = task.await.unwrap_or(Err(ClientError::Closed))?;

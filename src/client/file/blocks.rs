@@ -8,8 +8,9 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 
+use crate::namespace::rewrite::Rewrite;
 use crate::runtime::{self, Task};
-use crate::types::{BlockRef, Policy};
+use crate::types::{BlockRef, InodeId, Layout, Policy, PolicyOf};
 
 use super::super::blocks::budget::{self, Permit};
 use super::super::blocks::upload::BlockIds;
@@ -28,13 +29,14 @@ impl File {
     /// is the number of dirty bytes of the file, and `more` is the number that a write adds.
     pub(super) async fn follow_policy(&self, held: usize, more: usize) {
         if (held..held + more).contains(&(Policy::BLOCK_LEN_MIN as usize)) {
-            self.0.block_len.store(Box::pin(self.core().block_len_of(self.inode())).await, Relaxed);
+            let source = self.core().owner.policy_source(self.inode());
+            self.0.block_len.store(Box::pin(self.core().transfers.block_len_of(source)).await, Relaxed);
         }
     }
 
     /// Brings the client's total of dirty bytes up to date with the dirty bytes of this file.
     pub(super) fn count(&self, state: &mut State) {
-        self.core().count_dirty(state.counted, state.dirty.len());
+        self.core().transfers.count_dirty(state.counted, state.dirty.len());
         state.counted = state.dirty.len();
     }
 
@@ -42,7 +44,7 @@ impl File {
     pub(super) async fn start_upload(&self, state: &mut State) {
         // Wait for the permit first, and only then take the bytes out of `dirty`. If the caller is dropped
         // during the wait, the bytes must still be in `dirty`.
-        let permit = budget::take(&self.core().budget, self.full_len()).await;
+        let permit = budget::take(&self.core().transfers.budget, self.full_len()).await;
         if let Some(block) = state.dirty.take_block(self.full_len()) {
             let ids = BlockIds::default();
             let task = self.upload_task(block.bytes.clone(), ids.clone(), permit);
@@ -65,13 +67,15 @@ impl File {
         let keeps = core.owner.is_on() && bytes.len() < self.full_len();
         // Run the upload in the client's runtime, not in the caller's. The upload may outlive the caller's
         // thread, and would also delay the other calls that this thread answers.
-        let _home = self.core().home.enter();
+        let _home = self.core().connection.home.enter();
         runtime::spawn("client-upload", async move {
             let _permit = permit;
-            let block =
-                core.upload_under(core.policy_of(inode).await?, &session, bytes.clone(), &ids).await?;
+            let block = core
+                .transfers
+                .upload_under(core.policy_of(inode).await?, &session, bytes.clone(), &ids)
+                .await?;
             if keeps {
-                core.sectors.put_block(block.id, &bytes);
+                core.transfers.sectors.put_block(block.id, &bytes);
             }
             Ok(block)
         })
@@ -82,8 +86,8 @@ impl File {
     pub(crate) async fn wait_for_oldest_blocks(&self, state: &mut State) -> Result<(), ClientError> {
         // When the failed blocks of all files exceed `dirty_max`, each file may keep only one block that is
         // not durable. Otherwise the files together would fill the memory.
-        let is_crowded = self.core().failed.len() > self.core().options.dirty_max;
-        let max = if is_crowded { 1 } else { self.core().options.blocks_in_flight.max(1) };
+        let is_crowded = self.core().transfers.failed.len() > self.core().connection.options.dirty_max;
+        let max = if is_crowded { 1 } else { self.core().connection.options.blocks_in_flight.max(1) };
         while state.pending.iter().filter(|p| p.is_to_be_stored()).count() >= max {
             let Some(oldest) = state.pending.iter().position(Pending::is_to_be_stored) else { break };
             self.finish_upload(state, oldest).await?;
@@ -95,7 +99,7 @@ impl File {
     async fn begin_again(&self, state: &mut State, index: usize) {
         if let PendingState::Failed(failed) = &state.pending[index].state {
             let bytes = failed.bytes().clone();
-            let permit = budget::take(&self.core().budget, bytes.len()).await;
+            let permit = budget::take(&self.core().transfers.budget, bytes.len()).await;
             let task = self.upload_task(bytes.clone(), state.pending[index].ids.clone(), permit);
             state.pending[index].state = PendingState::Uploading(bytes, task);
         }
@@ -104,7 +108,7 @@ impl File {
     /// Waits for an upload. If it has failed before, it is tried again.
     pub(super) async fn finish_upload(&self, state: &mut State, index: usize) -> Result<(), ClientError> {
         self.begin_again(state, index).await;
-        state.pending[index].finish(&self.core().failed).await
+        state.pending[index].finish(&self.core().transfers.failed).await
     }
 
     /// Waits for all uploads. Failed uploads are all restarted first, so that they run in parallel. Speed
@@ -115,7 +119,7 @@ impl File {
         }
         let mut first_error = None;
         for index in 0..state.pending.len() {
-            if let Err(e) = state.pending[index].finish(&self.core().failed).await {
+            if let Err(e) = state.pending[index].finish(&self.core().transfers.failed).await {
                 first_error = first_error.or(Some(e));
             }
         }
@@ -124,6 +128,28 @@ impl File {
 }
 
 impl Client {
+    /// How this client stores new blocks of a file, or of new files in a directory.
+    ///
+    /// # Errors
+    /// When no server answers.
+    pub async fn layout(&self, inode: InodeId) -> Result<Layout, ClientError> {
+        Ok(self.core.policy_of(inode).await?.layout(self.map().layout))
+    }
+
+    /// The policy of a file or directory.
+    ///
+    /// # Errors
+    /// When no server answers, or the servers run a program too old to know policies.
+    pub async fn policy(&self, inode: InodeId) -> Result<PolicyOf, ClientError> {
+        self.core.transfers.ask_policy(inode, self.core.deadline()).await
+    }
+
+    /// Writes the block that `rewrite` describes.
+    #[doc(hidden)]
+    pub async fn copy_block(&self, rewrite: &Rewrite) -> Result<BlockRef, ClientError> {
+        self.core.transfers.copy_block(rewrite).await
+    }
+
     /// Frees the in-memory copies of blocks in `files` that are stored but not published yet, if the copies
     /// exceed `dirty_max` in total. Otherwise many files that were written and are now idle would fill the
     /// memory until they are flushed.
@@ -134,9 +160,9 @@ impl Client {
             let Ok(mut state) = file.0.state.try_lock() else { continue };
             for pending in &mut state.pending {
                 kept += pending.stored_len();
-                if pending.stored_len() > 0 && kept > self.core.options.dirty_max {
+                if pending.stored_len() > 0 && kept > self.core.connection.options.dirty_max {
                     kept -= pending.stored_len();
-                    if let Err(error) = pending.finish(&self.core.failed).await {
+                    if let Err(error) = pending.finish(&self.core.transfers.failed).await {
                         logs::debug!(inode = file.inode().0, %error, "cannot store a block: the next flush tries again");
                     }
                 }

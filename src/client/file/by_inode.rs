@@ -72,7 +72,7 @@ impl OpenOptions {
 impl Client {
     /// Takes a handle on `inode`, then sends `query`. Returns the handle and the attributes from the reply.
     async fn hold_and(&self, inode: InodeId, query: Query) -> Result<(Handle, Attr), ClientError> {
-        let session = self.core.session(self.core.deadline()).await?;
+        let session = self.core.connection.session(self.core.deadline()).await?;
         let handle = session.hold(inode);
         let attr = match self.core.query(&self.cred, query).await? {
             QueryReply::Found(found) => found.attr,
@@ -185,7 +185,7 @@ impl Client {
     pub(super) async fn make_held(&self, make: Update) -> Result<(Attr, bool, Handle), ClientError> {
         let deadline = self.core.deadline();
         loop {
-            let session = self.core.session(deadline).await?;
+            let session = self.core.connection.session(deadline).await?;
             // While `making` lives, the session answers "yes" if the cluster asks whether this client has the
             // new inode open.
             let making = session.making();
@@ -362,7 +362,7 @@ mod tests {
         // when the session of `two` has answered "I do not hold this file". The call of `may_hold` below
         // makes the session give that answer.
         assert!(two.open_inode(held.attr.inode, OpenOptions::reading()).await.is_ok());
-        assert!(!two.core.live_session().unwrap().may_hold(held.attr.inode));
+        assert!(!two.core.connection.live_session().unwrap().may_hold(held.attr.inode));
         let stale = two.open_inode(held.attr.inode, OpenOptions::reading()).await.unwrap_err();
         assert_eq!(stale.errno(), 116);
         assert_eq!(two.hold(held.attr.inode, Access(0)).await.unwrap_err().errno(), 116);

@@ -125,22 +125,23 @@ impl Client {
         contents: &mut Contents,
     ) -> Result<(), ClientError> {
         let core = &self.core;
-        let session = contents.session.insert(core.session(core.deadline()).await?).clone();
+        let session = contents.session.insert(core.connection.session(core.deadline()).await?).clone();
         let policy = core.policy_of(place).await?;
-        let block_len = core.block_len(policy).max(head.len());
+        let block_len = core.transfers.block_len(policy).max(head.len());
         // The uploads are awaited in any order: if the oldest upload is slow, waiting for it would leave the
         // servers idle.
         let mut running = FuturesUnordered::new();
         let (mut is_over, mut result) = (false, Ok(()));
         loop {
-            if is_over || result.is_err() || running.len() >= core.options.blocks_in_flight.max(1) {
+            if is_over || result.is_err() || running.len() >= core.connection.options.blocks_in_flight.max(1)
+            {
                 let Some(stored): Option<Result<Extent, ClientError>> = running.next().await else { break };
                 result = result.and(stored.map(|extent| contents.extents.push(extent)));
                 continue;
             }
             // Take the permit before reading the bytes: a task that waits for memory must not already hold a
             // block.
-            let permit = budget::take(&core.budget, block_len).await;
+            let permit = budget::take(&core.transfers.budget, block_len).await;
             let mut block = Buffer::new(block_len, 0, 0);
             block[..head.len()].copy_from_slice(head);
             match reader.fill(block, std::mem::take(&mut head).len()).await {
@@ -153,7 +154,10 @@ impl Client {
                     let (core, session, bytes) = (core.clone(), session.clone(), block.freeze(filled));
                     let task = runtime::spawn("client-upload", async move {
                         let _permit = permit;
-                        let block = core.upload_under(policy, &session, bytes, &BlockIds::default()).await?;
+                        let block = core
+                            .transfers
+                            .upload_under(policy, &session, bytes, &BlockIds::default())
+                            .await?;
                         Ok(Extent { offset, len, source: ExtentSource::Block { block, block_offset: 0 } })
                     });
                     running.push(task.map(|stored| stored.unwrap_or(Err(ClientError::Closed))));

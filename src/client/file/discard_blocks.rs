@@ -36,7 +36,7 @@ impl File {
 
     async fn publish_unnamed(&self, blocks: Vec<BlockRef>) -> Result<(), ClientError> {
         let client = self.0.client.with_cred(Cred::root());
-        let parent = match self.core().tokens.path() {
+        let parent = match self.core().connection.tokens.path() {
             Some(path) => client.stat(path).await?.inode,
             None => ROOT_INODE,
         };

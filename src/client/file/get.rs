@@ -14,10 +14,10 @@ use crate::runtime::{self, Task};
 use crate::types::{Access, Attr, FileKind, FsError, InodeId};
 
 use super::super::blocks::budget;
-use super::super::blocks::extents::{Piece, Planned, Source};
 use super::super::blocks::stream::BlockWriter;
 use super::super::error::At;
 use super::super::{Client, ClientError};
+use super::extents::{Piece, Planned, Source};
 
 /// A file as it was when a get began.
 struct Begun {
@@ -55,7 +55,7 @@ impl Client {
             _ => return Err(FsError::Invalid.into()),
         }
         // While the handle is held, the file can be read to its end even if it is unlinked.
-        let session = self.core.session(self.core.deadline()).await?;
+        let session = self.core.connection.session(self.core.deadline()).await?;
         let _handle = session.hold(inode);
         let mut page = self.core.plan_page(&self.cred, inode, 0, u64::MAX).await?;
         let first = page.pieces.iter().find(|piece| piece.source != Source::Zeros).cloned();
@@ -80,7 +80,7 @@ impl Client {
     ) -> Result<(), ClientError> {
         let mut coming: VecDeque<Task<Result<Read, ClientError>>> = VecDeque::new();
         loop {
-            while coming.len() < self.core.options.blocks_in_flight.max(1)
+            while coming.len() < self.core.connection.options.blocks_in_flight.max(1)
                 && let Some(piece) = pieces.pop_front()
             {
                 let len = match piece.source {
@@ -89,8 +89,8 @@ impl Client {
                 };
                 // Do not wait for memory while downloads are in flight: the memory may become free only when
                 // this loop has written their blocks.
-                let permit = match budget::try_take(&self.core.budget, len) {
-                    None if coming.is_empty() => budget::take(&self.core.budget, len).await,
+                let permit = match budget::try_take(&self.core.transfers.budget, len) {
+                    None if coming.is_empty() => budget::take(&self.core.transfers.budget, len).await,
                     None => {
                         pieces.push_front(piece);
                         break;

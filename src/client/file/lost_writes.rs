@@ -142,7 +142,7 @@ impl File {
     /// Those of [`File::flush_and_report`].
     pub async fn flush_and_remind(&self, told: &Told) -> Result<(), ClientError> {
         self.flush_and_tell(told, false).await?;
-        self.core().remind_of_loss(self.inode(), &told.mark)
+        self.core().owner.remind_of_loss(self.inode(), &told.mark)
     }
 
     /// Drops the unpublished writes of a closed file and frees the space of their blocks. The next opener

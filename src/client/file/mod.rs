@@ -12,8 +12,8 @@
 //! of the writes, and none takes effect twice.
 //! Not here: writes that other clients see before a flush (`claimed`).
 //!
-//! Reading order: `write_buffer`, `unpublished`, `overlay`, this file, `blocks`, `changes`; `by_inode` (open
-//! files by inode), `reader`; `contents`, `replace`, `put`, `get` (whole files).
+//! Reading order: `extents`, `write_buffer`, `unpublished`, `overlay`, this file, `blocks`, `changes`;
+//! `by_inode` (open files by inode), `reader`; `contents`, `replace`, `put`, `get` (whole files).
 
 mod append;
 mod blocks;
@@ -24,6 +24,7 @@ mod clone_range;
 mod contents;
 pub(super) mod cursor;
 mod discard_blocks;
+pub(super) mod extents;
 mod get;
 mod logged;
 mod lost_writes;
@@ -52,9 +53,9 @@ use crate::types::{
 };
 use crate::wire::Applied;
 
-use super::blocks::extents::{Piece, Source};
+use self::extents::{Piece, Source};
 use super::blocks::upload::BlockIds;
-use super::connection::Core;
+use super::core::Core;
 use super::error::At;
 use super::metadata::session::{Handle, Session};
 use super::options::OpenOptions;
@@ -112,7 +113,7 @@ struct Inner {
 impl Drop for Inner {
     fn drop(&mut self) {
         let state = self.state.get_mut();
-        self.client.core.count_dirty(state.counted, 0);
+        self.client.core.transfers.count_dirty(state.counted, 0);
         if state.dirty.len() > 0 || !state.pending.is_empty() {
             logs::warn!(inode = self.inode.0, "file dropped without flush: what was not flushed is lost");
         }
@@ -169,7 +170,7 @@ impl Client {
     /// # Errors
     /// When no session can be opened.
     pub async fn share(&self, inode: InodeId) -> Result<File, ClientError> {
-        let session = self.core.session(self.core.deadline()).await?;
+        let session = self.core.connection.session(self.core.deadline()).await?;
         Ok(self.shared_file(session.hold(inode), None))
     }
 
@@ -179,7 +180,7 @@ impl Client {
     }
 
     fn new_file(&self, handle: Handle, options: OpenOptions, shared: bool, version: Option<Version>) -> File {
-        let block_len = AtomicUsize::new(self.core.block_len(Policy::default()));
+        let block_len = AtomicUsize::new(self.core.transfers.block_len(Policy::default()));
         let inner = Inner {
             client: self.clone(),
             inode: handle.inode(),
@@ -315,7 +316,7 @@ impl File {
                 // truncate can have freed the block. A failed read therefore means that the block is lost.
                 Source::Block(block, block_offset) => {
                     let want = u32::try_from(piece.len).unwrap_or(u32::MAX);
-                    let read = self.core().read_block(&block, block_offset, want, deadline).await;
+                    let read = self.core().transfers.read_block(&block, block_offset, want, deadline).await;
                     read.map_err(|u| ClientError::BlockLost { block: block.id, tried: u.tried })?
                 }
                 Source::Zeros => continue,
@@ -350,7 +351,7 @@ impl File {
             return Err(ClientError::SessionExpired { session: session.id(), applied: Applied::No });
         }
         let core = self.core();
-        let new = core.session(core.deadline()).await?;
+        let new = core.connection.session(core.deadline()).await?;
         // Wait for the outcome of an update in flight before counting any bytes as lost. That update may have
         // published them before the session ended.
         self.settle_earlier(state).await?;
@@ -358,7 +359,7 @@ impl File {
         let had_locks = session.has_lockers(self.inode());
         // Bytes that were written under a lost lock are dropped: published now, they would overwrite what the
         // next holder of the lock has written.
-        let lost = if had_locks { self.forget(state) } else { state.leave_session(&core.failed) };
+        let lost = if had_locks { self.forget(state) } else { state.leave_session(&core.transfers.failed) };
         self.count(state);
         self.note_loss(lost, session.id());
         if had_locks {
@@ -426,7 +427,7 @@ impl File {
             self.0.overlay.lock().wrote(at, new, !cred.is_root());
             self.count(state);
             while state.dirty.is_full(self.full_len())
-                || (state.dirty.len() >= EARLY_LEN_MIN && self.core().is_dirty_full())
+                || (state.dirty.len() >= EARLY_LEN_MIN && self.core().transfers.is_dirty_full())
             {
                 self.start_upload(state).await;
             }
@@ -585,7 +586,7 @@ impl File {
         let task = {
             // Spawn the task in the client's runtime: the task may outlive this call, and even the caller's
             // runtime.
-            let home = core.home.clone();
+            let home = core.connection.home.clone();
             let _home = home.enter();
             runtime::spawn("client-publish", async move {
                 core.update_file(&session, &cred, update, inode, version).await

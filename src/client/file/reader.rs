@@ -30,8 +30,8 @@ use crate::runtime::{self, Instant, Task};
 use crate::types::{Attr, BlockId, BlockRef, Cred, PAGE_LEN, SECTOR_LEN};
 
 use super::super::blocks::budget;
-use super::super::blocks::extents::{Piece, Planned, Source};
 use super::super::{ClientError, File};
+use super::extents::{Piece, Planned, Source};
 use super::{LAYER_ROUNDS_MAX, SIZE_MAX};
 
 /// The first read-ahead window of a sequential reader. Each further window is four times as long, up to
@@ -219,7 +219,10 @@ impl Reader {
                 // truncate can have freed the block. A failed read therefore means that the block is lost.
                 Source::Block(block, block_offset) => {
                     let core = self.file.core();
-                    let read = core.read_block(&block, block_offset, part(piece.len), core.deadline()).await;
+                    let read = core
+                        .transfers
+                        .read_block(&block, block_offset, part(piece.len), core.deadline())
+                        .await;
                     read.map_err(|u| ClientError::BlockLost { block: block.id, tried: u.tried })?
                 }
                 Source::Zeros => continue,
@@ -257,7 +260,7 @@ impl Reader {
     /// `size` is the size of the file, and `len` is the length of the read. Whole sectors pay off if the
     /// reader is sequential, or if the cache will soon have the whole file.
     fn unit(&self, size: u64, len: u64) -> u32 {
-        let fits = index(size) <= self.file.core().options.cache_max;
+        let fits = index(size) <= self.file.core().connection.options.cache_max;
         if fits || len > BY_PAGES_MAX || self.ahead.lock().in_order > 0 { SECTOR_LEN } else { PAGE_LEN }
     }
 
@@ -310,7 +313,7 @@ impl Reader {
         let mut fetched = Vec::with_capacity(pieces.len());
         let mut reads = stream::iter(pieces)
             .map(|piece| self.fetch(piece, unit))
-            .buffered(self.file.core().options.blocks_in_flight.max(1));
+            .buffered(self.file.core().connection.options.blocks_in_flight.max(1));
         while let Some(read) = reads.next().await {
             match read? {
                 Ok(bytes) => fetched.extend(bytes),
@@ -325,16 +328,18 @@ impl Reader {
         let Source::Block(block, from) = piece.source else { return };
         let len = part(piece.len);
         let mut ahead = self.ahead.lock();
-        if ahead.find(&block, from, len).is_some() || self.file.core().sectors.has(block.id, from, len) {
+        if ahead.find(&block, from, len).is_some()
+            || self.file.core().transfers.sectors.has(block.id, from, len)
+        {
             return;
         }
         let core = self.file.core().clone();
-        let Some(room) = budget::try_take(&core.ahead, len as usize) else { return };
+        let Some(room) = budget::try_take(&core.transfers.ahead, len as usize) else { return };
         // Fetch in the client's runtime: transferring blocks would slow down a thread that answers other
         // calls.
-        let _home = self.file.core().home.enter();
+        let _home = self.file.core().connection.home.enter();
         let bytes = runtime::spawn("client-read-ahead", async move {
-            core.read_block(&block, from, len, core.deadline()).await.ok()
+            core.transfers.read_block(&block, from, len, core.deadline()).await.ok()
         });
         let end = piece.offset + piece.len;
         ahead.chunks.push_back(Chunk { end, block, from, len, bytes: bytes.shared(), _room: room });
@@ -355,7 +360,7 @@ impl Reader {
         {
             return Ok(Ok(vec![bytes.slice(skip..skip + len as usize)]));
         }
-        let is_cached = self.file.core().sectors.has(block.id, from, len);
+        let is_cached = self.file.core().transfers.sectors.has(block.id, from, len);
         if (is_cached || piece.len <= SMALL_MAX)
             && let Some(bytes) =
                 self.cached(&block, from, len, if is_cached { SECTOR_LEN } else { unit }).await
@@ -381,20 +386,20 @@ impl Reader {
         let core = self.file.core();
         let (first, last) = (from / unit, (from + len - 1) / unit);
         let mut found: Vec<Option<Bytes>> =
-            (first..=last).map(|i| core.sectors.get((block.id, unit, i))).collect();
+            (first..=last).map(|i| core.transfers.sectors.get((block.id, unit, i))).collect();
         if let (Some(a), Some(b)) =
             (found.iter().position(Option::is_none), found.iter().rposition(Option::is_none))
         {
             let number = |i: usize| first + u32::try_from(i).unwrap_or(0);
             let start = number(a) * unit;
             let end = ((number(b) + 1) * unit).min(block.len);
-            let bytes = core.read_block(block, start, end - start, core.deadline()).await.ok()?;
+            let bytes = core.transfers.read_block(block, start, end - start, core.deadline()).await.ok()?;
             for (slot, i) in found.iter_mut().zip(first..).take(b + 1).skip(a) {
                 let at = (i * unit - start) as usize;
                 let part = bytes.slice(at..bytes.len().min(at + unit as usize));
                 // Copy the bytes: a slice in the cache would keep the whole buffer in memory.
                 let kept = Bytes::copy_from_slice(&part);
-                core.sectors.put((block.id, unit, i), kept.clone());
+                core.transfers.sectors.put((block.id, unit, i), kept.clone());
                 *slot = Some(kept);
             }
         }
@@ -489,11 +494,11 @@ mod tests {
             client.write(path, &data).await.unwrap();
             let file = client.open(path, OpenOptions::writing()).await.unwrap();
             file.truncate(size).await.unwrap();
-            let (reader, before) = (Reader::new(file.clone()), file.core().sectors.usage().0);
+            let (reader, before) = (Reader::new(file.clone()), file.core().transfers.sectors.usage().0);
             for at in [73_728, 100_000, 73_728] {
                 assert_eq!(reader.read(at as u64, 4096).await.unwrap().concat(), data[at..at + 4096]);
             }
-            assert_eq!(file.core().sectors.usage().0 - before, fetched, "{path}");
+            assert_eq!(file.core().transfers.sectors.usage().0 - before, fetched, "{path}");
         }
     }
 

@@ -11,7 +11,7 @@ use crate::types::{Cred, InodeId, Query, QueryReply, Update, UpdateReply, Versio
 use crate::wire::Applied;
 
 use super::super::ClientError;
-use super::super::connection::Core;
+use super::super::core::Core;
 use super::super::metadata::session::Session;
 
 impl Core {

@@ -13,8 +13,8 @@ use crate::types::{BlockRef, Cred, Extent, ExtentSource, Timestamp, UpdateReply,
 
 use super::super::ClientError;
 use super::super::blocks::budget::{Failed, FailedLen};
-use super::super::blocks::extents::{Piece, Source};
 use super::super::blocks::upload::BlockIds;
+use super::extents::{Piece, Source};
 use super::write_buffer::Dirty;
 
 /// Maximum number of extents in one publish. Such a publish takes some tens of KiB in the raft log.

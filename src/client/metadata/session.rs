@@ -1,7 +1,7 @@
 //! A client's registered life with the cluster: request ids, block ids, handles, and requests without an
 //! answer.
 //!
-//! `connection` sends every update through a `Ticket`, which takes its request id here.
+//! `updates` sends every update through a `Ticket`, which takes its request id here.
 //! Holds: `lowest_unanswered` is exact. A request counts as unanswered until the client has its answer, or
 //! knows that the request had no effect. If a call is dropped while its outcome is unknown, its request stays
 //! unanswered until the settling worker (in `workers`) has an answer for the request id. Otherwise the

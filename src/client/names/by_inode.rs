@@ -426,7 +426,11 @@ impl Client {
     /// # Errors
     /// If no server answers.
     pub async fn files_free(&self) -> Result<Option<u64>, ClientError> {
-        let asked = self.core.request(&MetaRequest::FilesFree, Patience::Short, self.core.deadline()).await;
+        let asked = self
+            .core
+            .connection
+            .request(&MetaRequest::FilesFree, Patience::Short, self.core.deadline())
+            .await;
         match asked {
             Ok(MetaReply::FilesFree(count)) => Ok(count),
             Ok(other) => Err(unexpected(&other)),
@@ -471,11 +475,11 @@ impl Client {
         names: Vec<Name>,
     ) -> Result<(Vec<Seen>, Option<LogIndex>), ClientError> {
         let ask = |query| self.core.query_since(&self.cred, query, None, self.core.deadline());
-        if !self.core.is_here_unknown() {
+        if !self.core.connection.is_here_unknown() {
             match ask(Query::Here { start, names }).await {
                 Ok((QueryReply::Steps(steps), as_of)) if !steps.is_empty() => return Ok((steps, as_of)),
                 Ok((other, _)) => return wrong(&other),
-                Err(e) if e.is_unknown_to_servers() => self.core.note_here_unknown(),
+                Err(e) if e.is_unknown_to_servers() => self.core.connection.note_here_unknown(),
                 Err(e) => return Err(e),
             }
         }

@@ -19,7 +19,7 @@ use crate::types::{
 };
 use crate::wire::{Applied, RpcError};
 
-use super::super::connection::Core;
+use super::super::core::Core;
 use super::super::metadata::lockers::Asked;
 use super::super::metadata::session::Session;
 use super::super::{Client, ClientError};
@@ -244,7 +244,7 @@ impl Client {
     ) -> Result<(), ClientError> {
         let mut interrupted = std::pin::pin!(interrupted);
         loop {
-            let session = self.core.session(self.core.deadline()).await?;
+            let session = self.core.connection.session(self.core.deadline()).await?;
             let asked = session.lockers().ask(lock.inode, lock.owner, lock.range);
             tokio::select! {
                 // Poll `asked.turn()` before `interrupted`, so that the caller gets a free lock even if a
@@ -277,7 +277,7 @@ impl Client {
     /// True if this client holds a lock on the file for this owner, or is requesting one.
     #[must_use]
     pub fn has_locked(&self, inode: InodeId, owner: LockOwner) -> bool {
-        self.core.live_session().is_some_and(|session| session.lockers().knows(inode, owner))
+        self.core.connection.live_session().is_some_and(|session| session.lockers().knows(inode, owner))
     }
 
     /// Releases the locks of an owner within a range. Sends no update if this client has locked nothing for
@@ -286,7 +286,7 @@ impl Client {
     /// # Errors
     /// If no server answers.
     pub async fn unlock(&self, unlock: Unlock) -> Result<(), ClientError> {
-        match self.core.live_session() {
+        match self.core.connection.live_session() {
             Some(session) => self.release(session, unlock).await,
             None => Ok(()),
         }
@@ -309,7 +309,7 @@ impl Client {
         let Some(asked) = session.lockers().give_up(inode, owner, range) else { return Ok(()) };
         let (told, answer) = oneshot::channel();
         {
-            let _home = self.core.home.enter();
+            let _home = self.core.connection.home.enter();
             // The task ends when a server has answered, or when the session is gone.
             runtime::spawn("client-unlock", async move {
                 let turn = asked.turn().await;
@@ -531,7 +531,7 @@ mod tests {
         }
         let (locked, ()) = tokio::join!(one.lock(again), async { fake.meta[0].set(Fault::None) });
         locked.unwrap();
-        while !one.core.live_session().unwrap().lockers().have_ended(inode, BOB) {
+        while !one.core.connection.live_session().unwrap().lockers().have_ended(inode, BOB) {
             runtime::sleep(Duration::from_millis(5)).await;
         }
         let held = async |range| two.test_lock(Lock { range, ..again }).await.unwrap().is_some();

@@ -148,9 +148,17 @@ impl Ownership {
         self.is_on.load(Ordering::Relaxed)
     }
 
+    pub(super) fn set_on(&self, is_on: bool) {
+        self.is_on.store(is_on, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_log_empty(&self) -> bool {
+        self.state.read().log.is_empty()
+    }
+
     /// True if the write-back mode is on, and the next update does not have to report a loss of changes.
     pub(super) fn has_no_loss(&self) -> bool {
-        self.is_on() && !self.state.read().losses.has_incomplete()
+        self.is_on() && !self.has_incomplete()
     }
 
     /// See [`State::is_adrift`].
@@ -159,7 +167,7 @@ impl Ownership {
     }
 
     /// The number of resends so far, and the inodes of the log if it is adrift.
-    fn adrift(&self) -> (u64, BTreeSet<InodeId>) {
+    pub(super) fn adrift(&self) -> (u64, BTreeSet<InodeId>) {
         let state = self.state.read();
         (state.resends, if state.is_adrift() { state.log.inodes() } else { BTreeSet::new() })
     }
@@ -173,6 +181,11 @@ impl Ownership {
     /// True if the inode is owned.
     pub(super) fn has(&self, inode: InodeId) -> bool {
         self.usable().is_some_and(|grant| grant.records.has(inode))
+    }
+
+    /// An inode that the cluster knows, and that has the same policy as `inode`.
+    pub(super) fn policy_source(&self, inode: InodeId) -> InodeId {
+        self.usable().map_or(inode, |grant| grant.records.policy_source(inode))
     }
 
     /// Releases each of `inodes` that this client owns.

@@ -11,15 +11,20 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::super::ClientError;
+use super::super::blocks::transfers::Transfers;
 use super::super::blocks::upload::BlockIds;
-use super::super::connection::{Core, unexpected};
+use super::super::claims::Claims;
+use super::super::connection::{Connection, unexpected};
 use super::super::metadata::retry::Patience;
 use super::super::metadata::session::Session;
+use super::super::records::KeptRecords;
 use super::super::records::shown::KEPT_MAX;
-use super::State;
+use super::super::updates::Updates;
 use super::grant::Grant;
 use super::log::{Entry, GATHER};
 use super::packs::{Packs, UPLOAD_PATIENCE};
+use super::resend::resend_log;
+use super::{Ownership, State};
 use crate::runtime::{self, StopSignal};
 use crate::types::{
     BlockRef, Claim, Cred, InodeId, Level, Logged, OwnerOutcome, OwnerUpdate, RetryClass, Update,
@@ -40,42 +45,51 @@ const ROOM_MIN: u64 = 64 << 20;
 /// If no server has accepted a request, it is sent again after this pause.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
+/// The parts of a client that the sender task uses.
+pub(crate) struct Sender {
+    pub(crate) owner: Arc<Ownership>,
+    pub(crate) claims: Arc<Claims>,
+    pub(crate) updates: Arc<Updates>,
+    pub(crate) records: Arc<KeptRecords>,
+    pub(crate) transfers: Arc<Transfers>,
+    pub(crate) connection: Arc<Connection>,
+}
+
 /// Sends the log until the stop signal.
-pub(crate) async fn serve(core: Arc<Core>, stop: StopSignal) {
+pub(crate) async fn serve(sender: Sender, stop: StopSignal) {
     let work = async {
         loop {
-            core.next_work().await;
-            core.send_due_batch().await;
-            core.take_wished().await;
+            sender.next_work().await;
+            sender.send_due_batch().await;
+            sender.take_wished().await;
         }
     };
     // `Client::close` has already waited for the log. Steps that remain at the stop signal are lost.
     tokio::select! {
         biased;
-        () = stop.stopped() => core.lose_grant(&ClientError::Closed),
+        () = stop.stopped() => sender.lose_grant(&ClientError::Closed),
         _ = work => {}
     }
 }
 
-impl Core {
+impl Sender {
     /// Waits until a batch is due, or a call asks this task to take inodes. While waiting, ends the grant if
     /// its session is gone or [`Grant::should_end`] says so.
     async fn next_work(&self) {
         loop {
-            let next_look = {
-                let (mut state, now) = (self.owner.state.write(), runtime::now());
-                if state
-                    .grant
-                    .as_ref()
-                    .is_some_and(|grant| grant.session.is_gone() || grant.should_end(self.epoch()))
+            let next_look =
                 {
-                    state.end();
-                }
-                if !state.wishes.is_empty() || state.log.due().is_some_and(|due| due <= now) {
-                    return;
-                }
-                state.grant.as_ref().map(|_| state.log.due().unwrap_or(now + GATHER))
-            };
+                    let (mut state, now) = (self.owner.state.write(), runtime::now());
+                    if state.grant.as_ref().is_some_and(|grant| {
+                        grant.session.is_gone() || grant.should_end(self.connection.epoch())
+                    }) {
+                        state.end();
+                    }
+                    if !state.wishes.is_empty() || state.log.due().is_some_and(|due| due <= now) {
+                        return;
+                    }
+                    state.grant.as_ref().map(|_| state.log.due().unwrap_or(now + GATHER))
+                };
             match next_look {
                 // The result does not matter: the loop checks again after a wake-up and after a timeout.
                 Some(until) => drop(runtime::timeout_at(until, self.owner.work.notified()).await),
@@ -123,7 +137,8 @@ impl Core {
         }
         let sent = self.send_as_owner(&session, OwnerUpdate::Batch { grant: number, block, steps }).await;
         if let Err(ClientError::SessionExpired { applied, .. }) = sent {
-            Box::pin(self.resend_log(if applied == Applied::No { 0 } else { entries.len() })).await?;
+            let unanswered = if applied == Applied::No { 0 } else { entries.len() };
+            Box::pin(resend_log(&self.owner, &self.updates, &self.transfers, unanswered)).await?;
             self.owner.state.write().drop_grant();
             self.owner.progress.notify_waiters();
             return Ok(());
@@ -149,7 +164,8 @@ impl Core {
     /// the block. If no block can be stored, the contents travel inside the batch and stay in the metadata.
     /// The contents must not be dropped, because `close` has already reported them as written.
     async fn store_contents(&self, session: &Session) -> (Vec<Entry>, Option<BlockRef>) {
-        let entries = self.owner.state.read().log.batch(Some(self.map().layout.block_len as usize));
+        let entries =
+            self.owner.state.read().log.batch(Some(self.connection.map().layout.block_len as usize));
         let packed: Vec<usize> = entries.iter().flat_map(|entry| entry.packed.clone()).collect();
         if packed.is_empty() {
             return (entries, None);
@@ -157,11 +173,11 @@ impl Core {
         if self.owner.state.read().habits.may_pack(runtime::now()) {
             let bytes = Bytes::from(self.with_grant(|grant| grant.packs.bytes(&packed)).concat());
             let deadline = runtime::now() + UPLOAD_PATIENCE;
-            match self.upload(session, bytes.clone(), &BlockIds::default(), deadline).await {
+            match self.transfers.upload(session, bytes.clone(), &BlockIds::default(), deadline).await {
                 Ok(block) => {
                     // Cache the block, because programs often read the small files that they have just
                     // written.
-                    self.sectors.put_block(block.id, &bytes);
+                    self.transfers.sectors.put_block(block.id, &bytes);
                     self.with_grant(|grant| grant.packs.stored(&packed, block));
                     return (entries, Some(block));
                 }
@@ -189,7 +205,7 @@ impl Core {
     ) -> Result<std::ops::Range<u64>, ClientError> {
         let sent = runtime::now();
         loop {
-            match self.send_for_sure(session, &Cred::root(), Update::Owner(update.clone())).await {
+            match self.updates.send_for_sure(session, &Cred::root(), Update::Owner(update.clone())).await {
                 Ok(UpdateReply::Owner(OwnerOutcome::Done { at, ids })) => {
                     self.with_grant(|grant| grant.set_clock(at, sent));
                     return Ok(ids);
@@ -240,7 +256,7 @@ impl Core {
     fn begin_grant(&self, session: Arc<Session>) -> bool {
         let State { grant, last_number, habits, .. } = &mut *self.owner.state.write();
         let grant = grant.get_or_insert_with(|| {
-            if placement::choose(&self.map(), ROOM_MIN, 0, &[]).is_none() {
+            if placement::choose(&self.connection.map(), ROOM_MIN, 0, &[]).is_none() {
                 habits.stop_packing(runtime::now());
             }
             *last_number += 1;
@@ -251,7 +267,7 @@ impl Core {
     }
 
     async fn take(&self, mut inodes: Vec<InodeId>) -> Result<(), ClientError> {
-        let Some(session) = self.live_session() else { return Ok(()) };
+        let Some(session) = self.connection.live_session() else { return Ok(()) };
         let needs_ids = self.begin_grant(session);
         if needs_ids {
             // The `Take` update below reserves new inode ids, which replace the old reservation. Send the log
@@ -275,11 +291,14 @@ impl Core {
         let ids = self.send_as_owner(&session, take).await?;
         self.records.forget(&inodes);
         let request = OwnerRequest::Records { session: session.id(), inodes: inodes.clone(), with_cluster };
-        let (records, epoch) =
-            match self.request(&MetaRequest::Owner(request), Patience::Short, self.deadline()).await? {
-                MetaReply::Owner(OwnerReply::Records(records, epoch)) => (records, epoch),
-                other => return Err(unexpected(&other)),
-            };
+        let (records, epoch) = match self
+            .connection
+            .request(&MetaRequest::Owner(request), Patience::Short, self.connection.deadline())
+            .await?
+        {
+            MetaReply::Owner(OwnerReply::Records(records, epoch)) => (records, epoch),
+            other => return Err(unexpected(&other)),
+        };
         let state = &mut *self.owner.state.write();
         let Some(grant) = state.grant.as_mut().filter(|grant| !grant.is_ending) else { return Ok(()) };
         // Skip the inodes that appear in the log. This client has released or removed them, but has not sent
@@ -297,26 +316,27 @@ impl Core {
         inodes.into_iter().for_each(|inode| state.release(inode));
         Ok(())
     }
+}
 
-    /// Carries out the recall of an owned inode.
-    pub(crate) async fn give_back_owned(&self, recalled: Claim) {
-        if self.owner.recall(recalled) {
-            return;
-        }
-        // This client has lost the grant, but the cluster still counts the grant as valid. That happens when
-        // the cluster refuses a batch without ending the grant. The kernel may still cache answers from that
-        // grant, so wait for them to expire before ending the grant.
-        runtime::sleep(KEPT_MAX).await;
-        let end = OwnerUpdate::Batch {
-            grant: recalled.number & !Claim::GRANT,
-            block: None,
-            steps: vec![Logged::Abandon],
-        };
-        if let Some(session) = self.live_session().filter(|session| session.id() == recalled.session)
-            && let Err(error) = self.send_for_sure(&session, &Cred::root(), Update::Owner(end)).await
-        {
-            logs::debug!(%error, "cannot end a lost grant");
-        }
+/// Carries out the recall of an owned inode.
+pub(crate) async fn give_back(owner: &Ownership, updates: &Updates, recalled: Claim) {
+    if owner.recall(recalled) {
+        return;
+    }
+    // This client has lost the grant, but the cluster still counts the grant as valid. That happens when
+    // the cluster refuses a batch without ending the grant. The kernel may still cache answers from that
+    // grant, so wait for them to expire before ending the grant.
+    runtime::sleep(KEPT_MAX).await;
+    let end = OwnerUpdate::Batch {
+        grant: recalled.number & !Claim::GRANT,
+        block: None,
+        steps: vec![Logged::Abandon],
+    };
+    if let Some(session) =
+        updates.connection.live_session().filter(|session| session.id() == recalled.session)
+        && let Err(error) = updates.send_for_sure(&session, &Cred::root(), Update::Owner(end)).await
+    {
+        logs::debug!(%error, "cannot end a lost grant");
     }
 }
 

@@ -4,7 +4,8 @@
 
 use std::collections::BTreeSet;
 
-use super::super::Client;
+use super::super::records::KeptRecords;
+use super::Ownership;
 use crate::types::{InodeId, ROOT_INODE};
 
 /// Maximum number of names in a reported path. Names from different moments may form a circle.
@@ -27,22 +28,11 @@ pub(super) fn path_from(top: InodeId, below: &str) -> String {
     if top == ROOT_INODE { below.to_owned() } else { format!("<inode {top}>{below}") }
 }
 
-impl Client {
-    /// How much the log has to store.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn unstored(&self) -> Unstored {
-        let usage = self.write_back_use();
-        Unstored { changes: usage.unsent, len: usage.unsent_len, progress: usage.batches }
-    }
-
-    /// Up to `max` files and directories with changes in the log. If the client does not remember the name of
-    /// a directory, a path begins with `<inode N>`.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn unstored_paths(&self, max: usize) -> Vec<String> {
-        let cached = self.core.records.names();
-        let state = self.core.owner.state.read();
+impl Ownership {
+    /// See [`Client::unstored_paths`](crate::Client::unstored_paths).
+    pub(crate) fn unstored_paths(&self, records: &KeptRecords, max: usize) -> Vec<String> {
+        let cached = records.names();
+        let state = self.state.read();
         let Some(grant) = &state.grant else { return Vec::new() };
         let path = |mut inode| {
             let mut below = String::new();
@@ -57,11 +47,5 @@ impl Client {
             entry.basis.expected.subject.map(|(inode, _)| inode).or(named).or(entry.basis.inodes().next())
         });
         BTreeSet::from_iter(changed).into_iter().take(max).map(path).collect()
-    }
-
-    /// Returns when all changes that are in the log now are durable, or counted as lost. Has no deadline.
-    #[doc(hidden)]
-    pub async fn store_changes(&self) {
-        while self.core.flush_log(Some(self.core.deadline())).await.is_err() {}
     }
 }

@@ -10,7 +10,6 @@ use std::time::Duration;
 use crate::runtime;
 use crate::types::{InodeId, Logged, OwnerUpdate, Update};
 
-use super::super::Client;
 use super::{KeptRecords, State};
 
 /// A kernel that keeps names and inodes. The client may hold locks during a call, so no method may wait or
@@ -25,22 +24,16 @@ pub trait Kernel: Debug + Send + Sync {
     fn holds(&self, orphan: InodeId) -> bool;
 }
 
-impl Client {
-    /// Attaches the kernel that gets this client's answers.
-    #[doc(hidden)]
-    pub fn attach_kernel(&self, kernel: Arc<dyn Kernel>) {
-        self.core.records.state.write().kernel = Some(kernel);
-    }
-
-    /// True if, for the next `span`, no other client changes a shown inode without a recall.
-    #[doc(hidden)]
-    pub fn is_protected(&self, inode: InodeId, span: Duration) -> bool {
-        let leased = self.core.records.state.read().until;
-        leased.is_some_and(|until| runtime::now() + span < until) || self.core.owner.has(inode)
-    }
-}
-
 impl KeptRecords {
+    pub(crate) fn attach_kernel(&self, kernel: Arc<dyn Kernel>) {
+        self.state.write().kernel = Some(kernel);
+    }
+
+    /// True if the leases hold for the next `span`.
+    pub(crate) fn are_leased_for(&self, span: Duration) -> bool {
+        self.state.read().until.is_some_and(|until| runtime::now() + span < until)
+    }
+
     /// See [`Kernel::holds`].
     pub(crate) fn kernel_holds(&self, orphan: InodeId) -> bool {
         let kernel = self.state.read().kernel.clone();

@@ -28,12 +28,13 @@ use tokio::sync::Notify;
 
 use crate::namespace::{self, Keeps, Lacking, Owned, Partial};
 use crate::runtime::{self, Instant};
-use crate::types::{Cred, Epoch, FsResult, InodeId, Level, Query, QueryReply, SessionId, Update};
+use crate::types::{ClusterMap, Cred, Epoch, FsResult, InodeId, Level, Query, QueryReply, SessionId, Update};
 use crate::wire::message::{ChangeRequest, Holder, RecordsReply, Terms, UpdateRequest};
 
 pub(super) use self::ask::watch;
 use self::own_updates::{OwnUpdates, Touching};
 use self::shown::Shown;
+use super::connection::Observer;
 
 /// Maximum memory for records, in bytes. Beyond that, all records are forgotten, and those in use are fetched
 /// again.
@@ -120,7 +121,7 @@ pub(super) struct Asked {
 
 /// The result of looking up a query in the cached records.
 #[derive(Debug)]
-enum Local {
+pub(super) enum Local {
     /// The answer, and how long a kernel may keep it.
     Answer(FsResult<QueryReply>, Duration),
     /// Ask the leader for records.
@@ -251,7 +252,7 @@ impl Default for KeptRecords {
 impl KeptRecords {
     /// Answers a query from the cached records, if possible. `shows` is true if the answer is for a kernel,
     /// which may cache it for a moment.
-    fn answer(&self, owned: Option<&Owned>, cred: &Cred, query: &Query, shows: bool) -> Local {
+    pub(super) fn answer(&self, owned: Option<&Owned>, cred: &Cred, query: &Query, shows: bool) -> Local {
         if !is_about_records(query) {
             return Local::Other;
         }
@@ -292,7 +293,7 @@ impl KeptRecords {
     }
 
     /// Answers the query from the records in a reply, and caches those records that `State::keeps` allows.
-    fn take(
+    pub(super) fn take(
         &self,
         owned: Option<&Owned>,
         asked: &Asked,
@@ -310,6 +311,7 @@ impl KeptRecords {
         }
         let session = state.session;
         drop(state);
+        self.wanted.notify_one();
         alone
             .answer_with(owned, cred, query)
             .ok()
@@ -328,13 +330,8 @@ impl KeptRecords {
         state.removed += inodes.len();
     }
 
-    /// Notes the client's new session.
-    pub(super) fn set_session(&self, session: SessionId) {
-        self.state.write().session = session;
-    }
-
     /// Stops asking the leader for records until `so_long` has passed.
-    fn pause(&self, so_long: Duration) {
+    pub(super) fn pause(&self, so_long: Duration) {
         let pause = &mut self.state.write().pause;
         *pause = (*pause).max(Some(runtime::now() + so_long));
     }
@@ -381,12 +378,6 @@ impl KeptRecords {
         self.state.write().take_terms(asked, terms);
     }
 
-    /// Forgets the cached records about groups if they come from a cluster map older than `epoch`. A group
-    /// may have been split since then.
-    pub(super) fn follow_map(&self, epoch: Epoch) {
-        self.state.write().follow_map(epoch);
-    }
-
     /// The number of inodes whose leases hold now.
     pub(super) fn lease_count(&self) -> u64 {
         let state = self.state.read();
@@ -408,6 +399,18 @@ impl KeptRecords {
             asked: self.misses.load(Ordering::Relaxed),
             recalled: state.recalled,
         }
+    }
+}
+
+impl Observer for KeptRecords {
+    /// Forgets the cached records about groups if they come from an older map. A group may have been split
+    /// since then.
+    fn follow_map(&self, map: &ClusterMap) {
+        self.state.write().follow_map(map.epoch);
+    }
+
+    fn follow_session(&self, session: SessionId) {
+        self.state.write().session = session;
     }
 }
 

@@ -15,7 +15,7 @@ async fn an_update_that_was_given_up_does_not_take_effect_later() {
     assert_eq!(client.setattr_at(inode, cut, true).await.unwrap_err().errno(), 110);
     assert_eq!(client.unlink_at(root.inode, name("f")).await.unwrap_err().errno(), 110);
     fake.meta[0].set(Fault::None);
-    let session = client.core.live_session().unwrap();
+    let session = client.core.connection.live_session().unwrap();
     while session.unanswered() > 0 {
         runtime::sleep(Duration::from_millis(5)).await;
     }

@@ -9,8 +9,9 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 
 use super::super::super::ClientError;
+use super::super::super::blocks::transfers::Transfers;
 use super::super::super::blocks::upload::BlockIds;
-use super::super::super::connection::Core;
+use super::super::super::connection::Connection;
 use super::super::super::metadata::session::Session;
 use super::super::packs::{Packs, UPLOAD_PATIENCE};
 use super::super::unstored::DEPTH_MAX;
@@ -69,12 +70,12 @@ impl Resender<'_> {
     /// Stores the contents of all changes that the next request may carry.
     pub(super) async fn store_contents(&mut self) -> Result<(), ClientError> {
         self.copy_blocks().await?;
-        let (core, session, contents) = (self.core, &*self.session, &mut self.contents);
+        let (transfers, session, contents) = (self.transfers, &*self.session, &mut self.contents);
         let mut uploads = Vec::new();
         for change in self.changes.iter().take(Resend::CHANGES_MAX) {
             if change.is_packed && !contents.is_inline && !contents.packed.contains_key(&change.position) {
                 uploads.extend(
-                    contents.with_copies(change).map(|all| pack(core, session, change.position, all)),
+                    contents.with_copies(change).map(|all| pack(transfers, session, change.position, all)),
                 );
             }
         }
@@ -86,7 +87,7 @@ impl Resender<'_> {
                 Err(error) => {
                     logs::warn!(%error, "cannot store closed files in blocks: their bytes go to the metadata servers");
                     contents.is_inline = true;
-                    core.owner.state.write().habits.stop_packing(runtime::now());
+                    self.owner.state.write().habits.stop_packing(runtime::now());
                     break;
                 }
             }
@@ -95,7 +96,7 @@ impl Resender<'_> {
     }
 
     async fn copy_blocks(&mut self) -> Result<(), ClientError> {
-        let (core, session, mut copies) = (self.core, self.session.clone(), BTreeMap::new());
+        let (transfers, session, mut copies) = (self.transfers, self.session.clone(), BTreeMap::new());
         for change in self.changes.iter().take(Resend::CHANGES_MAX) {
             for extent in change.extents() {
                 if let (ExtentSource::Block { block, .. }, Some(file)) =
@@ -103,7 +104,10 @@ impl Resender<'_> {
                     && !self.contents.copies.contains_key(&block.id)
                 {
                     let ids = self.contents.attempts.entry(block.id).or_default().clone();
-                    copies.insert(block.id, copy(core, &session, *block, self.policy_source(file), ids));
+                    copies.insert(
+                        block.id,
+                        copy(self.connection, transfers, &session, *block, self.policy_source(file), ids),
+                    );
                 }
             }
         }
@@ -123,7 +127,7 @@ impl Resender<'_> {
             };
             self.contents.failing_since.take_if(|_| copy.is_some());
             self.contents.copies.insert(block, copy);
-            core.owner.state.write().counts.batches += 1;
+            self.owner.state.write().counts.batches += 1;
         }
         Ok(())
     }
@@ -137,7 +141,7 @@ impl Resender<'_> {
 
 /// Stores the inline bytes of `extents` as one block.
 async fn pack(
-    core: &Core,
+    transfers: &Transfers,
     session: &Session,
     position: u64,
     mut extents: Vec<Extent>,
@@ -146,7 +150,7 @@ async fn pack(
     packs.add(&mut extents);
     let all = Vec::from_iter(0..packs.count());
     let upload =
-        core.upload(session, packs.bytes(&all).concat().into(), &ids, runtime::now() + UPLOAD_PATIENCE);
+        transfers.upload(session, packs.bytes(&all).concat().into(), &ids, runtime::now() + UPLOAD_PATIENCE);
     packs.stored(&all, Box::pin(upload).await?);
     packs.resolve(&mut extents);
     Ok((position, extents))
@@ -154,19 +158,21 @@ async fn pack(
 
 /// Copies a block under the policy of `inode`. An error comes with the time for which to keep trying.
 async fn copy(
-    core: &Core,
+    connection: &Connection,
+    transfers: &Transfers,
     session: &Session,
     block: BlockRef,
     inode: InodeId,
     ids: BlockIds,
 ) -> (BlockId, Result<BlockRef, (ClientError, Duration)>) {
     let copied = Box::pin(async {
-        let bytes = core.read_block(&block, 0, block.len, core.deadline()).await.map_err(|unread| {
-            let patience = if unread.transient { AWAY_MAX } else { MISSING_MAX };
-            (ClientError::BlockLost { block: block.id, tried: unread.tried }, patience)
-        })?;
-        let policy = core.policy_of(inode).await.map_err(|error| (error, AWAY_MAX))?;
-        core.upload_under(policy, session, bytes, &ids).await.map_err(|error| (error, AWAY_MAX))
+        let bytes =
+            transfers.read_block(&block, 0, block.len, connection.deadline()).await.map_err(|unread| {
+                let patience = if unread.transient { AWAY_MAX } else { MISSING_MAX };
+                (ClientError::BlockLost { block: block.id, tried: unread.tried }, patience)
+            })?;
+        let policy = transfers.policy_of(inode).await.map_err(|error| (error, AWAY_MAX))?;
+        transfers.upload_under(policy, session, bytes, &ids).await.map_err(|error| (error, AWAY_MAX))
     });
     (block.id, copied.await)
 }

@@ -21,11 +21,17 @@ use std::time::Duration;
 use self::change::{Change, Detours, Place};
 use self::contents::Contents;
 use super::super::ClientError;
-use super::super::connection::Core;
+use super::super::blocks::transfers::Transfers;
+use super::super::claims::exchange;
+use super::super::claims::grants::GrantRecalls;
+use super::super::connection::Connection;
+use super::super::metadata::majority_read::Answer;
 use super::super::metadata::session::Session;
+use super::super::updates::Updates;
+use super::Ownership;
 use super::log::BATCH_LEN_MAX;
 use crate::namespace::Touched;
-use crate::runtime::{self, Failures};
+use crate::runtime::{self, Failures, Instant};
 use crate::types::{
     Attr, Cred, Expected, FsError, InodeId, Query, QueryReply, Resend, Resent, RetryClass, Update,
     UpdateReply, codec,
@@ -44,7 +50,10 @@ struct Doubt {
 }
 
 struct Resender<'c> {
-    core: &'c Core,
+    owner: &'c Ownership,
+    updates: &'c Updates,
+    transfers: &'c Transfers,
+    connection: &'c Connection,
     /// The session and the number of the grant.
     ended: (Arc<Session>, u64),
     /// The session in which the changes are sent.
@@ -76,37 +85,46 @@ fn unfit(error: &codec::CodecError) -> ClientError {
     ClientError::Protocol(error.to_string())
 }
 
-impl Core {
-    /// Empties the log after the end of its session. Its first `unanswered` steps may have taken effect.
-    ///
-    /// # Errors
-    /// If the cluster will never take the rest, for example because it refuses the client's key.
-    pub(super) async fn resend_log(&self, unanswered: usize) -> Result<(), ClientError> {
-        let Some(mut resender) = Resender::begin(self, unanswered)? else { return Ok(()) };
-        let (changes, failures) = (resender.changes.len(), Failures::default());
-        logs::warn!(changes, "the session has ended before all changes were stored: they are sent again");
-        while !resender.changes.is_empty() {
-            match resender.round().await {
-                Err(error) if passes(&error) => {
-                    if let Some(failures) = failures.failed(&error) {
-                        logs::warn!(%error, failures, "cannot send the changes yet: they are kept");
-                    }
-                    runtime::sleep(RETRY_PAUSE).await;
+/// Empties the log after the end of its session. Its first `unanswered` steps may have taken effect.
+///
+/// # Errors
+/// If the cluster will never take the rest, for example because it refuses the client's key.
+pub(super) async fn resend_log(
+    owner: &Ownership,
+    updates: &Updates,
+    transfers: &Transfers,
+    unanswered: usize,
+) -> Result<(), ClientError> {
+    let Some(mut resender) = Resender::begin(owner, updates, transfers, unanswered)? else { return Ok(()) };
+    let (changes, failures) = (resender.changes.len(), Failures::default());
+    logs::warn!(changes, "the session has ended before all changes were stored: they are sent again");
+    while !resender.changes.is_empty() {
+        match resender.round().await {
+            Err(error) if passes(&error) => {
+                if let Some(failures) = failures.failed(&error) {
+                    logs::warn!(%error, failures, "cannot send the changes yet: they are kept");
                 }
-                other => other?,
+                runtime::sleep(RETRY_PAUSE).await;
             }
+            other => other?,
         }
-        logs::info!(changes, "the changes of the ended session are sent");
-        Ok(())
     }
+    logs::info!(changes, "the changes of the ended session are sent");
+    Ok(())
 }
 
 impl<'c> Resender<'c> {
     /// `None` if there is nothing to send.
-    fn begin(core: &'c Core, unanswered: usize) -> Result<Option<Self>, ClientError> {
-        let state = &mut *core.owner.state.write();
+    fn begin(
+        owner: &'c Ownership,
+        updates: &'c Updates,
+        transfers: &'c Transfers,
+        unanswered: usize,
+    ) -> Result<Option<Self>, ClientError> {
+        let state = &mut *owner.state.write();
         state.end();
         state.resends += 1;
+        updates.connection.resends.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         // An upload that failed during the outage says nothing about the data servers.
         state.habits.resume_packing();
         let first = state.log.position();
@@ -115,7 +133,10 @@ impl<'c> Resender<'c> {
         let changes: VecDeque<_> = changes.collect::<Result<_, _>>().map_err(|e| unfit(&e))?;
         let count = changes.partition_point(|change| change.position < first + unanswered as u64);
         Ok(state.grant.as_ref().filter(|_| !changes.is_empty()).map(|grant| Self {
-            core,
+            owner,
+            updates,
+            transfers,
+            connection: &updates.connection,
             ended: (grant.session.clone(), grant.number),
             session: grant.session.clone(),
             made: changes.iter().filter_map(|change| change.basis.expected.made).collect(),
@@ -131,7 +152,7 @@ impl<'c> Resender<'c> {
     /// Does the next piece of work. After an error, the next round goes on from the same point.
     async fn round(&mut self) -> Result<(), ClientError> {
         if self.session.is_gone() {
-            self.session = self.core.session(self.core.deadline()).await?;
+            self.session = self.connection.session(self.connection.deadline()).await?;
             self.contents = Contents::default();
         }
         if let Some(doubt) = self.doubt {
@@ -178,7 +199,7 @@ impl<'c> Resender<'c> {
     /// cluster has not kept the grant.
     async fn send(&mut self, changes: Vec<Resent>) -> Result<Option<(usize, InodeId)>, ClientError> {
         let resend = Resend { session: self.ended.0.id(), grant: self.ended.1, changes };
-        match self.core.send_for_sure(&self.session, &Cred::root(), Update::Resend(resend)).await {
+        match self.updates.send_for_sure(&self.session, &Cred::root(), Update::Resend(resend)).await {
             Ok(UpdateReply::Resent { done, unused }) => Ok(Some((done.into(), unused))),
             Ok(other) => Err(ClientError::Protocol(format!("{other:?} to changes that are sent again"))),
             Err(error) if error.is_unknown_to_servers() || error.fs() == Some(FsError::Stale) => {
@@ -222,17 +243,17 @@ impl<'c> Resender<'c> {
     /// Takes the first `count` changes out of the log.
     fn finish(&mut self, count: usize) {
         let Some(last) = self.changes.drain(..count).next_back() else { return };
-        let state = &mut *self.core.owner.state.write();
+        let state = &mut *self.owner.state.write();
         while !state.log.has_passed(last.position + 1) && !state.log.is_empty() {
             state.log.remove(1);
         }
         state.counts.batches += 1;
-        self.core.owner.progress.notify_waiters();
+        self.owner.progress.notify_waiters();
     }
 
     /// Sends an update past the log. `None` if the namespace refuses it.
     async fn update(&self, cred: &Cred, update: Update) -> Result<Option<UpdateReply>, ClientError> {
-        match Box::pin(self.core.send_for_sure(&self.session, cred, update)).await {
+        match Box::pin(self.updates.send_for_sure(&self.session, cred, update)).await {
             Err(error) if error.fs().is_some() && !passes(&error) => Ok(None),
             other => other.map(Some),
         }
@@ -240,16 +261,29 @@ impl<'c> Resender<'c> {
 
     /// Asks the cluster, without waiting for this client's log. `None` if the inode or name is missing.
     async fn ask(&self, query: Query) -> Result<Option<QueryReply>, ClientError> {
-        let (root, deadline) = (Cred::root(), self.core.deadline());
-        let ask = || Box::pin(self.core.query_past_others(&root, &query, None, false, deadline));
+        let deadline = self.connection.deadline();
+        let ask = || Box::pin(self.ask_past_owners(&query, deadline));
         let mut answer = ask().await?;
         if !answer.claims.is_empty() {
-            self.core.recall_claims(answer.claims, deadline).await?;
+            exchange::recall(self.connection, answer.claims, deadline).await?;
             answer = ask().await?;
         }
         match answer.result {
             Err(FsError::NotFound | FsError::Stale | FsError::NotDir) => Ok(None),
             other => Ok(Some(other?)),
+        }
+    }
+
+    /// No cache is used while the log is adrift, and the new session owns nothing yet.
+    async fn ask_past_owners(&self, query: &Query, deadline: Instant) -> Result<Answer, ClientError> {
+        let mut recalls = GrantRecalls::new(self.connection, query, false);
+        loop {
+            let mut answer = self.connection.query(&Cred::root(), query, None, deadline).await?;
+            let (grants, _) = recalls.due(&mut answer.claims);
+            if grants.is_empty() {
+                return Ok(answer);
+            }
+            recalls.recall(&grants, deadline).await?;
         }
     }
 

@@ -16,9 +16,9 @@ use crate::types::{
     QueryReply,
 };
 
-use super::super::connection::Core;
+use super::super::blocks::budget;
+use super::super::core::Core;
 use super::super::{Client, ClientError};
-use super::budget;
 
 /// The maximum number of extents per query. With full blocks, they cover 4 GB.
 const PAGE: u32 = 1000;
@@ -45,7 +45,7 @@ pub(crate) struct Piece {
 }
 
 /// Cuts `offset..end` into pieces. `extents` are those that touch this range, in order.
-pub(super) fn plan(extents: &[Extent], offset: u64, end: u64) -> Vec<Piece> {
+fn plan(extents: &[Extent], offset: u64, end: u64) -> Vec<Piece> {
     let mut pieces = Vec::new();
     let mut at = offset;
     for extent in extents {
@@ -173,7 +173,7 @@ impl Core {
         let mut is_renewed = false;
         loop {
             let want = u32::try_from(piece.len).unwrap_or(u32::MAX);
-            let unread = match self.read_block(block, block_offset, want, deadline).await {
+            let unread = match self.transfers.read_block(block, block_offset, want, deadline).await {
                 Ok(bytes) => return Ok(Planned::Bytes(bytes)),
                 Err(unread) => unread,
             };
@@ -248,13 +248,14 @@ impl Core {
                 .map(|piece| async move {
                     let _permit = match piece.source {
                         Source::Block(..) => {
-                            budget::take(&self.budget, usize::try_from(piece.len).unwrap_or(0)).await
+                            budget::take(&self.transfers.budget, usize::try_from(piece.len).unwrap_or(0))
+                                .await
                         }
                         _ => None,
                     };
                     self.read_planned(cred, inode, piece, deadline).await
                 })
-                .buffered(self.options.blocks_in_flight.max(1));
+                .buffered(self.connection.options.blocks_in_flight.max(1));
             let mut of_page = Parts::default();
             let mut changed = None;
             while let Some(read) = reads.next().await {

@@ -1,0 +1,67 @@
+//! The second layer of a client: the state that all its transfers of blocks share.
+//!
+//! `upload`, `download`, `policies` and `copy` have the calls.
+//! Holds: a transfer needs only the connection, so it never waits for a recall or for the owner's log.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use tokio::sync::Semaphore;
+
+use super::super::connection::Connection;
+use super::budget::{self, FailedLen};
+use super::data_servers::DataServers;
+use super::known_policies::KnownPolicies;
+use super::sector_cache::SectorCache;
+
+/// The data servers of a client, and the memory that it spends on blocks.
+pub(crate) struct Transfers {
+    pub(crate) data: Arc<DataServers>,
+    pub(super) policies: KnownPolicies,
+    /// The unused part of the memory budget for blocks in flight (see [`budget`]).
+    pub(crate) budget: Arc<Semaphore>,
+    /// The unused part of a second memory budget, for blocks that are read ahead.
+    pub(crate) ahead: Arc<Semaphore>,
+    /// Cached sectors of blocks.
+    pub(crate) sectors: SectorCache,
+    /// The dirty bytes of all files: programs wrote them, and their upload has not begun.
+    dirty: AtomicUsize,
+    /// The total size of the blocks that could not be stored, over all files.
+    pub(crate) failed: FailedLen,
+    pub(super) connection: Arc<Connection>,
+}
+
+impl Transfers {
+    pub(crate) fn new(connection: Arc<Connection>, data: Arc<DataServers>) -> Self {
+        let options = &connection.options;
+        Self {
+            data,
+            policies: KnownPolicies::default(),
+            budget: Arc::new(Semaphore::new(budget::units(options.memory_max))),
+            ahead: Arc::new(Semaphore::new(budget::units(options.read_ahead_max))),
+            sectors: SectorCache::new(options.cache_max),
+            dirty: AtomicUsize::new(0),
+            failed: FailedLen::default(),
+            connection,
+        }
+    }
+
+    /// Updates the total when the dirty bytes of one file change from `before` to `now`.
+    pub(crate) fn count_dirty(&self, before: usize, now: usize) {
+        if now >= before {
+            self.dirty.fetch_add(now - before, Ordering::Relaxed);
+        } else {
+            self.dirty.fetch_sub(before - now, Ordering::Relaxed);
+        }
+    }
+
+    /// Dirty bytes of all files.
+    pub(crate) fn dirty_len(&self) -> usize {
+        self.dirty.load(Ordering::Relaxed)
+    }
+
+    /// True if all files together hold more dirty bytes than allowed.
+    pub(crate) fn is_dirty_full(&self) -> bool {
+        self.dirty_len() > self.connection.options.dirty_max
+    }
+}

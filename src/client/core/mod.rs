@@ -1,0 +1,83 @@
+//! The third layer of a client: queries and updates that are coherent with those of all other clients.
+//!
+//! Every call on the namespace ends in [`Core::query`] or [`Core::update`]. Records, claims and ownership
+//! each keep their own state, and do not know this module; it decides which of them a call needs.
+//! Holds: the parts of a call that need a server are boxed, so that a call that is answered locally does not
+//! allocate and copy their large futures.
+//! Not here: what the calls mean (`names`, `file`).
+
+mod queries;
+pub(super) mod recalls;
+mod updates;
+
+use std::sync::Arc;
+
+use tokio::sync::mpsc;
+
+use super::blocks::data_servers::DataServers;
+use super::blocks::transfers::Transfers;
+use super::claims::Claims;
+use super::connection::Connection;
+use super::error::ClientError;
+use super::metadata::servers::MetaServers;
+use super::options::ClientOptions;
+use super::owner::Ownership;
+use super::owner::sender::Sender;
+use super::records::KeptRecords;
+use super::ticket::Ticket;
+use super::updates::Updates;
+use crate::runtime::{Handle, Instant};
+use crate::types::{InodeId, Policy};
+
+/// The parts that all clones of a client share. Each uses only parts that come after it.
+pub(super) struct Core {
+    pub(super) owner: Arc<Ownership>,
+    pub(super) claims: Arc<Claims>,
+    pub(super) updates: Arc<Updates>,
+    pub(super) records: Arc<KeptRecords>,
+    pub(super) transfers: Arc<Transfers>,
+    pub(super) connection: Arc<Connection>,
+}
+
+impl Core {
+    /// Makes a core that has no session and no map yet.
+    pub(super) fn new(
+        servers: MetaServers,
+        options: ClientOptions,
+        settle: mpsc::UnboundedSender<Ticket>,
+    ) -> Self {
+        let (key, tokens) = (servers.key.clone(), servers.tokens.clone());
+        let data = Arc::new(DataServers::new(options.label.clone(), key, tokens, Handle::current()));
+        let records = Arc::<KeptRecords>::default();
+        let connection = Arc::new(Connection::new(servers, options, vec![data.clone(), records.clone()]));
+        Self {
+            owner: Arc::default(),
+            claims: Arc::default(),
+            updates: Arc::new(Updates { connection: connection.clone(), records: records.clone(), settle }),
+            records,
+            transfers: Arc::new(Transfers::new(connection.clone(), data)),
+            connection,
+        }
+    }
+
+    pub(super) fn sender(&self) -> Sender {
+        Sender {
+            owner: self.owner.clone(),
+            claims: self.claims.clone(),
+            updates: self.updates.clone(),
+            records: self.records.clone(),
+            transfers: self.transfers.clone(),
+            connection: self.connection.clone(),
+        }
+    }
+
+    /// The deadline of a call that begins now.
+    pub(super) fn deadline(&self) -> Instant {
+        self.connection.deadline()
+    }
+
+    /// As [`Transfers::policy_of`], also for an owned inode that the cluster does not know yet.
+    pub(super) async fn policy_of(&self, inode: InodeId) -> Result<Policy, ClientError> {
+        self.transfers.policy_of(self.owner.policy_source(inode)).await
+    }
+}

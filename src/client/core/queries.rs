@@ -1,0 +1,236 @@
+//! Answers queries: from owned or leased records if possible, otherwise from the cluster.
+//!
+//! Holds: an answer includes all changes that any client had made before the call. So a query recalls the
+//! files that other clients have claimed, and the inodes that they own.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::super::ClientError;
+use super::super::claims::exchange;
+use super::super::claims::grants::GrantRecalls;
+use super::super::metadata::majority_read::Answer;
+use super::super::records::{Asked, Local};
+use super::Core;
+use crate::runtime::Instant;
+use crate::types::{Cred, FsResult, InodeId, LogIndex, Query, QueryReply};
+
+/// If a query finds claims of other clients, this client recalls the claims and repeats the query, at most
+/// this many times. Each repeat may find new claimed files, even under the same names. Without a bound,
+/// listing a directory would never end while another client keeps filling it.
+const RECALL_ROUNDS_MAX: usize = 3;
+
+impl Core {
+    /// Sends a query to the namespace.
+    ///
+    /// # Errors
+    /// When the namespace answers with an error; when no server answers before the call's deadline.
+    pub(crate) async fn query(&self, cred: &Cred, query: Query) -> Result<QueryReply, ClientError> {
+        self.query_until(cred, query, self.deadline()).await
+    }
+
+    /// As [`Core::query`], with the caller's own deadline.
+    ///
+    /// # Errors
+    /// As [`Core::query`].
+    pub(crate) async fn query_until(
+        &self,
+        cred: &Cred,
+        query: Query,
+        deadline: Instant,
+    ) -> Result<QueryReply, ClientError> {
+        self.connection.may_ask(&query)?;
+        if let Some(result) = self.answer_from_here(cred, &query) {
+            return Ok(result?);
+        }
+        Ok(Box::pin(self.query_since(cred, query, None, deadline)).await?.0)
+    }
+
+    /// As [`Core::query_until`], but the answer need only include the updates up to the log index `since`.
+    /// Also returns the log index that the answer has reached, if that index is known.
+    ///
+    /// # Errors
+    /// As [`Core::query`].
+    pub(crate) async fn query_since(
+        &self,
+        cred: &Cred,
+        query: Query,
+        since: Option<LogIndex>,
+        deadline: Instant,
+    ) -> Result<(QueryReply, Option<LogIndex>), ClientError> {
+        let mut answer = self.query_past_owners(cred, &query, since, false, deadline).await?;
+        // Recall each file only once. If the file is claimed again, the writes under the new claim began
+        // after this query, so the answer need not show them.
+        let mut recalled = BTreeSet::new();
+        for _ in 0..RECALL_ROUNDS_MAX {
+            answer
+                .claims
+                .retain(|claim| !self.connection.is_own(claim.session) && recalled.insert(claim.inode));
+            if answer.claims.is_empty() {
+                break;
+            }
+            exchange::recall(&self.connection, answer.claims, deadline).await?;
+            answer = self.query_past_owners(cred, &query, None, false, deadline).await?;
+        }
+        Ok((answer.result?, answer.as_of))
+    }
+
+    /// Like [`Core::query_published`], but the answer includes all changes that owners made before the call.
+    /// If `only_names` is true, the call recalls just one inode: the one that the query is about
+    /// ([`Query::subject`]). The answer may then lack changes of other inodes.
+    pub(crate) async fn query_past_owners(
+        &self,
+        cred: &Cred,
+        query: &Query,
+        mut since: Option<LogIndex>,
+        only_names: bool,
+        deadline: Instant,
+    ) -> Result<Answer, ClientError> {
+        loop {
+            let (resends, mut adrift) = self.owner.adrift();
+            let answer = self.query_past_others(cred, query, since.take(), only_names, deadline).await?;
+            let (resends_now, adrift_now) = self.owner.adrift();
+            adrift.extend(adrift_now);
+            if query.subject().is_some() && !adrift.is_empty() && rests_on(query, &answer, &adrift) {
+                self.owner.flush_log(Some(deadline)).await?;
+            } else if resends == resends_now {
+                return Ok(answer);
+            }
+        }
+    }
+
+    /// Like [`Core::query_past_owners`], but the answer may lack the steps of this client's ended session.
+    async fn query_past_others(
+        &self,
+        cred: &Cred,
+        query: &Query,
+        mut since: Option<LogIndex>,
+        only_names: bool,
+        deadline: Instant,
+    ) -> Result<Answer, ClientError> {
+        let mut is_flushed = !self.owner.is_on() || (since.is_none() && self.owner.is_log_empty());
+        let mut recalls = GrantRecalls::new(&self.connection, query, only_names);
+        loop {
+            let mut answer = self.query_published(cred, query, since.take(), deadline).await?;
+            let (grants, meets_own) = recalls.due(&mut answer.claims);
+            if meets_own && !is_flushed {
+                self.owner.flush_log(Some(deadline)).await?;
+                is_flushed = true;
+            } else if grants.is_empty() {
+                return Ok(answer);
+            }
+            recalls.recall(&grants, deadline).await?;
+        }
+    }
+
+    /// As [`Core::query_since`], but recalls nothing: the answer may lack unpublished writes, and changes
+    /// that owners have not sent yet.
+    ///
+    /// # Errors
+    /// When there was no answer before the deadline.
+    async fn query_published(
+        &self,
+        cred: &Cred,
+        query: &Query,
+        since: Option<LogIndex>,
+        deadline: Instant,
+    ) -> Result<Answer, ClientError> {
+        self.connection.may_ask(query)?;
+        if let Some(result) = self.answer_by_records(cred, query).await {
+            return Ok(Answer { result, epoch: self.connection.epoch(), as_of: None, claims: Vec::new() });
+        }
+        self.connection.query(cred, query, since, deadline).await
+    }
+
+    /// Answers a query from cached records, or from records fetched from the leader. If it returns `None`,
+    /// the caller must send the query to the cluster in the ordinary way.
+    async fn answer_by_records(&self, cred: &Cred, query: &Query) -> Option<FsResult<QueryReply>> {
+        match self.answer_here(cred, query, false) {
+            Local::Answer(reply, _) => Some(reply),
+            Local::Other => None,
+            Local::Ask(asked) => Box::pin(self.fetch_records(asked, cred, query)).await,
+        }
+    }
+
+    /// Like [`Core::answer_by_records`], but asks no server.
+    fn answer_from_here(&self, cred: &Cred, query: &Query) -> Option<FsResult<QueryReply>> {
+        match self.answer_here(cred, query, false) {
+            Local::Answer(reply, _) => Some(reply),
+            _ => None,
+        }
+    }
+
+    /// Like [`Core::answer_by_records`]. Also returns how long a kernel may keep the answer.
+    pub(crate) async fn show_by_records(
+        &self,
+        cred: &Cred,
+        query: &Query,
+    ) -> Option<(FsResult<QueryReply>, Duration)> {
+        let fetched = match self.answer_here(cred, query, true) {
+            Local::Answer(reply, ttl) => return Some((reply, ttl)),
+            Local::Other => return None,
+            Local::Ask(asked) => Box::pin(self.fetch_records(asked, cred, query)).await?,
+        };
+        // Ask the cache again, because only an answer from leased records gets a time to live. The cache now
+        // has the fetched records, unless other clients are changing them.
+        match self.answer_here(cred, query, true) {
+            Local::Answer(reply, ttl) => Some((reply, ttl)),
+            _ => Some((fetched, Duration::ZERO)),
+        }
+    }
+
+    /// Like [`Core::show_by_records`], but asks no server.
+    pub(crate) fn show_from_here(
+        &self,
+        cred: &Cred,
+        query: &Query,
+    ) -> Option<(FsResult<QueryReply>, Duration)> {
+        match self.answer_here(cred, query, true) {
+            Local::Answer(reply, ttl) => Some((reply, ttl)),
+            _ => None,
+        }
+    }
+
+    /// Answers from owned records, from leased ones, or from both.
+    fn answer_here(&self, cred: &Cred, query: &Query, shows: bool) -> Local {
+        let Some(grant) = self.owner.usable() else {
+            return if self.owner.is_adrift() {
+                Local::Other
+            } else {
+                self.records.answer(None, cred, query, shows)
+            };
+        };
+        let local = match grant.answer(cred, query) {
+            Some(Ok(reply)) if shows => Local::Answer(Ok(reply), Duration::MAX),
+            Some(answer) => Local::Answer(answer, Duration::ZERO),
+            None => self.records.answer(Some(&grant.records), cred, query, shows),
+        };
+        match local {
+            Local::Answer(Ok(reply), ttl) if !ttl.is_zero() => {
+                let ttl = ttl.min(grant.show(query, &reply));
+                Local::Answer(Ok(reply), ttl)
+            }
+            other => other,
+        }
+    }
+
+    async fn fetch_records(&self, asked: Asked, cred: &Cred, query: &Query) -> Option<FsResult<QueryReply>> {
+        let brought = self.records.fetch(&self.connection, &asked, cred, query).await?;
+        if self.owner.is_adrift() {
+            return None;
+        }
+        let grant = self.owner.usable();
+        let answer =
+            self.records.take(grant.as_ref().map(|grant| &grant.records), &asked, brought, cred, query);
+        // This client may have become the owner of the inode meanwhile. Then the records of its grant are
+        // newer than the leader's reply.
+        grant.and_then(|grant| grant.answer(cred, query)).or(answer)
+    }
+}
+
+/// True if a change of one of `inodes` may change the answer.
+fn rests_on(query: &Query, answer: &Answer, inodes: &BTreeSet<InodeId>) -> bool {
+    let shown = answer.result.iter().flat_map(QueryReply::attrs).map(|attr| attr.inode);
+    // The answer to a walk does not name the directories on its way.
+    matches!(query, Query::Walk { .. }) || shown.chain(query.subject()).any(|inode| inodes.contains(&inode))
+}

@@ -1,0 +1,65 @@
+//! The worker that gives back this client's claims and owned inodes. The leader recalls both in one way.
+//!
+//! Not here: recalls of leased records (`records/ask`).
+
+use std::collections::BTreeSet;
+use std::pin::pin;
+use std::sync::Arc;
+
+use futures::stream::{self, FuturesUnordered};
+use futures::{StreamExt, future};
+
+use super::super::claims::exchange;
+use super::super::owner::sender;
+use super::Core;
+use crate::runtime::StopSignal;
+use crate::types::Claim;
+
+/// Gives claims back when they are recalled, dropped or idle.
+pub(crate) async fn serve(core: Arc<Core>, stop: StopSignal) {
+    let work = async {
+        core.claims.first_use().await;
+        future::join3(answer_recalls(&core), end_dropped(&core), core.claims.drop_idle()).await
+    };
+    // Nothing is lost at a stop: the session ends, and its claims no longer count.
+    tokio::select! {
+        () = stop.stopped() => {}
+        _ = work => {}
+    }
+}
+
+async fn answer_recalls(core: &Core) {
+    let mut recalls = pin!(stream::repeat(()).then(|()| exchange::recalled(&core.connection)));
+    let (mut running, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
+    loop {
+        // `select!` drops the branch that did not win. No event is lost, because each stream keeps its
+        // unfinished futures.
+        tokio::select! {
+            Some(claims) = recalls.next() => {
+                let new = claims.into_iter().filter(|claim| busy.insert(*claim));
+                running.extend(new.map(|claim| give_back(core, claim)));
+            }
+            Some(claim) = running.next() => {
+                busy.remove(&claim);
+            }
+        }
+    }
+}
+
+async fn give_back(core: &Core, claim: Claim) -> Claim {
+    if claim.is_grant() {
+        sender::give_back(&core.owner, &core.updates, claim).await;
+    } else if core.claims.give_back(claim.number).await {
+        exchange::end(&core.connection, vec![claim]).await;
+    }
+    claim
+}
+
+async fn end_dropped(core: &Core) {
+    loop {
+        let dropped = core.owner.end_claims(core.claims.next_dropped().await);
+        if !dropped.is_empty() {
+            exchange::end(&core.connection, dropped).await;
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! Does updates: in the owner's log if this client owns their inodes or takes them, otherwise in the cluster.
+//!
+//! Holds: an update that bypasses the log is sent only after all earlier steps of the log are durable.
+
+use std::sync::Arc;
+
+use super::super::ClientError;
+use super::super::metadata::session::Session;
+use super::Core;
+use crate::namespace;
+use crate::runtime::{self, Instant};
+use crate::types::{Cred, FileKind, InodeId, Name, OwnerUpdate, Query, QueryReply, Update, UpdateReply};
+use crate::wire::Applied;
+
+impl Core {
+    /// Changes the namespace exactly once, however often the update has to be sent.
+    ///
+    /// # Errors
+    /// When the namespace refuses the update; when the session expired while the outcome was unknown; when
+    /// the call's deadline has passed.
+    pub(crate) async fn update(&self, cred: &Cred, update: Update) -> Result<UpdateReply, ClientError> {
+        let deadline = self.deadline();
+        loop {
+            let session = self.connection.session(deadline).await?;
+            match self.update_in(&session, cred, update.clone(), deadline).await {
+                // This call is the first to learn that the session is gone. The update had no effect, so the
+                // loop sends it again in a new session.
+                Err(ClientError::SessionExpired { applied: Applied::No, .. }) => {}
+                other => return other,
+            }
+        }
+    }
+
+    /// As [`Core::update`], but only in `session`, because the update depends on that session's blocks or
+    /// handles.
+    ///
+    /// # Errors
+    /// As [`Core::update`].
+    pub(crate) async fn update_in(
+        &self,
+        session: &Arc<Session>,
+        cred: &Cred,
+        update: Update,
+        deadline: Instant,
+    ) -> Result<UpdateReply, ClientError> {
+        self.connection.check_open()?;
+        if session.is_gone() {
+            return Err(ClientError::SessionExpired { session: session.id(), applied: Applied::No });
+        }
+        if self.owner.has_no_loss()
+            && let Some(result) = self.owner.log_now(&self.connection, session, cred, &update)
+        {
+            return Ok(result?);
+        }
+        Box::pin(self.send_in(session, cred, update, deadline)).await
+    }
+
+    /// The part of [`Core::update_in`] that may have to wait.
+    async fn send_in(
+        &self,
+        session: &Arc<Session>,
+        cred: &Cred,
+        update: Update,
+        deadline: Instant,
+    ) -> Result<UpdateReply, ClientError> {
+        if self.owner.is_on()
+            && let Some(reply) =
+                Box::pin(self.update_as_owner(session, cred, &update, Some(deadline))).await?
+        {
+            return Ok(reply);
+        }
+        self.updates.send(session, cred, update, deadline).await.inspect(|reply| self.owner.note_sent(reply))
+    }
+
+    /// As [`Core::update_in`], without a deadline: returns only with an answer, or when the session is gone.
+    ///
+    /// # Errors
+    /// When the namespace refuses the update; when the session is gone, in which case the outcome may stay
+    /// unknown for good.
+    pub(crate) async fn update_for_sure(
+        &self,
+        session: &Arc<Session>,
+        cred: &Cred,
+        update: Update,
+    ) -> Result<UpdateReply, ClientError> {
+        if self.owner.is_on()
+            && let Some(reply) = Box::pin(self.update_as_owner(session, cred, &update, None)).await?
+        {
+            return Ok(reply);
+        }
+        self.updates.send_for_sure(session, cred, update).await
+    }
+
+    /// Does an update as an owner, if possible. Otherwise waits until all earlier steps are durable, and
+    /// returns `None`. The caller must then send the update to the cluster.
+    async fn update_as_owner(
+        &self,
+        session: &Session,
+        cred: &Cred,
+        update: &Update,
+        deadline: Option<Instant>,
+    ) -> Result<Option<UpdateReply>, ClientError> {
+        for may_take in [true, false] {
+            self.owner.wait_for_room(deadline).await?;
+            self.tell_loss(update).await?;
+            if let Some(result) = self.owner.log_now(&self.connection, session, cred, update) {
+                return Ok(Some(result?));
+            }
+            if !may_take || !self.take_for(update).await {
+                break;
+            }
+        }
+        self.owner.release_for(update);
+        self.owner.flush_log(deadline).await?;
+        self.tell_loss(update).await.map(|()| None)
+    }
+
+    /// Reports an earlier loss of written-back changes by returning an error. Only a rename or a link of an
+    /// incomplete file can fail in this way.
+    async fn tell_loss(&self, update: &Update) -> Result<(), ClientError> {
+        let has_incomplete = self.owner.has_incomplete();
+        let named = match update {
+            Update::Link(link) => Some(link.inode),
+            Update::Rename(rename) | Update::RenameWithWhiteout(rename) if has_incomplete => {
+                self.inode_behind(rename.from_parent, rename.from_name.clone()).await?
+            }
+            _ => return Ok(()),
+        };
+        self.owner.tell_change(named)
+    }
+
+    /// The inode with this name. `None` if the lookup is refused: the update that uses the name then reports
+    /// why.
+    async fn inode_behind(&self, parent: InodeId, name: Name) -> Result<Option<InodeId>, ClientError> {
+        match self.query(&Cred::root(), Query::Steps { start: parent, names: vec![name] }).await {
+            Ok(reply) => Ok(reply.attrs().first().map(|attr| attr.inode)),
+            Err(e) if e.fs().is_some() => Ok(None),
+            Err(e) => Err(e),
+        }
+    }
+
+    /// Takes the inodes that an update needs, if that seems worthwhile. False if the client did not try, or
+    /// the cluster did not answer in time.
+    async fn take_for(&self, update: &Update) -> bool {
+        let Some(inodes) = self.worth_taking(update).await else { return false };
+        let taken = self.owner.wish(inodes);
+        runtime::timeout_at(self.deadline(), taken).await.is_ok()
+    }
+
+    /// The inodes to take for an update. `None`: the update is better sent as usual.
+    async fn worth_taking(&self, update: &Update) -> Option<Vec<InodeId>> {
+        let namespace::Touched { mut inodes, names, .. } = namespace::needed_by(update);
+        let appends = matches!(update, Update::Publish(publish) if publish.append);
+        let first = *inodes.first().filter(|_| update.can_be_logged() && (appends || !names.is_empty()))?;
+        let removes_tree = self.owner.weigh(update, first, &inodes)?;
+        for (parent, name) in names {
+            // If the lookup fails, take no inodes. The update is then sent to the cluster as usual, and its
+            // reply reports the error.
+            inodes.extend(self.inode_behind(parent, name).await.ok()?);
+        }
+        let neighbours = match update {
+            Update::Unlink(unlink) if removes_tree && !unlink.dir => self.next_files_to_take(first).await?,
+            _ => Vec::new(),
+        };
+        self.owner.still_to_take(inodes, neighbours)
+    }
+
+    /// Lists the next files to take in `dir`, which a program is emptying. Returns `None` if the listing
+    /// fails. Each call continues where the last one ended. So the client soon owns all files, in whatever
+    /// order the program removes them.
+    async fn next_files_to_take(&self, dir: InodeId) -> Option<Vec<InodeId>> {
+        let after = self.owner.taken_up_to(dir);
+        // Leave room for two more inodes in the request that takes these files: the directory, and the file
+        // that is being removed.
+        let limit = u32::try_from(OwnerUpdate::TAKE_MAX - 2).ok()?;
+        let listing = Query::ReadDir { inode: dir, after, limit, with_attrs: false };
+        let Ok(QueryReply::Page { entries, end }) = self.query(&Cred::root(), listing).await else {
+            return None;
+        };
+        let last = entries.last().filter(|_| !end).map(|entry| entry.cookie);
+        self.owner.takes_up_to(dir, last);
+        Some(entries.iter().filter(|entry| entry.kind != FileKind::Dir).map(|entry| entry.inode).collect())
+    }
+
+    /// True if a publish of `len` bytes can probably be logged together with its bytes. Such bytes go into
+    /// the shared block of a batch, which is stored with the cluster's replica count and write rule. So if
+    /// the file's policy sets its own replica count or write rule, the file must store its own block.
+    pub(crate) async fn may_pack(&self, inode: InodeId, len: usize) -> bool {
+        if !self.owner.may_pack(&self.connection, inode, len) {
+            return false;
+        }
+        // If the policy cannot be fetched, the file uploads its own block. That upload asks for the policy
+        // again, and reports the error.
+        let policy = self.policy_of(inode).await;
+        policy.is_ok_and(|policy| policy.replica_count.is_none() && policy.durable_min.is_none())
+    }
+}
