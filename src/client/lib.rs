@@ -186,12 +186,14 @@ impl Client {
     }
 
     /// Bytes that are dirty in all files of this client: written, but not being sent to data servers yet.
+    #[doc(hidden)]
     #[must_use]
     pub fn dirty_len(&self) -> usize {
         self.core.transfers.dirty_len()
     }
 
     /// True if more bytes are dirty than `ClientOptions::dirty_max` allows.
+    #[doc(hidden)]
     #[must_use]
     pub fn is_dirty_full(&self) -> bool {
         self.core.transfers.is_dirty_full()
@@ -199,12 +201,14 @@ impl Client {
 
     /// True while blocks are being transferred over a slow network. A long wait for a block, or for the
     /// memory that a block occupies, is then no sign of a failure: the caller may go on waiting.
+    #[doc(hidden)]
     #[must_use]
     pub fn is_moving(&self) -> bool {
         self.core.transfers.data.is_moving()
     }
 
     /// Statistics of the sector cache: bytes in it, reads that it served, and reads that it could not serve.
+    #[doc(hidden)]
     #[must_use]
     pub fn cache_use(&self) -> (u64, u64, u64) {
         self.core.transfers.sectors.usage()
@@ -212,6 +216,7 @@ impl Client {
 
     /// Statistics of the cached records, from which this client answers queries about names and attributes by
     /// itself.
+    #[doc(hidden)]
     #[must_use]
     pub fn record_use(&self) -> RecordUse {
         self.core.records.usage()
@@ -239,12 +244,14 @@ impl Client {
     }
 
     /// The number of files and directories on which this client has a lease now.
+    #[doc(hidden)]
     #[must_use]
     pub fn lease_count(&self) -> u64 {
         self.core.records.lease_count()
     }
 
     /// How this client uses claims on the files that it [writes coherently](File::write_coherently).
+    #[doc(hidden)]
     #[must_use]
     pub fn claim_use(&self) -> ClaimUse {
         self.core.claims.usage()

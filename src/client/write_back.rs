@@ -17,6 +17,7 @@ impl Client {
     /// [`File::sync`](super::File::sync) or [`Client::sync_changes`], and usually within 0.2 s.
     ///
     /// False if the mode stays off, because the client's key is read-only or confined.
+    #[doc(hidden)]
     pub fn start_write_back(&self) -> bool {
         let may = self.core.connection.require(Need::WholeWrite).is_ok();
         self.core.owner.set_on(may);
@@ -27,6 +28,7 @@ impl Client {
     ///
     /// # Errors
     /// If no server answers.
+    #[doc(hidden)]
     pub async fn cluster_writes_back(&self) -> Result<bool, ClientError> {
         if self.core.connection.require(Need::WholeWrite).is_err() {
             return Ok(false);
@@ -42,6 +44,7 @@ impl Client {
 
     /// A mark of how many losses of written-back changes there were so far. [`Client::sync_changes`] reports
     /// the losses that come after this mark.
+    #[doc(hidden)]
     #[must_use]
     pub fn sync_mark(&self) -> SyncMark {
         self.core.owner.sync_mark()
@@ -56,23 +59,27 @@ impl Client {
     ///
     /// - Changes of `inode` were lost since `mark` was made.
     /// - Changes of `inode` were lost earlier, and no sync of `inode` has reported that yet.
+    #[doc(hidden)]
     pub async fn sync_changes(&self, inode: InodeId, mark: &SyncMark) -> Result<(), ClientError> {
         self.core.owner.sync(&self.core.connection, inode, mark).await
     }
 
     /// True if this client owns the inode (write-back mode), and so may change it without asking the cluster.
+    #[doc(hidden)]
     #[must_use]
     pub fn owns(&self, inode: InodeId) -> bool {
         self.core.owner.has(inode)
     }
 
     /// True after a successful [`Client::start_write_back`].
+    #[doc(hidden)]
     #[must_use]
     pub fn writes_back(&self) -> bool {
         self.core.owner.is_on()
     }
 
     /// Statistics of this client's write-back mode.
+    #[doc(hidden)]
     #[must_use]
     pub fn write_back_use(&self) -> WriteBackUse {
         self.core.owner.usage()

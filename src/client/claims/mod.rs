@@ -39,6 +39,7 @@ pub(super) trait Claimant: Send + Sync {
 }
 
 /// Statistics of a client's claims.
+#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ClaimUse {

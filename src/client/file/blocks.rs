@@ -153,6 +153,7 @@ impl Client {
     /// Frees the in-memory copies of blocks in `files` that are stored but not published yet, if the copies
     /// exceed `dirty_max` in total. Otherwise many files that were written and are now idle would fill the
     /// memory until they are flushed.
+    #[doc(hidden)]
     pub async fn trim(&self, files: &[File]) {
         let mut kept = 0;
         for file in files {

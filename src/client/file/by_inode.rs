@@ -90,7 +90,7 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Fs`]: EACCES; ESTALE when the inode is gone, or when it is an orphan and the handle may
-    /// have come too late to keep it alive (see [`File::is_late`]).
+    /// have come too late to keep it alive.
     pub async fn hold(&self, inode: InodeId, access: Access) -> Result<Held, ClientError> {
         let query = if access.0 == 0 { Query::GetAttr { inode } } else { Query::Access { inode, access } };
         let (handle, attr) = self.hold_and(inode, query).await?;
@@ -208,6 +208,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::make`].
+    #[doc(hidden)]
     pub async fn make_shared(&self, make: MakeNode) -> Result<(Attr, Option<File>), ClientError> {
         let (attr, created, handle) = self.make_held(Update::Make(make)).await?;
         let is_new = created && attr.kind == FileKind::File;
@@ -237,6 +238,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::tmpfile_open_at`].
+    #[doc(hidden)]
     pub async fn make_unnamed_shared(&self, make: MakeUnnamed) -> Result<(Attr, File), ClientError> {
         let (attr, _, handle) = self.make_held(Update::MakeUnnamed(make)).await?;
         let file = self.shared_file(handle, Some(attr.version));

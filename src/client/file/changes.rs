@@ -129,6 +129,7 @@ impl File {
     ///
     /// # Errors
     /// Those of [`File::seek`].
+    #[doc(hidden)]
     pub async fn seek_in(&self, offset: u64, what: SeekFor, unit_len: u64) -> Result<u64, ClientError> {
         self.flush().await?;
         self.0.client.seek_in(self.inode(), offset, what, unit_len.max(1)).await

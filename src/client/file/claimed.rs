@@ -49,6 +49,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::make`].
+    #[doc(hidden)]
     pub async fn make_claimed(&self, make: MakeNode) -> Result<(Attr, Option<File>), ClientError> {
         let Some(mut claim) = self.core.claims.begin() else { return self.make_shared(make).await };
         match self.make_held(Update::MakeClaimed { make: make.clone(), number: claim.number }).await {

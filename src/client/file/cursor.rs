@@ -126,7 +126,7 @@ impl FileCursor {
     /// Flushes and closes the file.
     ///
     /// # Errors
-    /// Those of [`File::flush_and_report`].
+    /// Those of [`File::sync`]. Also fails if written bytes were lost with a session.
     pub async fn close(mut self) -> io::Result<()> {
         self.flush().await
     }

@@ -51,6 +51,7 @@ impl Losses {
 }
 
 /// How many losses were reported to one opener.
+#[doc(hidden)]
 #[derive(Debug)]
 pub struct Told {
     count: AtomicU64,
@@ -73,6 +74,7 @@ impl Told {
 }
 
 /// A loss that was not reported to any opener, with its session.
+#[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub struct Untold(SessionId);
 
@@ -80,6 +82,7 @@ impl File {
     /// How often locks on this file were lost with a session. A lock holder compares this number with the
     /// number from when it took its lock. If the number has grown, another client may hold the lock, and the
     /// writes that relied on the lock must not be published.
+    #[doc(hidden)]
     #[must_use]
     pub fn locks_lost(&self) -> u64 {
         self.0.losses.lock().locks
@@ -88,6 +91,7 @@ impl File {
     /// Returns a clone of this file for a caller that holds a lock. `lost` is the value that
     /// [`File::locks_lost`] had when the caller took the lock. If a lock is lost after that, changes through
     /// the clone fail. Pass `None` for a caller without a lock.
+    #[doc(hidden)]
     #[must_use]
     pub fn on_lock(&self, lost: Option<u64>) -> Self {
         Self(self.0.clone(), lost)
@@ -119,6 +123,7 @@ impl File {
     }
 
     /// The record of reported losses for a new opener. The opener keeps it and passes it to each flush.
+    #[doc(hidden)]
     #[must_use]
     pub fn told(&self) -> Told {
         let losses = self.0.losses.lock();
@@ -130,6 +135,7 @@ impl File {
     ///
     /// # Errors
     /// Those of [`File::flush`]; [`ClientError::SessionExpired`] for lost bytes.
+    #[doc(hidden)]
     pub async fn flush_and_report(&self, told: &Told) -> Result<(), ClientError> {
         self.flush_and_tell(told, true).await?;
         self.0.client.sync_changes(self.inode(), &told.mark).await
@@ -140,6 +146,7 @@ impl File {
     ///
     /// # Errors
     /// Those of [`File::flush_and_report`].
+    #[doc(hidden)]
     pub async fn flush_and_remind(&self, told: &Told) -> Result<(), ClientError> {
         self.flush_and_tell(told, false).await?;
         self.core().owner.remind_of_loss(self.inode(), &told.mark)
@@ -148,6 +155,7 @@ impl File {
     /// Drops the unpublished writes of a closed file and frees the space of their blocks. The next opener
     /// gets an error for the loss, unless a sync has already failed for these writes. Does nothing if
     /// `is_closed` returns false, which means that the file was opened again.
+    #[doc(hidden)]
     pub async fn give_up(&self, is_closed: impl Fn() -> bool) {
         let blocks = {
             let mut state = self.0.state.lock().await;
@@ -175,6 +183,7 @@ impl File {
 
     /// The latest loss, unless it was reported to an opener. When the file is closed for the last time, the
     /// caller keeps this value, and passes it to [`File::remember`] at the next open.
+    #[doc(hidden)]
     #[must_use]
     pub fn untold(&self) -> Option<Untold> {
         let losses = self.0.losses.lock();
@@ -182,6 +191,7 @@ impl File {
     }
 
     /// Records on a newly opened file a loss that was not reported earlier.
+    #[doc(hidden)]
     pub fn remember(&self, untold: Untold) {
         self.0.losses.lock().add(untold.0);
     }

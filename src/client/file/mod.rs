@@ -169,6 +169,7 @@ impl Client {
     ///
     /// # Errors
     /// When no session can be opened.
+    #[doc(hidden)]
     pub async fn share(&self, inode: InodeId) -> Result<File, ClientError> {
         let session = self.core.connection.session(self.core.deadline()).await?;
         Ok(self.shared_file(session.hold(inode), None))
@@ -214,6 +215,7 @@ impl File {
     /// True if this open may have come too late to protect the inode. The cluster frees an orphan once no
     /// client has it open. The cluster may already have concluded that this client does not have the inode
     /// open. So if the inode is an orphan, it may be freed at any moment.
+    #[doc(hidden)]
     #[must_use]
     pub fn is_late(&self) -> bool {
         self.0.late
@@ -247,6 +249,7 @@ impl File {
 
     /// Records the version from `attr`, which the cluster returned. If the session ends before a later update
     /// is answered, the client uses this version to find out whether that update took effect.
+    #[doc(hidden)]
     pub fn saw(&self, attr: &Attr) {
         OwnChanges::saw(&mut self.0.own_changes.lock(), attr.version);
         // If the state is locked, a write or flush is running, and that call learns the version by itself.
@@ -256,6 +259,7 @@ impl File {
     }
 
     /// The effects of unpublished writes on the attributes.
+    #[doc(hidden)]
     #[must_use]
     pub fn overlay(&self) -> Overlay {
         *self.0.overlay.lock()
@@ -372,6 +376,7 @@ impl File {
     /// Moves the file to the current session if the file's own session has ended. Call this after taking a
     /// file lock, because the current session holds that lock. ([`File::flush_and_report`] and
     /// [`File::locks_lost`] report the bytes and locks that were lost with the old session.)
+    #[doc(hidden)]
     pub async fn renew(&self) {
         if self.session().is_gone() {
             let mut state = self.0.state.lock().await;
@@ -447,6 +452,7 @@ impl File {
     }
 
     /// Like [`File::flush`], in the background: an error is only logged, and the next flush tries again.
+    #[doc(hidden)]
     pub async fn flush_behind(&self) {
         // `FAILURES` keeps repeated failures from flooding the log. All files share it, because their flushes
         // fail for the same reason, and each file is flushed again and again.

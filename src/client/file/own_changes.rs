@@ -48,6 +48,7 @@ impl File {
     }
 
     /// True if all changes from version `since` to version `now` are writes made through this file.
+    #[doc(hidden)]
     #[must_use]
     pub fn has_changed_alone(&self, since: Version, now: Version) -> bool {
         // If this client has lost changes that it made in write-back mode, versions prove nothing. The

@@ -28,6 +28,7 @@ impl File {
     /// # Errors
     /// Those of [`File::flush`]. The bytes are kept for the next flush. That flush also sets `mtime`, unless
     /// the file is written again before it.
+    #[doc(hidden)]
     pub async fn flush_stamped(&self, mtime: Timestamp) -> Result<Option<Attr>, ClientError> {
         let mut state = self.0.state.lock().await;
         // An update in flight cannot carry the new time, so wait for its answer first. That update may

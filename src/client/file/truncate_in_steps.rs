@@ -13,6 +13,7 @@ use super::super::{Client, ClientError};
 
 /// If the extents of a file cover fewer bytes than this, the file has too few extents to need steps. A caller
 /// may then skip [`Client::shorten`] and save its query.
+#[doc(hidden)]
 pub const SHORTEN_MIN: u64 = 4 << 20;
 
 impl Client {
@@ -21,6 +22,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of `truncate(2)`.
+    #[doc(hidden)]
     pub async fn shorten(&self, inode: InodeId, size: u64, by_handle: bool) -> Result<(), ClientError> {
         for size in self.steps_to(inode, size).await? {
             if self.is_longer(inode, size).await? {

@@ -155,6 +155,7 @@ impl Client {
     ///
     /// # Errors
     /// If no server answers, or the cluster works below format level 3.
+    #[doc(hidden)]
     pub async fn report_reads(&self, reads: Vec<crate::types::Accessed>) -> Result<(), ClientError> {
         self.core.owner.release(reads.iter().map(|read| read.inode));
         self.core.update(&self.cred, Update::Accessed(reads)).await.map(drop)
@@ -469,6 +470,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::getattr`].
+    #[doc(hidden)]
     pub async fn here_at(
         &self,
         start: InodeId,
@@ -498,6 +500,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::lookup`].
+    #[doc(hidden)]
     pub async fn shown_child_at(&self, parent: InodeId, name: Name) -> Result<(Attr, Duration), ClientError> {
         let query = Query::Steps { start: parent, names: vec![name] };
         let (reply, ttl) = match self.core.show_by_records(&self.cred, &query).await {
@@ -511,6 +514,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::getattr`].
+    #[doc(hidden)]
     pub async fn shown_at(&self, inode: InodeId) -> Result<(Attr, Duration), ClientError> {
         match self.core.show_by_records(&self.cred, &here(inode)).await {
             Some((reply, ttl)) => Ok((one(reply?)?, ttl)),
@@ -520,6 +524,7 @@ impl Client {
     }
 
     /// As [`Client::shown_child_at`], from cached records only. `None` if the cluster would have to be asked.
+    #[doc(hidden)]
     #[must_use]
     pub fn shown_child_from_here(&self, parent: InodeId, name: &Name) -> Option<(Attr, Duration)> {
         let query = Query::Steps { start: parent, names: vec![name.clone()] };
@@ -534,6 +539,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::readdir_page`].
+    #[doc(hidden)]
     pub async fn page_with_attrs(
         &self,
         inode: InodeId,
@@ -549,6 +555,7 @@ impl Client {
     }
 
     /// True if a kernel may still cache attributes of this inode from an earlier answer.
+    #[doc(hidden)]
     #[must_use]
     pub fn is_shown(&self, inode: InodeId) -> bool {
         self.core.records.is_shown(inode) || self.core.owner.is_shown(inode)

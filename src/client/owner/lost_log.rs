@@ -22,6 +22,7 @@ const INODES_MAX: usize = 1 << 18;
 /// Each open file or directory has such a mark. The mark counts the losses of written-back changes that need
 /// no report there: they came before the open, or a sync has reported them. See
 /// [`Client::sync_changes`](crate::Client::sync_changes).
+#[doc(hidden)]
 #[derive(Debug)]
 pub struct SyncMark(AtomicU64);
 
