@@ -451,7 +451,7 @@ pub(super) fn put_off(reason: String, began: Instant, applied: Applied) -> Clien
 }
 
 /// The error for an answer that does not match its request.
-pub(super) fn unexpected(reply: &MetaReply) -> ClientError {
+pub(super) fn unexpected(reply: &dyn std::fmt::Debug) -> ClientError {
     let mut text = format!("{reply:?}");
     text.truncate(text.char_indices().nth(200).map_or(text.len(), |(i, _)| i));
     ClientError::Protocol(text)

@@ -67,9 +67,7 @@ impl Updates {
         cred: &Cred,
         update: Update,
     ) -> Result<UpdateReply, ClientError> {
-        if session.is_gone() {
-            return Err(ClientError::SessionExpired { session: session.id(), applied: Applied::No });
-        }
+        session.require_live()?;
         let mut ticket = Ticket::take(session, cred, update, &self.settle).await;
         ticket.begin_updating(&self.records);
         loop {

@@ -21,8 +21,8 @@ use crate::runtime::{self, Instant};
 use crate::types::{
     BlockId, BlockRef, Checksum, ClusterMap, FsError, GroupId, NodeId, StorageClass, Unreferenced,
 };
+use crate::wire::RpcError;
 use crate::wire::message::{DataReply, DataRequest};
-use crate::wire::{Applied, RpcError};
 
 use super::super::error::ClientError;
 use super::super::metadata::session::Session;
@@ -175,9 +175,7 @@ impl Transfers {
         // that each server last reported.
         let mut full: Vec<NodeId> = Vec::new();
         loop {
-            if session.is_gone() {
-                return Err(ClientError::SessionExpired { session: session.id(), applied: Applied::No });
-            }
+            session.require_live()?;
             self.connection.may_store(session, deadline).await?;
             if let Some(target) = self.target(demand, u64::from(len), &full) {
                 let id = ids.id(target.group, session, &self.data.abandoned);

@@ -44,9 +44,7 @@ impl Core {
         deadline: Instant,
     ) -> Result<UpdateReply, ClientError> {
         self.connection.check_open()?;
-        if session.is_gone() {
-            return Err(ClientError::SessionExpired { session: session.id(), applied: Applied::No });
-        }
+        session.require_live()?;
         if self.owner.has_no_loss()
             && let Some(result) = self.owner.log_now(&self.connection, session, cred, &update)
         {

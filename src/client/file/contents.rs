@@ -15,7 +15,7 @@ use futures::{FutureExt, StreamExt};
 use crate::runtime::{self, Buffer};
 use crate::types::{
     Attr, Cred, Extent, ExtentSource, FsError, INLINE_LEN_MAX, InodeId, MakeUnnamed, Publish, Timestamp,
-    Update, UpdateReply,
+    Update,
 };
 
 use super::super::blocks::budget;
@@ -174,10 +174,7 @@ impl Client {
             Some(session) => self.core.update_in(session, &self.cred, update, self.core.deadline()).await?,
             None => self.core.update(&self.cred, update).await?,
         };
-        match reply {
-            UpdateReply::Attr(attr) => Ok(attr),
-            other => Err(ClientError::Protocol(format!("{other:?} to an update of a file"))),
-        }
+        super::attr_of(reply)
     }
 
     /// Makes an empty file without a name. Unless it gets one, the cluster frees it after the handle is

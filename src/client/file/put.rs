@@ -78,9 +78,7 @@ impl Client {
         name: Name,
         options: PutOptions,
     ) -> Result<Attr, ClientError> {
-        let mut contents = Contents::default();
-        let stored = Box::pin(self.store(reader, (parent, name), true, options, &mut contents)).await;
-        self.discard_unless(stored, parent, &contents).await
+        Box::pin(self.store(reader, (parent, name), true, options)).await
     }
 
     /// Like [`Client::put_at`], for a name that was free a moment ago.
@@ -92,17 +90,14 @@ impl Client {
         name: Name,
         options: PutOptions,
     ) -> Result<Attr, ClientError> {
-        let mut contents = Contents::default();
-        let stored = Box::pin(self.store(reader, (parent, name), false, options, &mut contents)).await;
-        self.discard_unless(stored, parent, &contents).await
+        Box::pin(self.store(reader, (parent, name), false, options)).await
     }
 
     /// Replaces the contents of an existing file.
     #[doc(hidden)]
     pub async fn put_over(&self, mut reader: impl BlockReader, file: &Replaced) -> Result<Attr, ClientError> {
-        let (head, mut contents) = (Contents::head_of(&mut reader).await?, Contents::default());
-        let stored = Box::pin(self.store_over(head, reader, file, &mut contents)).await;
-        self.discard_unless(stored, file.dir, &contents).await
+        let head = Contents::head_of(&mut reader).await?;
+        Box::pin(self.store_over(head, reader, file)).await
     }
 
     /// Checks an existing target as an open would, because the update that writes it checks no permission.
@@ -129,7 +124,6 @@ impl Client {
         (parent, name): (InodeId, Name),
         looks_first: bool,
         options: PutOptions,
-        contents: &mut Contents,
     ) -> Result<Attr, ClientError> {
         let PutOptions { mode, exclusive, mtime } = options;
         let head = Contents::head_of(&mut reader).await?;
@@ -151,19 +145,23 @@ impl Client {
         }
         if let Some(old) = old {
             let file = self.replaceable(parent, &old, options).await?;
-            return self.store_over(head, reader, &file, contents).await;
+            return self.store_over(head, reader, &file).await;
         }
-        // The inode is made during the upload, so the caller does not wait for that commit.
-        let (new, ()) =
-            try_join(self.unnamed(parent, mode), self.upload(head, reader, parent, contents)).await?;
-        self.publish_all(new.inode(), contents, mtime).await?;
-        match self.link_at(new.inode(), parent, name.clone()).await {
-            Err(error) if error.is_exists() && !exclusive => {
-                let old = self.lookup(parent, &name).await?.attr;
-                self.replace(&self.replaceable(parent, &old, options).await?, contents).await
+        let contents = &mut Contents::default();
+        let stored = async {
+            // The inode is made during the upload, so the caller does not wait for that commit.
+            let (new, ()) =
+                try_join(self.unnamed(parent, mode), self.upload(head, reader, parent, contents)).await?;
+            self.publish_all(new.inode(), contents, mtime).await?;
+            match self.link_at(new.inode(), parent, name.clone()).await {
+                Err(error) if error.is_exists() && !exclusive => {
+                    let old = self.lookup(parent, &name).await?.attr;
+                    self.replace(&self.replaceable(parent, &old, options).await?, contents).await
+                }
+                linked => linked,
             }
-            linked => linked,
-        }
+        };
+        self.discard_unless(stored.await, parent, contents).await
     }
 
     async fn store_over(
@@ -171,10 +169,13 @@ impl Client {
         head: Bytes,
         reader: impl BlockReader,
         file: &Replaced,
-        contents: &mut Contents,
     ) -> Result<Attr, ClientError> {
-        self.upload(head, reader, file.old.inode, contents).await?;
-        self.replace(file, contents).await
+        let mut contents = Contents::default();
+        let stored = match self.upload(head, reader, file.old.inode, &mut contents).await {
+            Ok(()) => self.replace(file, &contents).await,
+            Err(error) => Err(error),
+        };
+        self.discard_unless(stored, file.dir, &contents).await
     }
 
     async fn discard_unless(

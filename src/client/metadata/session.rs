@@ -18,7 +18,9 @@ use tokio::sync::{Notify, Semaphore};
 
 use crate::runtime::{self, Instant};
 use crate::types::{BlockId, InodeId, RequestId, SessionId};
+use crate::wire::Applied;
 
+use super::super::error::ClientError;
 use super::lockers::Lockers;
 
 /// Maximum number of updates in flight, including dropped ones that are being settled.
@@ -169,6 +171,12 @@ impl Session {
     /// The moment until which [`Session::surely_lives`] is true. Each confirmed keep-alive moves it.
     pub(crate) fn surely_lives_until(&self) -> Option<Instant> {
         self.confirmed.lock().map(|sent| sent + self.ttl * 3 / 4)
+    }
+
+    /// Call this before something is sent in the session. Fails if the session is gone.
+    pub(crate) fn require_live(&self) -> Result<(), ClientError> {
+        let (session, applied) = (self.id, Applied::No);
+        if self.is_gone() { Err(ClientError::SessionExpired { session, applied }) } else { Ok(()) }
     }
 
     /// The session's id.

@@ -32,12 +32,6 @@ pub struct ExtentPage {
     pub end: bool,
 }
 
-pub(super) fn wrong<T>(reply: &QueryReply) -> Result<T, ClientError> {
-    let mut text = format!("{reply:?}");
-    text.truncate(text.char_indices().nth(200).map_or(text.len(), |(i, _)| i));
-    Err(ClientError::Protocol(text))
-}
-
 /// The query for the attributes of one inode.
 const fn here(inode: InodeId) -> Query {
     Query::Here { start: inode, names: Vec::new() }
@@ -47,12 +41,8 @@ const fn here(inode: InodeId) -> Query {
 fn one(reply: QueryReply) -> Result<Attr, ClientError> {
     match reply {
         QueryReply::Steps(mut steps) if steps.len() == 1 => Ok(steps.remove(0).attr),
-        other => wrong(&other),
+        other => Err(unexpected(&other)),
     }
-}
-
-fn wrong_update<T>(reply: &UpdateReply) -> Result<T, ClientError> {
-    Err(ClientError::Protocol(format!("{reply:?}")))
 }
 
 impl Client {
@@ -67,14 +57,14 @@ impl Client {
     async fn change_attr(&self, update: Update) -> Result<Attr, ClientError> {
         match self.change(update).await? {
             UpdateReply::Attr(attr) => Ok(attr),
-            other => wrong_update(&other),
+            other => Err(unexpected(&other)),
         }
     }
 
     async fn found(&self, query: Query) -> Result<Found, ClientError> {
         match self.ask(query).await? {
             QueryReply::Found(found) => Ok(found),
-            other => wrong(&other),
+            other => Err(unexpected(&other)),
         }
     }
 
@@ -87,7 +77,7 @@ impl Client {
     pub async fn set_label(&self, label: &str) -> Result<(), ClientError> {
         match self.change(Update::SetLabel(SetLabel { label: label.to_owned() })).await? {
             UpdateReply::Done => Ok(()),
-            other => wrong_update(&other),
+            other => Err(unexpected(&other)),
         }
     }
 
@@ -169,7 +159,7 @@ impl Client {
     pub async fn make(&self, make: MakeNode) -> Result<(Attr, bool), ClientError> {
         match self.change(Update::Make(make)).await? {
             UpdateReply::Made { attr, created } => Ok((attr, created)),
-            other => wrong_update(&other),
+            other => Err(unexpected(&other)),
         }
     }
 
@@ -266,7 +256,7 @@ impl Client {
     pub async fn readlink_at(&self, inode: InodeId) -> Result<Bytes, ClientError> {
         match self.ask(Query::ReadLink { inode }).await? {
             QueryReply::Target(target) => Ok(target),
-            other => wrong(&other),
+            other => Err(unexpected(&other)),
         }
     }
 
@@ -282,7 +272,7 @@ impl Client {
         match self.change(update).await? {
             UpdateReply::Removed(attr) => Ok(attr),
             UpdateReply::Done => Ok(None),
-            other => wrong_update(&other),
+            other => Err(unexpected(&other)),
         }
     }
 
@@ -342,7 +332,7 @@ impl Client {
         let limit = limit.clamp(1, Query::READDIR_MAX);
         match self.ask(Query::ReadDir { inode, after, limit, with_attrs }).await? {
             QueryReply::Page { entries, end } => Ok((entries, end)),
-            other => wrong(&other),
+            other => Err(unexpected(&other)),
         }
     }
 
@@ -362,7 +352,7 @@ impl Client {
         const PAGE: u32 = 1000;
         match self.ask(Query::Extents { inode, offset, len, limit: PAGE }).await? {
             QueryReply::Extents { attr, extents, end } => Ok(ExtentPage { attr, extents, end }),
-            other => wrong(&other),
+            other => Err(unexpected(&other)),
         }
     }
 
@@ -373,7 +363,7 @@ impl Client {
     pub async fn getxattr_at(&self, inode: InodeId, name: impl Into<Bytes>) -> Result<Bytes, ClientError> {
         match self.ask(Query::GetXattr { inode, name: name.into() }).await? {
             QueryReply::Xattr(value) => Ok(value),
-            other => wrong(&other),
+            other => Err(unexpected(&other)),
         }
     }
 
@@ -384,7 +374,7 @@ impl Client {
     pub async fn listxattr_at(&self, inode: InodeId) -> Result<Vec<Bytes>, ClientError> {
         match self.ask(Query::ListXattr { inode }).await? {
             QueryReply::Xattrs(names) => Ok(names),
-            other => wrong(&other),
+            other => Err(unexpected(&other)),
         }
     }
 
@@ -418,7 +408,7 @@ impl Client {
     pub async fn statfs(&self) -> Result<FsTotals, ClientError> {
         match self.ask(Query::StatFs).await? {
             QueryReply::Totals(totals) => Ok(totals),
-            other => wrong(&other),
+            other => Err(unexpected(&other)),
         }
     }
 
@@ -460,7 +450,7 @@ impl Client {
         let query = Query::Steps { start, names };
         match self.core.query_since(&self.cred, query, since, self.core.deadline()).await? {
             (QueryReply::Steps(steps), as_of) => Ok((steps, as_of)),
-            (other, _) => wrong(&other),
+            (other, _) => Err(unexpected(&other)),
         }
     }
 
@@ -480,7 +470,7 @@ impl Client {
         if !self.core.connection.is_here_unknown() {
             match ask(Query::Here { start, names }).await {
                 Ok((QueryReply::Steps(steps), as_of)) if !steps.is_empty() => return Ok((steps, as_of)),
-                Ok((other, _)) => return wrong(&other),
+                Ok((other, _)) => return Err(unexpected(&other)),
                 Err(e) if e.is_unknown_to_servers() => self.core.connection.note_here_unknown(),
                 Err(e) => return Err(e),
             }
@@ -491,7 +481,7 @@ impl Client {
             (QueryReply::Found(found), as_of) => {
                 Ok((vec![Seen { attr: found.attr, bare: false, open: false }], as_of))
             }
-            (other, _) => wrong(&other),
+            (other, _) => Err(unexpected(&other)),
         }
     }
 
@@ -550,7 +540,7 @@ impl Client {
         let asked = self.core.query_past_owners(&self.cred, &query, None, true, self.core.deadline());
         match Box::pin(asked).await?.result? {
             QueryReply::Listed { entries, end } => Ok((entries, end)),
-            other => wrong(&other),
+            other => Err(unexpected(&other)),
         }
     }
 
@@ -564,7 +554,7 @@ impl Client {
     pub(super) async fn walk_query(&self, start: InodeId, names: Vec<Name>) -> Result<Walked, ClientError> {
         match self.ask(Query::Walk { start, names }).await? {
             QueryReply::Walked { found, rest, parent } => Ok(Walked { found, rest, parent }),
-            other => wrong(&other),
+            other => Err(unexpected(&other)),
         }
     }
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use crate::runtime::Instant;
 use crate::types::{Cookie, InodeId, Listed, Name, Query, QueryReply, Seen};
 
+use super::super::connection::unexpected;
 use super::super::{Client, ClientError};
-use super::by_inode::wrong;
 
 /// The time for which an answer stays true.
 #[derive(Clone, Copy, Debug)]
@@ -44,7 +44,7 @@ impl Client {
     ) -> Result<Leased<(Vec<Listed>, bool)>, ClientError> {
         match self.core.query(&self.cred, Query::List { inode, after, limit }).await? {
             QueryReply::Listed { entries, end } => Ok(((entries, end), None)),
-            other => wrong(&other),
+            other => Err(unexpected(&other)),
         }
     }
 
@@ -60,7 +60,7 @@ impl Client {
     ) -> Result<Leased<Vec<Seen>>, ClientError> {
         match self.core.query(&self.cred, Query::Steps { start, names }).await? {
             QueryReply::Steps(steps) => Ok((steps, None)),
-            other => wrong(&other),
+            other => Err(unexpected(&other)),
         }
     }
 
