@@ -185,7 +185,7 @@ const LONG_FUNCTIONS: &[(&str, &str)] = &[
     ("src/base/namespace/golden.rs", "of_files_and_servers"),
     ("src/base/namespace/records/tests.rs", "record_bytes_are_frozen"),
     // A loop of attempts, whose branches all change the same local state.
-    ("src/client/blocks/download.rs", "read_replica"),
+    ("src/client/blocks/download.rs", "ask_replicas"),
     ("src/client/blocks/upload.rs", "store"),
     ("src/client/metadata/retry.rs", "exchange"),
     // Each of these functions is a sequence of checks and steps whose order matters. Such a sequence is best

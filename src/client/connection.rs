@@ -5,6 +5,7 @@
 //! next call opens a new one for all callers.
 //! Not here: updates (`updates`), the background workers (`workers`), what the calls mean (`names`).
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -38,6 +39,10 @@ const FOUNDING_PAUSE: Duration = Duration::from_millis(100);
 /// How long the client avoids [`Query::Here`] after an older server refused it. Servers are upgraded one
 /// after the other, within minutes.
 const UNKNOWN_PAUSE: Duration = Duration::from_secs(10);
+
+/// The future of a call that waits for a server. Its code is compiled once, whereas that of an `async fn` is
+/// compiled again in every crate that awaits it.
+pub(super) type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + Sync + 'a>>;
 
 /// A cache whose contents depend on the map or the session. It hears of a new one before the call that has
 /// brought it returns. The connection may hold a lock meanwhile, so no method may wait or use the connection.
@@ -176,14 +181,16 @@ impl Connection {
     ///
     /// # Errors
     /// When no server answers before `deadline`.
-    pub(super) async fn request(
-        &self,
-        request: &MetaRequest,
+    pub(super) fn request<'a>(
+        &'a self,
+        request: &'a MetaRequest,
         patience: Patience,
         deadline: Instant,
-    ) -> Result<MetaReply, ClientError> {
-        self.check_open()?;
-        Ok(self.exchange(deadline, patience, &mut Plain(request)).await?)
+    ) -> Boxed<'a, Result<MetaReply, ClientError>> {
+        Box::pin(async move {
+            self.check_open()?;
+            Ok(self.exchange(deadline, patience, &mut Plain(request)).await?)
+        })
     }
 
     pub(super) async fn exchange(
@@ -240,46 +247,48 @@ impl Connection {
     pub(super) async fn session(&self, deadline: Instant) -> Result<Arc<Session>, ClientError> {
         match self.live_session() {
             Some(session) => Ok(session),
-            None => Box::pin(self.open_session(deadline)).await,
+            None => self.open_session(deadline).await,
         }
     }
 
-    async fn open_session(&self, deadline: Instant) -> Result<Arc<Session>, ClientError> {
-        let _one_at_a_time = self.renewing.lock().await;
-        if let Some(session) = self.live_session() {
-            return Ok(session);
-        }
-        self.check_open()?;
-        let ttl_ms = u32::try_from(self.options.session_ttl.as_millis()).unwrap_or(u32::MAX);
-        let open = OpenSession { ttl_ms, label: label(&self.options.label) };
-        // If the reply is lost and the request is sent again, the cluster opens a second session. The first
-        // one gets no keep-alives and expires.
-        let request = MetaRequest::Update(UpdateRequest {
-            session: SessionId(0),
-            request: RequestId(0),
-            lowest_unanswered: RequestId(0),
-            cred: Cred::root(),
-            update: Update::OpenSession(open),
-        });
-        let sent = runtime::now();
-        match self.request(&request, Patience::Short, deadline).await? {
-            MetaReply::Updated { result, epoch } => match result? {
-                UpdateReply::Session { session, ttl_ms } => {
-                    let ttl = Duration::from_millis(u64::from(ttl_ms));
-                    logs::debug!(session = session.0, ?ttl, "session opened");
-                    let mut current = self.session.write();
-                    let session = Arc::new(Session::new(session, ttl, current.as_ref()));
-                    session.confirm(sent);
-                    self.observers.iter().for_each(|observer| observer.follow_session(session.id()));
-                    *current = Some(session.clone());
-                    drop(current);
-                    self.saw_epoch(epoch);
-                    Ok(session)
-                }
-                other => Err(ClientError::Protocol(format!("{other:?} to OpenSession"))),
-            },
-            other => Err(unexpected(&other)),
-        }
+    fn open_session(&self, deadline: Instant) -> Boxed<'_, Result<Arc<Session>, ClientError>> {
+        Box::pin(async move {
+            let _one_at_a_time = self.renewing.lock().await;
+            if let Some(session) = self.live_session() {
+                return Ok(session);
+            }
+            self.check_open()?;
+            let ttl_ms = u32::try_from(self.options.session_ttl.as_millis()).unwrap_or(u32::MAX);
+            let open = OpenSession { ttl_ms, label: label(&self.options.label) };
+            // If the reply is lost and the request is sent again, the cluster opens a second session. The
+            // first one gets no keep-alives and expires.
+            let request = MetaRequest::Update(UpdateRequest {
+                session: SessionId(0),
+                request: RequestId(0),
+                lowest_unanswered: RequestId(0),
+                cred: Cred::root(),
+                update: Update::OpenSession(open),
+            });
+            let sent = runtime::now();
+            match self.request(&request, Patience::Short, deadline).await? {
+                MetaReply::Updated { result, epoch } => match result? {
+                    UpdateReply::Session { session, ttl_ms } => {
+                        let ttl = Duration::from_millis(u64::from(ttl_ms));
+                        logs::debug!(session = session.0, ?ttl, "session opened");
+                        let mut current = self.session.write();
+                        let session = Arc::new(Session::new(session, ttl, current.as_ref()));
+                        session.confirm(sent);
+                        self.observers.iter().for_each(|observer| observer.follow_session(session.id()));
+                        *current = Some(session.clone());
+                        drop(current);
+                        self.saw_epoch(epoch);
+                        Ok(session)
+                    }
+                    other => Err(ClientError::Protocol(format!("{other:?} to OpenSession"))),
+                },
+                other => Err(unexpected(&other)),
+            }
+        })
     }
 
     /// The session, unless it is gone or was never opened.
@@ -389,16 +398,16 @@ impl Connection {
     ///
     /// # Errors
     /// When no server answers before `deadline`.
-    pub(super) async fn refresh_map(&self, deadline: Instant) -> Result<Arc<ClusterMap>, ClientError> {
-        self.fetch_map(self.epoch(), deadline).await
+    pub(super) fn refresh_map(&self, deadline: Instant) -> Boxed<'_, Result<Arc<ClusterMap>, ClientError>> {
+        Box::pin(self.fetch_map(self.epoch(), deadline))
     }
 
     /// Fetches the map even if its epoch is the same: the free space in the map changes without a new epoch.
     ///
     /// # Errors
     /// As [`Connection::refresh_map`].
-    pub(super) async fn fetch_room(&self, deadline: Instant) -> Result<Arc<ClusterMap>, ClientError> {
-        self.fetch_map(Epoch(0), deadline).await
+    pub(super) fn fetch_room(&self, deadline: Instant) -> Boxed<'_, Result<Arc<ClusterMap>, ClientError>> {
+        Box::pin(self.fetch_map(Epoch(0), deadline))
     }
 
     async fn fetch_map(&self, newer_than: Epoch, deadline: Instant) -> Result<Arc<ClusterMap>, ClientError> {

@@ -19,6 +19,7 @@ use crate::types::{BlockRef, Checksum, ClusterMap, NodeAddress, NodeId, NodeStat
 use crate::wire::RpcError;
 use crate::wire::message::{DataReply, DataRequest};
 
+use super::super::connection::Boxed;
 use super::data_servers::{Answer, Awaited, DataServer, MOVING_GAP, MOVING_MAX, Work};
 use super::transfers::Transfers;
 
@@ -107,10 +108,10 @@ impl Transfers {
         if block.code().is_some() && block.cut(offset, len).count() > 1 {
             return Box::pin(self.read_pieces(block, offset, len, deadline)).await;
         }
-        let unread = match Box::pin(self.read_replica(block, offset, len, deadline)).await {
+        let unread = match self.read_replica(block, offset, len, deadline).await {
             Err(unread) if unread.is_damaged => unread,
             Err(_) if Box::pin(self.connection.has_new_token(block.id, deadline)).await => {
-                return Box::pin(self.read_replica(block, offset, len, deadline)).await;
+                return self.read_replica(block, offset, len, deadline).await;
             }
             done => return done,
         };
@@ -144,7 +145,17 @@ impl Transfers {
     }
 
     /// `len` bytes of a block from one of its replicas.
-    async fn read_replica(
+    fn read_replica<'a>(
+        &'a self,
+        block: &'a BlockRef,
+        offset: u32,
+        len: u32,
+        deadline: Instant,
+    ) -> Boxed<'a, Result<Bytes, Unread>> {
+        Box::pin(self.ask_replicas(block, offset, len, deadline))
+    }
+
+    async fn ask_replicas(
         &self,
         block: &BlockRef,
         offset: u32,

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 
 use super::super::ClientError;
 use super::super::connection::unexpected;
@@ -73,29 +74,31 @@ impl Transfers {
 
     /// [`Transfers::upload`] under `policy`. If no group of the policy's class takes the block, the upload
     /// tries the default class with the same write rule.
-    pub(crate) async fn upload_under(
-        &self,
+    pub(crate) fn upload_under<'a>(
+        &'a self,
         policy: Policy,
-        session: &Session,
+        session: &'a Session,
         bytes: Bytes,
-        ids: &BlockIds,
-    ) -> Result<BlockRef, ClientError> {
-        let deadline = self.connection.deadline();
-        if (policy.replica_count, policy.durable_min) == (None, None) {
-            return self.upload(session, bytes, ids, deadline).await;
-        }
-        let (cluster, mut class) = (self.connection.map().layout, policy.class());
-        let rule = policy.layout(cluster).durable_min;
-        loop {
-            match self.upload_in(session, bytes.clone(), ids, class, Some(rule), deadline).await {
-                Err(_) if class != StorageClass::DEFAULT && rule <= cluster.replica_count => {
-                    class = StorageClass::DEFAULT;
-                }
-                Err(ClientError::NotDurable { .. }) if runtime::now() + AGAIN_PAUSE < deadline => {
-                    runtime::sleep(AGAIN_PAUSE).await;
-                }
-                done => return done,
+        ids: &'a BlockIds,
+    ) -> BoxFuture<'a, Result<BlockRef, ClientError>> {
+        Box::pin(async move {
+            let deadline = self.connection.deadline();
+            if (policy.replica_count, policy.durable_min) == (None, None) {
+                return self.upload(session, bytes, ids, deadline).await;
             }
-        }
+            let (cluster, mut class) = (self.connection.map().layout, policy.class());
+            let rule = policy.layout(cluster).durable_min;
+            loop {
+                match self.upload_in(session, bytes.clone(), ids, class, Some(rule), deadline).await {
+                    Err(_) if class != StorageClass::DEFAULT && rule <= cluster.replica_count => {
+                        class = StorageClass::DEFAULT;
+                    }
+                    Err(ClientError::NotDurable { .. }) if runtime::now() + AGAIN_PAUSE < deadline => {
+                        runtime::sleep(AGAIN_PAUSE).await;
+                    }
+                    done => return done,
+                }
+            }
+        })
     }
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::super::ClientError;
 use super::super::claims::exchange;
 use super::super::claims::grants::GrantRecalls;
+use super::super::connection::Boxed;
 use super::super::metadata::majority_read::Answer;
 use super::super::records::{Asked, Local};
 use super::Core;
@@ -78,25 +79,27 @@ impl Core {
     /// Like [`Core::query_published`], but the answer includes all changes that owners made before the call.
     /// If `only_names` is true, the call recalls just one inode: the one that the query is about
     /// ([`Query::subject`]). The answer may then lack changes of other inodes.
-    pub(crate) async fn query_past_owners(
-        &self,
-        cred: &Cred,
-        query: &Query,
+    pub(crate) fn query_past_owners<'a>(
+        &'a self,
+        cred: &'a Cred,
+        query: &'a Query,
         mut since: Option<LogIndex>,
         only_names: bool,
         deadline: Instant,
-    ) -> Result<Answer, ClientError> {
-        loop {
-            let (resends, mut adrift) = self.owner.adrift();
-            let answer = self.query_past_others(cred, query, since.take(), only_names, deadline).await?;
-            let (resends_now, adrift_now) = self.owner.adrift();
-            adrift.extend(adrift_now);
-            if query.subject().is_some() && !adrift.is_empty() && rests_on(query, &answer, &adrift) {
-                self.owner.flush_log(Some(deadline)).await?;
-            } else if resends == resends_now {
-                return Ok(answer);
+    ) -> Boxed<'a, Result<Answer, ClientError>> {
+        Box::pin(async move {
+            loop {
+                let (resends, mut adrift) = self.owner.adrift();
+                let answer = self.query_past_others(cred, query, since.take(), only_names, deadline).await?;
+                let (resends_now, adrift_now) = self.owner.adrift();
+                adrift.extend(adrift_now);
+                if query.subject().is_some() && !adrift.is_empty() && rests_on(query, &answer, &adrift) {
+                    self.owner.flush_log(Some(deadline)).await?;
+                } else if resends == resends_now {
+                    return Ok(answer);
+                }
             }
-        }
+        })
     }
 
     /// Like [`Core::query_past_owners`], but the answer may lack the steps of this client's ended session.
@@ -148,7 +151,7 @@ impl Core {
         match self.answer_here(cred, query, false) {
             Local::Answer(reply, _) => Some(reply),
             Local::Other => None,
-            Local::Ask(asked) => Box::pin(self.fetch_records(asked, cred, query)).await,
+            Local::Ask(asked) => self.fetch_records(asked, cred, query).await,
         }
     }
 
@@ -169,7 +172,7 @@ impl Core {
         let fetched = match self.answer_here(cred, query, true) {
             Local::Answer(reply, ttl) => return Some((reply, ttl)),
             Local::Other => return None,
-            Local::Ask(asked) => Box::pin(self.fetch_records(asked, cred, query)).await?,
+            Local::Ask(asked) => self.fetch_records(asked, cred, query).await?,
         };
         // Ask the cache again, because only an answer from leased records gets a time to live. The cache now
         // has the fetched records, unless other clients are changing them.
@@ -214,17 +217,24 @@ impl Core {
         }
     }
 
-    async fn fetch_records(&self, asked: Asked, cred: &Cred, query: &Query) -> Option<FsResult<QueryReply>> {
-        let brought = self.records.fetch(&self.connection, &asked, cred, query).await?;
-        if self.owner.is_adrift() {
-            return None;
-        }
-        let grant = self.owner.usable();
-        let answer =
-            self.records.take(grant.as_ref().map(|grant| &grant.records), &asked, brought, cred, query);
-        // This client may have become the owner of the inode meanwhile. Then the records of its grant are
-        // newer than the leader's reply.
-        grant.and_then(|grant| grant.answer(cred, query)).or(answer)
+    fn fetch_records<'a>(
+        &'a self,
+        asked: Asked,
+        cred: &'a Cred,
+        query: &'a Query,
+    ) -> Boxed<'a, Option<FsResult<QueryReply>>> {
+        Box::pin(async move {
+            let brought = self.records.fetch(&self.connection, &asked, cred, query).await?;
+            if self.owner.is_adrift() {
+                return None;
+            }
+            let grant = self.owner.usable();
+            let answer =
+                self.records.take(grant.as_ref().map(|grant| &grant.records), &asked, brought, cred, query);
+            // This client may have become the owner of the inode meanwhile. Then the records of its grant
+            // are newer than the leader's reply.
+            grant.and_then(|grant| grant.answer(cred, query)).or(answer)
+        })
     }
 }
 

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use super::super::ClientError;
+use super::super::connection::Boxed;
 use super::super::metadata::session::Session;
 use super::Core;
 use crate::namespace;
@@ -50,24 +51,29 @@ impl Core {
         {
             return Ok(result?);
         }
-        Box::pin(self.send_in(session, cred, update, deadline)).await
+        self.send_in(session, cred, update, deadline).await
     }
 
     /// The part of [`Core::update_in`] that may have to wait.
-    async fn send_in(
-        &self,
-        session: &Arc<Session>,
-        cred: &Cred,
+    fn send_in<'a>(
+        &'a self,
+        session: &'a Arc<Session>,
+        cred: &'a Cred,
         update: Update,
         deadline: Instant,
-    ) -> Result<UpdateReply, ClientError> {
-        if self.owner.is_on()
-            && let Some(reply) =
-                Box::pin(self.update_as_owner(session, cred, &update, Some(deadline))).await?
-        {
-            return Ok(reply);
-        }
-        self.updates.send(session, cred, update, deadline).await.inspect(|reply| self.owner.note_sent(reply))
+    ) -> Boxed<'a, Result<UpdateReply, ClientError>> {
+        Box::pin(async move {
+            if self.owner.is_on()
+                && let Some(reply) =
+                    Box::pin(self.update_as_owner(session, cred, &update, Some(deadline))).await?
+            {
+                return Ok(reply);
+            }
+            self.updates
+                .send(session, cred, update, deadline)
+                .await
+                .inspect(|reply| self.owner.note_sent(reply))
+        })
     }
 
     /// As [`Core::update_in`], without a deadline: returns only with an answer, or when the session is gone.
@@ -75,18 +81,20 @@ impl Core {
     /// # Errors
     /// When the namespace refuses the update; when the session is gone, in which case the outcome may stay
     /// unknown for good.
-    pub(crate) async fn update_for_sure(
-        &self,
-        session: &Arc<Session>,
-        cred: &Cred,
+    pub(crate) fn update_for_sure<'a>(
+        &'a self,
+        session: &'a Arc<Session>,
+        cred: &'a Cred,
         update: Update,
-    ) -> Result<UpdateReply, ClientError> {
-        if self.owner.is_on()
-            && let Some(reply) = Box::pin(self.update_as_owner(session, cred, &update, None)).await?
-        {
-            return Ok(reply);
-        }
-        self.updates.send_for_sure(session, cred, update).await
+    ) -> Boxed<'a, Result<UpdateReply, ClientError>> {
+        Box::pin(async move {
+            if self.owner.is_on()
+                && let Some(reply) = Box::pin(self.update_as_owner(session, cred, &update, None)).await?
+            {
+                return Ok(reply);
+            }
+            self.updates.send_for_sure(session, cred, update).await
+        })
     }
 
     /// Does an update as an owner, if possible. Otherwise waits until all earlier steps are durable, and
