@@ -12,7 +12,8 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 
 use crate::types::{
-    Cred, FsError, ROOT_INODE, RequestId, SetAttr, SetAttrs, Update, UpdateReply, UpdateResult, codec,
+    Cred, Delivery, FsError, ROOT_INODE, RequestId, SetAttr, SetAttrs, Update, UpdateReply, UpdateResult,
+    codec,
 };
 use crate::wire::Applied;
 use crate::wire::message::{MetaRequest, RecordsReply, UpdateRequest};
@@ -36,13 +37,13 @@ enum Outcome {
 /// one update for each id. So once this replacement is answered, the given-up update has either taken effect
 /// already, or never will.
 fn instead_of(given_up: Update) -> Update {
-    match given_up {
-        // These updates release locks, so they are sent again unchanged. Otherwise the lock could stay in
-        // place, and block other lock owners.
-        Update::Unlock(_) | Update::CancelLock(_) | Update::CloseSession => given_up,
+    match given_up.describe().delivery {
+        Delivery::Insisted => given_up,
         // Any other update is replaced by an empty change of the root's attributes. The root always exists,
         // every caller may send this change, and it leaves even the root's times alone.
-        _ => Update::SetAttrs(SetAttrs { inode: ROOT_INODE, set: SetAttr::default(), by_handle: false }),
+        Delivery::Sent | Delivery::Logged => {
+            Update::SetAttrs(SetAttrs { inode: ROOT_INODE, set: SetAttr::default(), by_handle: false })
+        }
     }
 }
 

@@ -258,7 +258,7 @@ fn reached(signing: &Signing, key: &KeyInfo, tokens: &[Token]) -> BTreeSet<Inode
 /// Refuses to publish a block of another session. If such a block became part of the caller's own file, the
 /// caller would get a token for the block by reading that file.
 fn require_own_blocks(key: &KeyInfo, request: &UpdateRequest) -> Result<(), RpcError> {
-    for extent in request.update.extents() {
+    for extent in request.update.describe().payload.extents() {
         if let ExtentSource::Block { block, .. } = &extent.source
             && block.id.session != request.session
         {

@@ -89,11 +89,8 @@ impl Owners {
     }
 
     /// Call this first for each update. Returns true if the update comes from an owner.
-    pub(super) fn admit(&self, request: &UpdateRequest) -> Result<bool, RpcError> {
-        let Update::Owner(update) = &request.update else { return Ok(false) };
-        if !update.is_bounded() {
-            return Err(too_much());
-        }
+    pub(super) fn admit(&self, request: &UpdateRequest) -> bool {
+        let Update::Owner(update) = &request.update else { return false };
         self.expect_grants();
         // If the disks are full, do not refuse the batch: the owner has already told programs that these
         // changes are done. Accept the batch, and recall the whole grant so that the owner stops making
@@ -103,7 +100,7 @@ impl Owners {
         {
             self.claims.tell(Claim::of_grant(request.session, *grant, Claim::ALL_INODES));
         }
-        Ok(true)
+        true
     }
 
     /// Finds the grants that keep an update from running. Call this right before the update is proposed. If

@@ -21,7 +21,7 @@ use super::recalls::Turn;
 use super::state::State;
 use crate::namespace::{self, Command, Op, Reply, View};
 use crate::runtime::{self, Instant, Tasks};
-use crate::types::{Level, NodeAddress, RestoreStep, RewriteStep, Timestamp, Update, codec};
+use crate::types::{Level, NodeAddress, Timestamp, codec};
 use crate::wire::RpcError;
 
 /// Maximum number of operations that wait for a place in an entry: more than all clients of a busy cluster
@@ -192,7 +192,7 @@ fn fill(prepare: &mut Prepare, queued: &mut Vec<Item>) -> (Vec<Command>, Waiters
     let mut bytes = 0;
     let fit = queued.iter().take_while(|item| {
         let fits = bytes < ENTRY_BYTES_MAX;
-        bytes += weight(&item.op);
+        bytes += item.op.weight();
         fits
     });
     let count = fit.count();
@@ -203,42 +203,6 @@ fn fill(prepare: &mut Prepare, queued: &mut Vec<Item>) -> (Vec<Command>, Waiters
 /// server anyway when the next entry is applied.
 fn newest(state: &State) -> Timestamp {
     state.read(namespace::superblock).ok().flatten().map_or(Timestamp(0), |superblock| superblock.newest)
-}
-
-/// About how many bytes an operation takes in the log.
-fn weight(op: &Op) -> usize {
-    128 + match op {
-        Op::Client { update: Update::Make(make) | Update::MakeClaimed { make, .. }, .. } => {
-            make.content.len()
-        }
-        Op::Client { update: Update::Owner(update), .. } => update.weight(),
-        Op::Client { update: Update::Resend(resend), .. } => {
-            resend.changes.iter().map(crate::types::Resent::weight).sum()
-        }
-        Op::Client { update: Update::UnlinkMany(unlinks), .. } => {
-            unlinks.iter().map(|unlink| 16 + unlink.name.as_bytes().len()).sum()
-        }
-        Op::Client { update: Update::Accessed(reads), .. } => size_of_val(reads.as_slice()),
-        Op::EndClaims(claims) => size_of_val(claims.as_slice()),
-        Op::Client { update: update @ (Update::Publish(_) | Update::Replace(_)), .. } => update
-            .extents()
-            .iter()
-            .map(|e| match &e.source {
-                crate::types::ExtentSource::Inline(bytes) => bytes.len() + 16,
-                _ => 48,
-            })
-            .sum(),
-        Op::Client { update: Update::SetXattr(set), .. } => set.value.len() + set.name.len(),
-        // Count names and labels, because they can have any length here. One that is too long is refused only
-        // later, when the command is applied.
-        Op::Client { update: Update::RemoveXattr(remove), .. } => remove.name.len(),
-        Op::Client { update: Update::OpenSession(open), .. } => open.label.len(),
-        Op::Client { update: Update::SetLabel(set), .. } => set.label.len(),
-        Op::Rewrite(RewriteStep::Swap { pieces, .. }) => 48 * pieces.len(),
-        Op::Abandon(blocks) => size_of_val(blocks.as_slice()),
-        Op::Restore(RestoreStep::Part { records, .. }) => records.len(),
-        _ => 0,
-    }
 }
 
 async fn propose(

@@ -400,3 +400,12 @@ pub(super) fn records_reply() -> RecordsReply {
         epoch: Epoch(4),
     }
 }
+
+/// The compiler cannot check this, because `client/owner/resend` matches only the updates that it can meet.
+#[test]
+fn owners_log_only_updates_that_they_can_send_again() {
+    let mut logged = Vec::from_iter(updates().iter().filter(|u| u.can_be_logged()).map(super::variant));
+    logged.dedup();
+    let known = "Make SetAttrs Link Unlink Rename SetXattr RemoveXattr Publish Range Claim MakeClaimed";
+    assert_eq!(logged.join(" "), known, "see `Delivery::Logged`");
+}

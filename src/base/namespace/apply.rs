@@ -104,8 +104,9 @@ fn later(txn: &mut Txn<'_>, at: Timestamp) -> Result<Timestamp, ViewError> {
     Ok(superblock.newest)
 }
 
+#[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 pub(super) fn client_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Update) -> Step<UpdateReply> {
-    if caller.cred.groups.len() > Cred::GROUPS_MAX {
+    if caller.cred.groups.len() > Cred::GROUPS_MAX || update.describe().payload.excess().is_some() {
         return Err(FsError::Invalid.into());
     }
     match update {

@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::{
     BlockId, Claim, ClusterId, Cred, Group, InodeId, Layout, Level, MetaNode, NodeId, NodeReport, NodeSpec,
-    NodeState, RequestId, RestoreStep, RewriteStep, RightsStep, SessionId, Timestamp, Unreferenced, Update,
-    UpdateResult, UpkeepStep,
+    NodeState, Payload, RequestId, RestoreStep, RewriteStep, RightsStep, SessionId, Timestamp, Unreferenced,
+    Update, UpdateResult, UpkeepStep,
 };
 
 /// One decided change.
@@ -120,9 +120,21 @@ impl Op {
     /// level.
     #[must_use]
     pub const fn level(&self) -> Level {
-        match self {
-            Self::Client { update, .. } => update.level(),
-            Self::EndClaims(_) => Level::CLAIMS,
+        self.describe().0
+    }
+
+    /// About how many bytes the operation takes in the log.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn weight(&self) -> usize {
+        128 + self.describe().1.weight()
+    }
+
+    /// The level and the payload. The lists of the leader's own rounds do not count: few are queued at once.
+    #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
+    const fn describe(&self) -> (Level, Payload<'_>) {
+        let (level, len) = match self {
+            Self::Client { update, .. } => return (update.level(), update.describe().payload),
             Self::Found { .. }
             | Self::PutMeta(_)
             | Self::RegisterData(_)
@@ -132,15 +144,21 @@ impl Op {
             | Self::ExpireSessions(_)
             | Self::FreeOrphans(_)
             | Self::Reclaimed(_)
-            | Self::RemoveMeta(_) => Level(1),
-            Self::Rewrite(_) => Level::POLICIES,
-            Self::Backup(_) => Level::SAFEGUARDS,
-            Self::Sign { .. } | Self::Abandon(_) => Level::SAFEGUARDS,
-            Self::Restore(_) => Level(2),
-            Self::Rights(_) => Level::RIGHTS,
-            Self::Upkeep(_) => Level::UPKEEP,
-            Self::RaiseLevel(level) => *level,
-        }
+            | Self::RemoveMeta(_) => (Level(1), 0),
+            Self::RaiseLevel(level) => (*level, 0),
+            Self::Restore(RestoreStep::Part { records, .. }) => (Level(2), records.len()),
+            Self::Restore(RestoreStep::Begin { .. } | RestoreStep::End { .. }) => (Level(2), 0),
+            Self::Upkeep(_) => (Level::UPKEEP, 0),
+            Self::EndClaims(claims) => (Level::CLAIMS, size_of_val(claims.as_slice())),
+            Self::Rights(_) => (Level::RIGHTS, 0),
+            Self::Rewrite(RewriteStep::Swap { pieces, .. }) => (Level::POLICIES, 48 * pieces.len()),
+            Self::Rewrite(RewriteStep::Order(_) | RewriteStep::Adopt(_) | RewriteStep::Release(_)) => {
+                (Level::POLICIES, 0)
+            }
+            Self::Backup(_) | Self::Sign { .. } => (Level::SAFEGUARDS, 0),
+            Self::Abandon(blocks) => (Level::SAFEGUARDS, size_of_val(blocks.as_slice())),
+        };
+        (level, Payload::Plain(len))
     }
 
     /// Maximum number of extents that one command frees. The bound keeps the time of `apply` to a few

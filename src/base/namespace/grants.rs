@@ -14,7 +14,7 @@ use bytes::Bytes;
 use super::records::{Grant, Record, StoredInodeOwned, read};
 use super::view::scan;
 use super::{Touched, View, ViewError, keys};
-use crate::types::{Claim, InodeId, SessionId, Update};
+use crate::types::{Claim, Description, InodeId, Payload, SessionId, Update};
 
 /// The grant that covers an inode. It is returned as a `Claim`, because a grant is recalled like a claim.
 ///
@@ -60,16 +60,15 @@ pub(super) fn reserving(view: &dyn View, inode: InodeId) -> Result<Option<(Sessi
 /// The inodes and names on which the result of an update depends. In `inodes`, the directories that hold the
 /// names come first.
 #[must_use]
+#[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 pub fn needed_by(update: &Update) -> Touched {
-    let only_read = match update {
+    let Description { reach, payload, .. } = update.describe();
+    match payload {
         // An access time is not worth a recall: `Accessed` skips owned inodes.
-        Update::Owner(_) | Update::Accessed(_) => return Touched::default(),
-        Update::Clone(clone) => Some(clone.from),
-        Update::Replace(replace) => replace.source(),
-        Update::MakeUnnamed(make) => Some(make.parent),
-        Update::SetAttrs(set) if update.subject().is_none() => Some(set.inode),
-        _ => None,
-    };
+        Payload::Owner(_) | Payload::Reads(_) => return Touched::default(),
+        Payload::Plain(_) | Payload::Extents(_) | Payload::Unlinks(_) | Payload::Resend(_) => {}
+    }
+    let only_read = reach.read.map(|(inode, _)| inode);
     let Touched { inodes, names, .. } = Touched::by(update);
     let inodes = names.iter().map(|(parent, _)| *parent).chain(inodes).chain(only_read).collect();
     Touched { inodes, targets: !names.is_empty(), names }

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use super::lookup::hash_rule;
 use super::txn::Stop;
 use super::{View, ViewError, dentry};
-use crate::types::{InodeId, Name, Update};
+use crate::types::{Description, InodeId, Name, Payload, Update};
 
 /// Inodes and names that an update may change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -29,55 +29,31 @@ pub struct Touched {
 impl Touched {
     /// The inodes and names that `update` may change.
     #[must_use]
+    #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
     pub fn by(update: &Update) -> Self {
-        let (names, targets) = match update {
-            Update::Make(make) | Update::MakeClaimed { make, .. } => {
-                (vec![(make.parent, make.name.clone())], false)
+        let Description { reach, payload, .. } = update.describe();
+        let mut inodes = Vec::from_iter(update.subject());
+        let mut names =
+            Vec::from_iter(reach.names.into_iter().flatten().map(|(dir, name)| (dir, name.clone())));
+        let mut targets = reach.targets;
+        match payload {
+            Payload::Plain(_) | Payload::Extents(_) => {}
+            Payload::Unlinks(unlinks) => {
+                names.extend(unlinks.iter().map(|unlink| (unlink.parent, unlink.name.clone())));
+                targets = true;
             }
+            Payload::Reads(reads) => inodes.extend(reads.iter().map(|read| read.inode)),
             // Only the inodes that the owner takes count. A batch changes owned inodes, and nobody has a
             // lease on those.
-            Update::Owner(update) => return Self { inodes: update.taken().to_vec(), ..Self::default() },
-            Update::Accessed(reads) => {
-                return Self { inodes: reads.iter().map(|read| read.inode).collect(), ..Self::default() };
+            Payload::Owner(update) => inodes.extend(update.taken()),
+            Payload::Resend(resend) => {
+                let each = Vec::from_iter(resend.updates().map(|update| Self::by(&update)));
+                inodes.extend(BTreeSet::from_iter(each.iter().flat_map(|touched| &touched.inodes)));
+                names.extend(BTreeSet::from_iter(each.into_iter().flat_map(|touched| touched.names)));
+                targets = !names.is_empty();
             }
-            Update::Resend(resend) => {
-                let (mut inodes, mut names) = (BTreeSet::new(), BTreeSet::new());
-                for touched in resend.updates().map(|update| Self::by(&update)) {
-                    inodes.extend(touched.inodes);
-                    names.extend(touched.names);
-                }
-                return Self {
-                    targets: !names.is_empty(),
-                    inodes: Vec::from_iter(inodes),
-                    names: Vec::from_iter(names),
-                };
-            }
-            Update::Link(link) => (vec![(link.parent, link.name.clone())], false),
-            Update::Unlink(unlink) => (vec![(unlink.parent, unlink.name.clone())], true),
-            Update::UnlinkMany(unlinks) => {
-                (unlinks.iter().map(|unlink| (unlink.parent, unlink.name.clone())).collect(), true)
-            }
-            Update::Rename(rename) | Update::RenameWithWhiteout(rename) => {
-                let from = (rename.from_parent, rename.from_name.clone());
-                (vec![from, (rename.to_parent, rename.to_name.clone())], true)
-            }
-            Update::SetAttrs(_)
-            | Update::SetXattr(_)
-            | Update::RemoveXattr(_)
-            | Update::Publish(_)
-            | Update::Range(_)
-            | Update::Clone(_)
-            | Update::Replace(_)
-            | Update::Claim { .. }
-            | Update::MakeUnnamed(_)
-            | Update::OpenSession(_)
-            | Update::CloseSession
-            | Update::Lock(_)
-            | Update::Unlock(_)
-            | Update::CancelLock(_)
-            | Update::SetLabel(_) => (Vec::new(), false),
-        };
-        Self { inodes: update.subject().into_iter().collect(), names, targets }
+        }
+        Self { inodes, names, targets }
     }
 
     /// The inodes that the names lead to now, if they may change.

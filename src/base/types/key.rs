@@ -11,6 +11,24 @@ use serde::{Deserialize, Serialize};
 
 use super::Timestamp;
 
+/// The kind of key that a request needs. Admins may do all that clients may, and servers all that admins may.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Need {
+    /// Any key.
+    Read,
+    /// A key that is not read-only.
+    Write,
+    /// A key that is not confined. A request needs such a key if the servers do not check the request inode
+    /// by inode.
+    WholeRead,
+    /// A key that is neither confined nor read-only.
+    WholeWrite,
+    /// An admin's key.
+    Admin,
+    /// A server's key. Consensus and all other requests between metadata servers need it.
+    Server,
+}
+
 /// The random number of a key. A renewed key keeps its serial, so one revocation covers all certificates of
 /// the key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

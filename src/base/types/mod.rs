@@ -12,6 +12,7 @@ mod class;
 mod cluster;
 pub mod codec;
 mod cred;
+mod description;
 mod dump;
 mod error;
 mod extent;
@@ -43,6 +44,8 @@ pub use cluster::{
     Capacity, ClusterMap, DataNode, DomainLabel, Group, Layout, MetaNode, NodeAddress, NodeLoad, NodeState,
 };
 pub use cred::{Access, Cred};
+#[doc(hidden)]
+pub use description::{Delivery, Description, Payload};
 pub use dump::{
     DUMP_BLOCK_LEN_MAX, DumpStamp, FLOOR_MAX, RestoreStep, first_inode, floor_at, floor_secs, pack_record,
     unpack_records,
@@ -53,7 +56,7 @@ pub use grant::{Logged, OwnerOutcome, OwnerUpdate};
 pub use ids::{
     ClusterId, Cookie, Epoch, GroupId, InodeId, LogIndex, NodeId, ROOT_INODE, RequestId, SessionId, Version,
 };
-pub use key::{KeyInfo, KeyRole, KeySerial, KeyUsers};
+pub use key::{KeyInfo, KeyRole, KeySerial, KeyUsers, Need};
 pub use level::{Level, LevelRange};
 pub use lock::{CancelLock, HeldLock, Lock, LockKind, LockOwner, LockRange, Unlock};
 pub use name::{

@@ -267,13 +267,6 @@ pub enum NewContents {
     Of(InodeId),
 }
 
-impl Replace {
-    /// The file whose contents are taken.
-    pub(crate) const fn source(&self) -> Option<InodeId> {
-        if let NewContents::Of(inode) = self.contents { Some(inode) } else { None }
-    }
-}
-
 /// Begin a session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenSession {

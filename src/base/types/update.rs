@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Attr, BlockId, CancelLock, CloneRange, ClusterMap, Extent, ExtentSource, FallocateMode, FsError,
-    FsResult, HeldLock, InodeId, Level, Link, Lock, MakeNode, MakeUnnamed, NodeAddress, NodeId, OpenSession,
-    Publish, RangeChange, RemoveXattr, Rename, RequestId, SessionId, SetAttrs, SetLabel, SetXattr, Unlink,
-    Unlock,
+    Attr, BlockId, CancelLock, CloneRange, ClusterMap, Extent, ExtentSource, FsError, FsResult, HeldLock,
+    InodeId, Link, Lock, MakeNode, MakeUnnamed, NodeAddress, NodeId, OpenSession, Publish, RangeChange,
+    RemoveXattr, Rename, RequestId, SessionId, SetAttrs, SetLabel, SetXattr, Unlink, Unlock,
 };
 
 /// A change that a client asks for. New variants go to the end, because the position is the encoding.
+// Each variant has a row in `description.rs`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Update {
     /// create, mkdir, mknod, symlink
@@ -86,136 +86,6 @@ impl Update {
     pub const UNLINKS_MAX: usize = 256;
     /// Maximum number of inodes in [`Update::Accessed`].
     pub const ACCESSED_MAX: usize = 256;
-
-    /// The format level that a program must know to apply this update. New variants belong to the newest
-    /// level.
-    #[must_use]
-    pub const fn level(&self) -> Level {
-        match self {
-            Self::Make(_)
-            | Self::SetAttrs(_)
-            | Self::Link(_)
-            | Self::Unlink(_)
-            | Self::Rename(_)
-            | Self::SetXattr(_)
-            | Self::RemoveXattr(_)
-            | Self::Publish(_)
-            | Self::Range(_)
-            | Self::OpenSession(_)
-            | Self::CloseSession
-            | Self::Lock(_)
-            | Self::Unlock(_)
-            | Self::CancelLock(_)
-            | Self::MakeUnnamed(_)
-            | Self::Clone(_) => Level(1),
-            Self::SetLabel(_) => Level(2),
-            Self::RenameWithWhiteout(_) => Level::CALLERS,
-            Self::Claim { .. } | Self::MakeClaimed { .. } => Level::CLAIMS,
-            Self::Owner(_) | Self::UnlinkMany(_) => Level::OWNERS,
-            Self::Accessed(_) => Level::ACCESS_TIMES,
-            Self::Resend(_) | Self::Replace(_) => Level::SAFEGUARDS,
-        }
-    }
-
-    /// Whether the update may make the namespace larger. Such updates are refused when the disks of the
-    /// metadata servers are nearly full; all others are still accepted.
-    #[must_use]
-    pub const fn grows(&self) -> bool {
-        match self {
-            Self::Make(_)
-            | Self::MakeClaimed { .. }
-            | Self::MakeUnnamed(_)
-            | Self::Link(_)
-            | Self::RenameWithWhiteout(_)
-            | Self::SetXattr(_)
-            | Self::Clone(_) => true,
-            Self::Owner(update) => matches!(update, super::OwnerUpdate::Take { .. }),
-            Self::Publish(publish) => !publish.extents.is_empty(),
-            Self::Replace(replace) => {
-                !matches!(replace.contents, super::NewContents::Extents { size: 0, .. })
-            }
-            Self::Range(range) => !matches!(range.mode, FallocateMode::Punch | FallocateMode::Collapse),
-            Self::SetAttrs(_)
-            | Self::Unlink(_)
-            | Self::UnlinkMany(_)
-            | Self::Accessed(_)
-            | Self::Rename(_)
-            | Self::RemoveXattr(_)
-            | Self::OpenSession(_)
-            | Self::CloseSession
-            | Self::Lock(_)
-            | Self::Unlock(_)
-            | Self::CancelLock(_)
-            | Self::Claim { .. }
-            | Self::Resend(_)
-            | Self::SetLabel(_) => false,
-        }
-    }
-
-    /// The extents that the update carries.
-    #[doc(hidden)]
-    pub fn extents(&self) -> &[Extent] {
-        match self {
-            Self::Publish(Publish { extents, .. })
-            | Self::Replace(super::Replace {
-                contents: super::NewContents::Extents { extents, .. }, ..
-            }) => extents,
-            _ => &[],
-        }
-    }
-
-    /// True if an owner may do the update by itself, and send it in a batch.
-    #[must_use]
-    pub const fn can_be_logged(&self) -> bool {
-        matches!(
-            self,
-            Self::Make(_)
-                | Self::MakeClaimed { .. }
-                | Self::Claim { .. }
-                | Self::SetAttrs(_)
-                | Self::Link(_)
-                | Self::Unlink(_)
-                | Self::Rename(_)
-                | Self::SetXattr(_)
-                | Self::RemoveXattr(_)
-                | Self::Publish(_)
-                | Self::Range(_)
-        )
-    }
-
-    /// The inode that the update changes, if the update gives its id and not only a name.
-    #[must_use]
-    pub fn subject(&self) -> Option<InodeId> {
-        match self {
-            // An empty `SetAttrs` changes no inode. A client sends it only to learn the outcome of an earlier
-            // update.
-            Self::SetAttrs(set) => (set.set != super::SetAttr::default()).then_some(set.inode),
-            Self::SetXattr(SetXattr { inode, .. })
-            | Self::RemoveXattr(RemoveXattr { inode, .. })
-            | Self::Publish(Publish { inode, .. })
-            | Self::Replace(super::Replace { inode, .. })
-            | Self::Range(RangeChange { inode, .. })
-            | Self::Clone(CloneRange { to: inode, .. })
-            | Self::Link(Link { inode, .. })
-            | Self::Claim { inode, .. } => Some(*inode),
-            Self::Make(_)
-            | Self::MakeClaimed { .. }
-            | Self::MakeUnnamed(_)
-            | Self::Unlink(_)
-            | Self::UnlinkMany(_)
-            | Self::Accessed(_)
-            | Self::Rename(_)
-            | Self::RenameWithWhiteout(_)
-            | Self::OpenSession(_)
-            | Self::CloseSession
-            | Self::Lock(_)
-            | Self::Unlock(_)
-            | Self::CancelLock(_)
-            | Self::Owner(_)
-            | Self::Resend(_)
-            | Self::SetLabel(_) => None,
-        }
-    }
 }
 
 impl super::Resend {

@@ -3,8 +3,9 @@
 //! For a confined key, the client sends the tokens of these inodes, and `namespace/bounds` judges each use.
 //! Holds: no `match` here has a wildcard arm, so a new kind of request does not compile until its uses are
 //! listed.
+//! Not here: the uses of updates (`description`).
 
-use super::{Cred, InodeId, KeyInfo, KeyUsers, Name, Query, SetAttr, Update};
+use super::{Cred, InodeId, KeyInfo, KeyUsers, Name, Query};
 
 /// What a request does with an inode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,48 +22,6 @@ pub enum Use<'r> {
     Write,
     /// The request takes a lock, which needs the permission to read or to write.
     Lock,
-}
-
-impl Update {
-    /// The inodes that the update names.
-    #[must_use]
-    pub fn uses(&self) -> Vec<(InodeId, Use<'_>)> {
-        match self {
-            Self::Make(make) | Self::MakeClaimed { make, .. } => vec![(make.parent, Use::Checked)],
-            Self::MakeUnnamed(make) => vec![(make.parent, Use::Checked)],
-            Self::SetAttrs(set) if set.set == SetAttr::default() => vec![(set.inode, Use::Walk(&[]))],
-            Self::SetAttrs(set) if set.set.size.is_some() => vec![(set.inode, Use::Write)],
-            Self::SetAttrs(set) => vec![(set.inode, Use::Checked)],
-            Self::Link(link) => vec![(link.inode, Use::Checked), (link.parent, Use::Checked)],
-            Self::Unlink(unlink) => vec![(unlink.parent, Use::Checked)],
-            Self::UnlinkMany(unlinks) => unlinks
-                .chunk_by(|a, b| a.parent == b.parent)
-                .map(|run| (run[0].parent, Use::Checked))
-                .collect(),
-            Self::Rename(rename) | Self::RenameWithWhiteout(rename) => {
-                vec![(rename.from_parent, Use::Checked), (rename.to_parent, Use::Checked)]
-            }
-            Self::Accessed(reads) => reads.iter().map(|read| (read.inode, Use::Checked)).collect(),
-            Self::SetXattr(set) => vec![(set.inode, Use::Checked)],
-            Self::RemoveXattr(remove) => vec![(remove.inode, Use::Checked)],
-            Self::Publish(publish) => vec![(publish.inode, Use::Write)],
-            Self::Range(range) => vec![(range.inode, Use::Write)],
-            Self::Clone(clone) => vec![(clone.from, Use::Read), (clone.to, Use::Write)],
-            Self::Replace(replace) => {
-                let read = replace.source().map(|source| (source, Use::Read));
-                read.into_iter().chain([(replace.inode, Use::Write)]).collect()
-            }
-            Self::Claim { inode, .. } => vec![(*inode, Use::Write)],
-            Self::Lock(lock) => vec![(lock.inode, Use::Lock)],
-            // A session may always give up its own locks.
-            Self::Unlock(_) | Self::CancelLock(_) => Vec::new(),
-            Self::OpenSession(_)
-            | Self::CloseSession
-            | Self::Owner(_)
-            | Self::Resend(_)
-            | Self::SetLabel(_) => Vec::new(),
-        }
-    }
 }
 
 impl Query {

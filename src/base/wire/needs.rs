@@ -2,32 +2,16 @@
 //!
 //! `meta/guard` and `data/guard` apply the rule before anything else. Holds: no wildcard match arm allows a
 //! request, so a new kind of request needs a decision here, and a row in `docs/security.md`.
-//! Not here: which files a confined key may use (`types/uses`, `namespace/bounds`).
+//! Not here: which files a confined key may use (`types/uses`, `namespace/bounds`), and the need of each
+//! update (`types/description`).
 
 use super::claims::ClaimsRequest;
 use super::message::{ChangeRequest, DataRequest, MetaRequest, Topic};
 use super::owners::OwnerRequest;
 use super::rights::{Denial, RightsRequest};
 use super::{Role, RpcError};
-use crate::types::{Access, InodeId, KeyInfo, KeyRole, LockKind, Query, SessionId, SetAttr, Update, Use};
-
-/// The kind of key that a request needs. Admins may do all that clients may, and servers all that admins may.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Need {
-    /// Any key.
-    Read,
-    /// A key that is not read-only.
-    Write,
-    /// A key that is not confined. A request needs such a key if the servers do not check the request inode
-    /// by inode.
-    WholeRead,
-    /// A key that is neither confined nor read-only.
-    WholeWrite,
-    /// An admin's key.
-    Admin,
-    /// A server's key. Consensus and all other requests between metadata servers need it.
-    Server,
-}
+pub use crate::types::Need;
+use crate::types::{Access, InodeId, KeyInfo, KeyRole, Query, SessionId, Update, Use};
 
 impl Need {
     /// Checks that `key` meets the need.
@@ -124,35 +108,7 @@ impl Need {
     /// What an update needs.
     #[must_use]
     pub fn of_update(update: &Update) -> Self {
-        match update {
-            Update::OpenSession(_) | Update::CloseSession | Update::Unlock(_) | Update::CancelLock(_) => {
-                Self::Read
-            }
-            // This update changes nothing. A client sends it to learn the outcome of an earlier update.
-            Update::SetAttrs(set) if set.set == SetAttr::default() => Self::Read,
-            // Linux allows shared locks and all `flock` locks even on a file that is open only for reading.
-            Update::Lock(lock) if !lock.write || lock.owner.kind == LockKind::Flock => Self::Read,
-            Update::Make(_)
-            | Update::MakeClaimed { .. }
-            | Update::MakeUnnamed(_)
-            | Update::SetAttrs(_)
-            | Update::Link(_)
-            | Update::Unlink(_)
-            | Update::UnlinkMany(_)
-            | Update::Accessed(_)
-            | Update::Rename(_)
-            | Update::RenameWithWhiteout(_)
-            | Update::SetXattr(_)
-            | Update::RemoveXattr(_)
-            | Update::Publish(_)
-            | Update::Range(_)
-            | Update::Clone(_)
-            | Update::Replace(_)
-            | Update::Claim { .. }
-            | Update::Lock(_) => Self::Write,
-            Update::Owner(_) | Update::Resend(_) => Self::WholeWrite,
-            Update::SetLabel(_) => Self::Admin,
-        }
+        update.describe().need
     }
 
     /// What a query needs.

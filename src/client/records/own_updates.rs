@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use crate::namespace::{Footprint, Partial, Touched};
-use crate::types::{Cookie, FsResult, InodeId, Query, QueryReply, Update};
+use crate::types::{Cookie, FsResult, InodeId, Payload, Query, QueryReply, Update};
 
 /// What one update touches.
 #[derive(Debug, Default)]
@@ -27,13 +27,17 @@ impl Touching {
     /// - The update may have too many names for a reply to contain their records (`UnlinkMany`, `Resend`).
     pub(super) fn by(update: &Update, part: &Partial) -> Option<Self> {
         let touched = Touched::by(update);
-        if touched == Touched::default() || matches!(update, Update::UnlinkMany(_) | Update::Resend(_)) {
+        if touched == Touched::default() {
             return None;
         }
         let mut touching = Self { inodes: touched.inodes.clone(), ..Self::default() };
-        if matches!(update, Update::Accessed(_)) {
+        match update.describe().payload {
+            Payload::Unlinks(_) | Payload::Resend(_) => return None,
             // The reply to this update contains the new attributes anyway, so `then` needs no query.
-            return Some(Self { only_attrs: true, ..touching });
+            Payload::Reads(_) => return Some(Self { only_attrs: true, ..touching }),
+            // When an owner takes inodes, it fetches their records with a separate request.
+            Payload::Owner(_) => return Some(touching),
+            Payload::Plain(_) | Payload::Extents(_) => {}
         }
         for (dir, name) in touched.names {
             touching.slots.push(part.slot(dir, &name)?);
@@ -43,9 +47,7 @@ impl Touching {
             touching.then.push(Query::Here { start: dir, names: vec![name] });
         }
         let others = touched.inodes.iter().map(|inode| Query::Here { start: *inode, names: Vec::new() });
-        // An owner's update needs none of the queries in `others`: when the owner takes inodes, it fetches
-        // their records with a separate request.
-        touching.then.extend(others.filter(|_| !matches!(update, Update::Owner(_))));
+        touching.then.extend(others);
         Some(touching)
     }
 

@@ -39,14 +39,11 @@ impl Service {
         if request.cred.groups.len() > Cred::GROUPS_MAX {
             return Err(RpcError::Refused { reason: format!("more than {} groups", Cred::GROUPS_MAX) });
         }
-        if matches!(&request.update, Update::UnlinkMany(unlinks) if unlinks.len() > Update::UNLINKS_MAX) {
-            return Err(RpcError::Refused { reason: format!("more than {} names", Update::UNLINKS_MAX) });
-        }
-        if matches!(&request.update, Update::Accessed(reads) if reads.len() > Update::ACCESSED_MAX) {
-            return Err(RpcError::Refused { reason: format!("more than {} inodes", Update::ACCESSED_MAX) });
+        if let Some(reason) = request.update.describe().payload.excess() {
+            return Err(RpcError::Refused { reason });
         }
         self.allowed(request.update.level())?;
-        let is_owner = self.owners.admit(&request)?;
+        let is_owner = self.owners.admit(&request);
         self.counts.updates.fetch_add(1, Ordering::Relaxed);
         if request.update.grows() && self.pulses.is_full() && self.is_new(&request)? {
             return Ok((Err(FsError::NoSpace), self.map()?.epoch));

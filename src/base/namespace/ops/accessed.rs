@@ -7,14 +7,11 @@
 use super::super::Txn;
 use super::super::command::Caller;
 use super::super::txn::Step;
-use crate::types::{Accessed, FsError, Timestamp, Update, UpdateReply};
+use crate::types::{Accessed, Timestamp, UpdateReply};
 
 /// Sets the access times of `reads`. Skips inodes that are gone or owned, or whose access time was set since
 /// the read.
 pub(crate) fn note(txn: &mut Txn<'_>, caller: &Caller<'_>, reads: &[Accessed]) -> Step<UpdateReply> {
-    if reads.len() > Update::ACCESSED_MAX {
-        return Err(FsError::Invalid.into());
-    }
     // Allow one nanosecond more than the command's time: the inode's last change may have exactly that time,
     // and the access time must be later than that change.
     let latest = Timestamp(caller.at.0.saturating_add(1));
@@ -32,7 +29,7 @@ pub(crate) fn note(txn: &mut Txn<'_>, caller: &Caller<'_>, reads: &[Accessed]) -
 mod tests {
     use super::super::fixture::Bench;
     use super::*;
-    use crate::types::{Attr, InodeId, OwnerUpdate};
+    use crate::types::{Attr, FsError, InodeId, OwnerUpdate, Update};
 
     #[test]
     fn a_read_moves_the_access_time_forward_and_changes_nothing_else() {

@@ -55,9 +55,6 @@ pub(crate) fn update(
     update: &OwnerUpdate,
     run: Run,
 ) -> Step<UpdateReply> {
-    if !update.is_bounded() {
-        return Err(FsError::Invalid.into());
-    }
     let (OwnerUpdate::Take { grant: number, .. } | OwnerUpdate::Batch { grant: number, .. }) = *update;
     let key = keys::grant(caller.session);
     let stored = read::<Grant>(&txn.records, &key)?.filter(|grant| grant.number == number);
@@ -186,7 +183,7 @@ pub(crate) fn change(
     run: Run,
 ) -> Step<UpdateReply> {
     let own = (caller.session, grant.number);
-    let makes = matches!(update, Update::Make(_) | Update::MakeClaimed { .. });
+    let makes = update.describe().reach.makes;
     if !update.can_be_logged() || (makes && grant.ids.is_empty()) {
         return Err(FsError::TooManyInFlight.into());
     }

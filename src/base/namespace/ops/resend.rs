@@ -12,7 +12,7 @@ use super::super::txn::{Step, Stop};
 use super::super::view::scan;
 use super::super::{Touched, Txn, View, ViewError, access, keys, locks};
 use super::grant::Run;
-use crate::types::{FsError, InodeId, Level, Resend, Resent, SessionId, Update, UpdateReply};
+use crate::types::{FsError, InodeId, Level, Resend, Resent, SessionId, UpdateReply};
 
 /// How many ended grants are kept. A killed owner never comes back, so those of the oldest sessions go.
 const ENDED_MAX: usize = 1024;
@@ -34,9 +34,6 @@ pub(super) fn keep_grant(txn: &Txn<'_>, session: SessionId) -> Result<(), ViewEr
 
 /// Fails with [`FsError::Stale`] if the grant is not kept.
 pub(crate) fn resend(txn: &mut Txn<'_>, sender: &Caller<'_>, resend: &Resend, run: Run) -> Step<UpdateReply> {
-    if resend.changes.len() > Resend::CHANGES_MAX {
-        return Err(FsError::Invalid.into());
-    }
     let key = keys::ended_grant(resend.session);
     let kept = read::<Grant>(&txn.records, &key)?.filter(|grant| grant.number == resend.grant);
     let (mut grant, mut done) = (kept.ok_or(FsError::Stale)?, 0);
@@ -68,7 +65,7 @@ fn change(txn: &mut Txn<'_>, sender: &Caller<'_>, grant: &mut Grant, resent: &Re
         }
     }
     let caller = Caller { at: *at, cred, rights: access::rights_of(&txn.records, cred)?, ..*sender };
-    if matches!(update, Update::Make(_) | Update::MakeClaimed { .. }) {
+    if update.describe().reach.makes {
         let id = expected.made.filter(|id| grant.ids.contains(&id.0)).ok_or(FsError::Invalid)?;
         let of_cluster = std::mem::replace(&mut txn.founded()?.next_inode, id);
         let reply = run(txn, &caller, &update);
@@ -100,7 +97,9 @@ mod tests {
     use super::super::fixture::Bench;
     use super::*;
     use crate::namespace::Op;
-    use crate::types::{Cred, Expected, OpenSession, OwnerUpdate, SetAttr, SetAttrs, Timestamp, codec};
+    use crate::types::{
+        Cred, Expected, OpenSession, OwnerUpdate, SetAttr, SetAttrs, Timestamp, Update, codec,
+    };
 
     /// A bench in its second session. The first one has ended with a grant that reserved the ids 2 to 5.
     fn after_outage(level: Level) -> Bench {

@@ -6,7 +6,7 @@ use super::super::policies::NO_DIR;
 use super::super::records::{Inode, Orphan};
 use super::super::txn::{Step, Stop};
 use super::super::{Txn, ViewError, dentry, keys};
-use crate::types::{Access, Attr, FsError, InodeId, Timestamp, Unlink, Update, UpdateReply};
+use crate::types::{Access, Attr, FsError, InodeId, Timestamp, Unlink, UpdateReply};
 
 pub(crate) fn unlink(txn: &mut Txn<'_>, caller: &Caller<'_>, unlink: &Unlink) -> Step<UpdateReply> {
     Ok(UpdateReply::Removed(Some(remove(txn, caller, unlink)?)))
@@ -15,9 +15,6 @@ pub(crate) fn unlink(txn: &mut Txn<'_>, caller: &Caller<'_>, unlink: &Unlink) ->
 /// Removes names in order, and stops at the first name that cannot be removed. The client learns the reason
 /// by sending that name alone.
 pub(crate) fn many(txn: &mut Txn<'_>, caller: &Caller<'_>, unlinks: &[Unlink]) -> Step<UpdateReply> {
-    if unlinks.len() > Update::UNLINKS_MAX {
-        return Err(FsError::Invalid.into());
-    }
     let mut inodes = Vec::with_capacity(unlinks.len());
     for unlink in unlinks {
         match remove(txn, caller, unlink) {
@@ -82,7 +79,7 @@ mod tests {
     use super::super::fixture::{Bench, name};
     use super::*;
     use crate::namespace::orphans;
-    use crate::types::{FileKind, MakeNode, ROOT_INODE, SessionId};
+    use crate::types::{FileKind, MakeNode, ROOT_INODE, SessionId, Update};
 
     #[test]
     fn the_last_dentry_leaves_an_orphan_that_older_sessions_may_hold() {

@@ -1,0 +1,282 @@
+//! The one table that describes each [`Update`]: all that servers and clients know about it before it runs.
+//!
+//! Format levels, keys, leases, claims, grants and the size of log entries follow from this table.
+//! Holds: no `match` here has a wildcard arm and no column has a default, so a new update does not compile
+//! without its row.
+//! Not here: what an update does (`namespace/ops`).
+
+#![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
+
+use super::{
+    Accessed, Extent, ExtentSource, FallocateMode, InodeId, Level, LockKind, MakeNode, Name, Need,
+    NewContents, OwnerUpdate, Rename, Resend, Resent, SetAttr, Unlink, Update, Use,
+};
+
+/// One row of the table.
+#[derive(Clone, Copy, Debug)]
+pub struct Description<'u> {
+    level: Level,
+    space: Space,
+    pub(crate) need: Need,
+    /// How a client gets the update to the cluster.
+    pub delivery: Delivery,
+    pub(crate) reach: Reach<'u>,
+    /// The part of the update that has no fixed length.
+    pub payload: Payload<'u>,
+}
+
+/// Whether an update is refused when the disks of the metadata servers are nearly full.
+#[derive(Clone, Copy, Debug)]
+enum Space {
+    Grows,
+    Stays,
+}
+
+/// How a client gets an update to the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Delivery {
+    /// The client sends it until it is answered, or the caller gives up.
+    Sent,
+    /// Like `Sent`, but an owner may do it by itself. `client/owner/resend` must know each such update.
+    /// The leader checks only the level of the batch, so the owner must check a higher level itself.
+    Logged,
+    /// The client sends it even after the caller has given up, because it releases locks. Otherwise a lock
+    /// could stay in place, and block other lock owners.
+    Insisted,
+}
+
+/// The inodes and names that an update names outside of its [`Payload`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Reach<'u> {
+    /// The inode that may change.
+    subject: Option<(InodeId, Use<'u>)>,
+    /// An inode that does not change, but on which the result depends.
+    pub(crate) read: Option<(InodeId, Use<'u>)>,
+    /// An inode that gets a lock. Neither leases nor grants cover locks.
+    locked: Option<InodeId>,
+    /// The names that may change, each with its directory.
+    pub(crate) names: [Option<(InodeId, &'u Name)>; 2],
+    /// True if the inodes that the names lead to may change, too.
+    pub(crate) targets: bool,
+    /// True if the update needs an id for a new inode.
+    pub(crate) makes: bool,
+}
+
+/// The part of an update or a command that has no fixed length.
+#[derive(Clone, Copy, Debug)]
+pub enum Payload<'u> {
+    /// So many bytes, which name no inode. Labels and the names of attributes count too: one that is too long
+    /// is refused only when the command is applied.
+    Plain(usize),
+    /// Extents of the subject. Only the length of a request bounds their number.
+    Extents(&'u [Extent]),
+    /// Names to remove.
+    Unlinks(&'u [Unlink]),
+    /// Access times to set.
+    Reads(&'u [Accessed]),
+    /// Inodes that an owner takes, or steps of its log.
+    Owner(&'u OwnerUpdate),
+    /// Other updates.
+    Resend(&'u Resend),
+}
+
+impl Update {
+    /// The row of this update. It costs no allocation, and no pass over the payload.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn describe(&self) -> Description<'_> {
+        use Delivery::{Insisted, Logged, Sent};
+        use Need::{Admin, Read, WholeWrite, Write};
+        use Payload::{Extents, Plain, Reads, Unlinks};
+        use Space::{Grows, Stays};
+
+        let (level, space, need, delivery, reach, payload) = match self {
+            Self::Make(make) => (1, Grows, Write, Logged, makes(make), Plain(make.content.len())),
+            Self::SetAttrs(set) => match set.set {
+                // This changes nothing. A client sends it to learn the outcome of an earlier update.
+                SetAttr { mode: None, uid: None, gid: None, size: None, atime: None, mtime: None } => {
+                    (1, Stays, Read, Logged, reads(set.inode, Use::Walk(&[])), Plain(0))
+                }
+                SetAttr { size: Some(_), .. } => (1, Stays, Write, Logged, writes(set.inode), Plain(0)),
+                SetAttr { size: None, .. } => (1, Stays, Write, Logged, changes(set.inode), Plain(0)),
+            },
+            Self::Link(link) => {
+                let reach = Reach { names: [Some((link.parent, &link.name)), None], ..changes(link.inode) };
+                (1, Grows, Write, Logged, reach, Plain(0))
+            }
+            Self::Unlink(unlink) => (1, Stays, Write, Logged, removes(unlink), Plain(0)),
+            Self::Rename(rename) => (1, Stays, Write, Logged, moves(rename), Plain(0)),
+            Self::SetXattr(set) => {
+                (1, Grows, Write, Logged, changes(set.inode), Plain(set.name.len() + set.value.len()))
+            }
+            Self::RemoveXattr(old) => (1, Stays, Write, Logged, changes(old.inode), Plain(old.name.len())),
+            Self::Publish(publish) => {
+                let space = if publish.extents.is_empty() { Stays } else { Grows };
+                (1, space, Write, Logged, writes(publish.inode), Extents(publish.extents.as_slice()))
+            }
+            Self::Range(range) => {
+                let frees = matches!(range.mode, FallocateMode::Punch | FallocateMode::Collapse);
+                (1, if frees { Stays } else { Grows }, Write, Logged, writes(range.inode), Plain(0))
+            }
+            Self::OpenSession(open) => (1, Stays, Read, Sent, NOTHING, Plain(open.label.len())),
+            // A session may always give up its own locks.
+            Self::CloseSession | Self::Unlock(_) | Self::CancelLock(_) => {
+                (1, Stays, Read, Insisted, NOTHING, Plain(0))
+            }
+            Self::Lock(lock) => {
+                // Linux allows shared locks and all `flock` locks on a file that is open only for reading.
+                let writes = lock.write && !matches!(lock.owner.kind, LockKind::Flock);
+                let reach = Reach { locked: Some(lock.inode), ..NOTHING };
+                (1, Stays, if writes { Write } else { Read }, Sent, reach, Plain(0))
+            }
+            Self::MakeUnnamed(make) => {
+                let reach = Reach { makes: true, ..reads(make.parent, Use::Checked) };
+                (1, Grows, Write, Sent, reach, Plain(0))
+            }
+            Self::Clone(clone) => (1, Grows, Write, Sent, copies(clone.from, clone.to), Plain(0)),
+            Self::SetLabel(set) => (2, Stays, Admin, Sent, NOTHING, Plain(set.label.len())),
+            Self::RenameWithWhiteout(rename) => {
+                (3, Grows, Write, Sent, Reach { makes: true, ..moves(rename) }, Plain(0))
+            }
+            Self::Claim { inode, .. } => (3, Stays, Write, Logged, writes(*inode), Plain(0)),
+            Self::MakeClaimed { make, .. } => {
+                (3, Grows, Write, Logged, makes(make), Plain(make.content.len()))
+            }
+            Self::Owner(owner) => match owner {
+                OwnerUpdate::Take { .. } => (3, Grows, WholeWrite, Sent, NOTHING, Payload::Owner(owner)),
+                OwnerUpdate::Batch { .. } => (3, Stays, WholeWrite, Sent, NOTHING, Payload::Owner(owner)),
+            },
+            Self::UnlinkMany(unlinks) => (3, Stays, Write, Sent, NOTHING, Unlinks(unlinks.as_slice())),
+            Self::Accessed(reads) => (3, Stays, Write, Sent, NOTHING, Reads(reads.as_slice())),
+            Self::Resend(resend) => (4, Stays, WholeWrite, Sent, NOTHING, Payload::Resend(resend)),
+            Self::Replace(replace) => match &replace.contents {
+                NewContents::Extents { extents, size } => {
+                    let space = if *size == 0 { Stays } else { Grows };
+                    (4, space, Write, Sent, writes(replace.inode), Extents(extents.as_slice()))
+                }
+                NewContents::Of(from) => (4, Grows, Write, Sent, copies(*from, replace.inode), Plain(0)),
+            },
+        };
+        Description { level: Level(level), space, need, delivery, reach, payload }
+    }
+
+    /// The format level that a program must know to apply this update. New variants belong to the newest
+    /// level.
+    #[must_use]
+    pub const fn level(&self) -> Level {
+        self.describe().level
+    }
+
+    /// Whether the update may make the namespace larger. Such updates are refused when the disks of the
+    /// metadata servers are nearly full; all others are still accepted.
+    #[must_use]
+    pub const fn grows(&self) -> bool {
+        matches!(self.describe().space, Space::Grows)
+    }
+
+    /// True if an owner may do the update by itself, and send it in a batch.
+    #[must_use]
+    pub const fn can_be_logged(&self) -> bool {
+        matches!(self.describe().delivery, Delivery::Logged)
+    }
+
+    /// The inode that the update changes, if the update gives its id and not only a name.
+    #[must_use]
+    pub fn subject(&self) -> Option<InodeId> {
+        self.describe().reach.subject.map(|(inode, _)| inode)
+    }
+
+    /// The inodes that the update names.
+    #[must_use]
+    pub fn uses(&self) -> Vec<(InodeId, Use<'_>)> {
+        let Description { reach, payload, .. } = self.describe();
+        let mut checked = Vec::from_iter(reach.names.iter().flatten().map(|(dir, _)| *dir));
+        match payload {
+            Payload::Unlinks(unlinks) => {
+                checked.extend(unlinks.chunk_by(|a, b| a.parent == b.parent).map(|run| run[0].parent));
+            }
+            Payload::Reads(reads) => checked.extend(reads.iter().map(|read| read.inode)),
+            // A confined key may not be an owner.
+            Payload::Owner(_) | Payload::Resend(_) => {}
+            Payload::Plain(_) | Payload::Extents(_) => {}
+        }
+        let single = [reach.read, reach.subject, reach.locked.map(|inode| (inode, Use::Lock))];
+        single.into_iter().flatten().chain(checked.into_iter().map(|inode| (inode, Use::Checked))).collect()
+    }
+}
+
+const NOTHING: Reach<'static> =
+    Reach { subject: None, read: None, locked: None, names: [None; 2], targets: false, makes: false };
+
+/// The update changes an inode, and the namespace checks the permission.
+const fn changes(inode: InodeId) -> Reach<'static> {
+    Reach { subject: Some((inode, Use::Checked)), ..NOTHING }
+}
+
+/// The update changes a file that the client has opened for writing.
+const fn writes(file: InodeId) -> Reach<'static> {
+    Reach { subject: Some((file, Use::Write)), ..NOTHING }
+}
+
+const fn reads(inode: InodeId, used: Use<'_>) -> Reach<'_> {
+    Reach { read: Some((inode, used)), ..NOTHING }
+}
+
+const fn copies(from: InodeId, to: InodeId) -> Reach<'static> {
+    Reach { read: Some((from, Use::Read)), ..writes(to) }
+}
+
+const fn makes(make: &MakeNode) -> Reach<'_> {
+    Reach { names: [Some((make.parent, &make.name)), None], makes: true, ..NOTHING }
+}
+
+const fn removes(unlink: &Unlink) -> Reach<'_> {
+    Reach { names: [Some((unlink.parent, &unlink.name)), None], targets: true, ..NOTHING }
+}
+
+const fn moves(rename: &Rename) -> Reach<'_> {
+    let names = [Some((rename.from_parent, &rename.from_name)), Some((rename.to_parent, &rename.to_name))];
+    Reach { names, targets: true, ..NOTHING }
+}
+
+impl<'u> Payload<'u> {
+    /// About how many bytes the payload takes in the log.
+    pub(crate) fn weight(self) -> usize {
+        let of_extent = |extent: &Extent| match &extent.source {
+            ExtentSource::Inline(bytes) => 16 + bytes.len(),
+            ExtentSource::Block { .. } | ExtentSource::Zero => 48,
+        };
+        match self {
+            Self::Plain(len) => len,
+            Self::Extents(extents) => extents.iter().map(of_extent).sum(),
+            Self::Unlinks(unlinks) => unlinks.iter().map(|unlink| 16 + unlink.name.as_bytes().len()).sum(),
+            Self::Reads(reads) => size_of_val(reads),
+            Self::Owner(update) => update.weight(),
+            Self::Resend(resend) => resend.changes.iter().map(Resent::weight).sum(),
+        }
+    }
+
+    /// The bound that the payload exceeds, in words. The leader refuses such an update, and so does `apply`.
+    #[must_use]
+    pub fn excess(self) -> Option<String> {
+        let over = |len: usize, max: usize, items| (len > max).then(|| format!("more than {max} {items}"));
+        match self {
+            Self::Plain(_) | Self::Extents(_) => None,
+            Self::Unlinks(unlinks) => over(unlinks.len(), Update::UNLINKS_MAX, "names"),
+            Self::Reads(reads) => over(reads.len(), Update::ACCESSED_MAX, "inodes"),
+            Self::Owner(update) => {
+                (!update.is_bounded()).then(|| "a request of an owner names too many inodes or steps".into())
+            }
+            Self::Resend(resend) => over(resend.changes.len(), Resend::CHANGES_MAX, "changes"),
+        }
+    }
+
+    /// The extents whose blocks a confined key must have stored itself.
+    #[must_use]
+    pub const fn extents(self) -> &'u [Extent] {
+        match self {
+            Self::Extents(extents) => extents,
+            Self::Plain(_) | Self::Unlinks(_) | Self::Reads(_) | Self::Owner(_) | Self::Resend(_) => &[],
+        }
+    }
+}
