@@ -9,7 +9,7 @@ use super::access;
 use super::command::Caller;
 use super::txn::{Step, Stop};
 use super::{Command, Op, Reply, Txn, ViewError};
-use super::{ops, restore};
+use super::{audit, ops, restore};
 use crate::types::{Cred, FsError, Timestamp, Update, UpdateReply};
 
 /// Applies one command. It never panics, whatever the command holds. Errors of the namespace are part of the
@@ -53,7 +53,7 @@ fn decide(txn: &mut Txn<'_>, command: &Command) -> Step<UpdateReply> {
         ops::grant::admit(txn, update)?;
         let (at, rights) = (later(txn, command.at)?, access::rights_of(&txn.records, cred)?);
         let caller = Caller { at, session: *session, request: *request, cred, rights };
-        let reply = match client_update(txn, &caller, update) {
+        let reply = match audit::checked(txn, *session, update, |txn| client_update(txn, &caller, update)) {
             Ok(reply) => Ok(reply),
             Err(Stop::Fs(e)) => Err(e),
             Err(Stop::View(e)) => return Err(e.into()),
@@ -63,10 +63,10 @@ fn decide(txn: &mut Txn<'_>, command: &Command) -> Step<UpdateReply> {
     }
     let at = later(txn, command.at)?;
     match &command.op {
-        Op::Client { session, update, .. } => match update {
+        Op::Client { session, update, .. } => audit::checked(txn, *session, update, |txn| match update {
             Update::OpenSession(open) => ops::session::open(txn, at, open),
             _ => ops::session::end(txn, *session),
-        },
+        }),
         Op::Found { .. } => Err(FsError::Exists.into()),
         Op::PutMeta(meta) => ops::nodes::put_meta(txn, meta),
         Op::RemoveMeta(node) => ops::nodes::remove_meta(txn, *node),

@@ -7,6 +7,7 @@
 mod access;
 mod acl;
 mod apply;
+mod audit;
 mod backups;
 mod bounds;
 mod check;

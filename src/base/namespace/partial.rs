@@ -403,7 +403,7 @@ mod tests {
     use rand::{RngExt, SeedableRng};
 
     use super::super::ops::fixture::{Bench, name};
-    use super::super::{Command, Op, Recorder, Touched, Txn, apply, query};
+    use super::super::{Recorder, Touched, query};
     use super::*;
     use crate::types::{
         FallocateMode, FileKind, Link, MakeNode, Publish, ROOT_INODE, RangeChange, Rename, RenameMode,
@@ -486,34 +486,12 @@ mod tests {
         }
     }
 
-    /// Applies an update, and checks that [`Touched`] lists everything that the update changes. Returns the
-    /// [`Touched`], the inodes that it lists, and whether the update succeeded.
+    /// Applies an update. Returns its [`Touched`], the inodes that it lists, and whether it succeeded.
     fn change(bench: &mut Bench, update: &Update) -> (Touched, Vec<InodeId>, bool) {
         let touched = Touched::by(update);
         let mut inodes = touched.inodes.clone();
         inodes.extend(touched.find_targets(&bench.view).unwrap());
-        let parents: Vec<InodeId> = touched.names.iter().map(|(parent, _)| *parent).collect();
-        let before = bench.view.clone();
-        let is_done = bench.update(update.clone()).is_ok();
-        let mut txn = Txn::new(&before);
-        let op = Op::Client {
-            session: bench.session,
-            request: bench.request,
-            lowest_unanswered: crate::types::RequestId(0),
-            cred: Cred::root(),
-            update: update.clone(),
-        };
-        let _ = apply(&mut txn, &Command { at: bench.now, op }).unwrap();
-        for change in
-            txn.finish().iter().filter(|change| change.old.is_some() || change.key[0] != keys::INODE)
-        {
-            if let Some(inode) = subject(&change.key) {
-                let is_new = before.get(&keys::inode(inode)).unwrap().is_none();
-                let is_named = inodes.contains(&inode) || parents.contains(&inode);
-                assert!(is_new || is_named, "{update:?} changes {:?} of {inode}", change.key);
-            }
-        }
-        (touched, inodes, is_done)
+        (touched, inodes, bench.update(update.clone()).is_ok())
     }
 
     /// A client that follows the rules for recalls and for its own updates never gives an answer that the

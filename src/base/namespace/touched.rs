@@ -4,8 +4,9 @@
 //! (`meta::recalls`). The client that sends the update stops using its own copies of these records until the
 //! reply has arrived (`client::records`).
 //!
-//! Holds: if an update changes records of an inode, [`Touched`] lists the inode or one of its names. The only
-//! exception is an inode that the update itself makes.
+//! Holds: if an update changes records of an inode, [`Touched`] lists the inode or one of its names. The
+//! exceptions are inodes that the update itself makes, and the owned inodes and ended claims of a batch.
+//! `audit` checks this in all tests.
 
 use std::collections::BTreeSet;
 

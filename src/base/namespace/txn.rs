@@ -51,6 +51,13 @@ struct Held {
     now: Option<Bytes>,
 }
 
+/// The earlier values of all that was written during [`Txn::noting_writes`].
+#[derive(Default)]
+pub(super) struct Before {
+    pub(super) inodes: BTreeMap<InodeId, Option<Inode>>,
+    pub(super) records: BTreeMap<Key, Option<Bytes>>,
+}
+
 /// The records that a run has read or written, on top of the view. The overlay is itself a view, and shows
 /// the state that the run has reached.
 pub(super) struct Overlay<'v> {
@@ -60,6 +67,7 @@ pub(super) struct Overlay<'v> {
     records: RefCell<BTreeMap<Key, Held>>,
     /// Whether references to blocks are counted. False on an owner, which has no records of blocks.
     pub(super) counts_blocks: bool,
+    before: Option<RefCell<Before>>,
 }
 
 impl View for Overlay<'_> {
@@ -119,13 +127,25 @@ impl View for Overlay<'_> {
 impl Overlay<'_> {
     fn set(&self, key: &[u8], now: Option<Bytes>) -> Result<(), ViewError> {
         match self.records.borrow_mut().entry(Key::from(key)) {
-            MapEntry::Occupied(record) => record.into_mut().now = now,
+            MapEntry::Occupied(record) => self.write(key, record.into_mut(), now),
             MapEntry::Vacant(free) => {
                 let old = self.view.get(key)?;
+                self.note(key, old.as_ref());
                 free.insert(Held { old, now });
             }
         }
         Ok(())
+    }
+
+    fn write(&self, key: &[u8], record: &mut Held, now: Option<Bytes>) {
+        self.note(key, record.now.as_ref());
+        record.now = now;
+    }
+
+    fn note(&self, key: &[u8], old: Option<&Bytes>) {
+        if let Some(before) = &self.before {
+            before.borrow_mut().records.entry(Key::from(key)).or_insert_with(|| old.cloned());
+        }
     }
 
     pub(super) fn put(&self, key: &[u8], record: &impl Record) -> Result<(), ViewError> {
@@ -145,8 +165,8 @@ impl Overlay<'_> {
     /// Like `put_bytes`, but does not read the old value. Use it only for a key that is certainly not in the
     /// view.
     pub(super) fn put_bytes_fresh(&self, key: &[u8], value: Bytes) {
-        self.records.borrow_mut().entry(Key::from(key)).or_insert(Held { old: None, now: None }).now =
-            Some(value);
+        let mut records = self.records.borrow_mut();
+        self.write(key, records.entry(Key::from(key)).or_insert(Held { old: None, now: None }), Some(value));
     }
 
     pub(super) fn delete(&self, key: &[u8]) -> Result<(), ViewError> {
@@ -217,7 +237,7 @@ impl<'v> Txn<'v> {
     /// As [`Txn::new`], with the memo of the runs that produced the state of `view`.
     pub fn knowing(view: &'v dyn View, memo: Memo) -> Self {
         Self {
-            records: Overlay { view, records: RefCell::default(), counts_blocks: true },
+            records: Overlay { view, records: RefCell::default(), counts_blocks: true, before: None },
             inodes: BTreeMap::new(),
             superblock: None,
             memo,
@@ -288,6 +308,28 @@ impl<'v> Txn<'v> {
         }
     }
 
+    /// The place of an inode that is about to be written.
+    fn changing(&mut self, id: InodeId) -> Result<&mut Option<Inode>, ViewError> {
+        let old = if self.records.before.is_some() { self.cached(id)?.now.clone() } else { None };
+        self.note(id, old);
+        let cached = self.cached(id)?;
+        cached.dirty = true;
+        Ok(&mut cached.now)
+    }
+
+    fn note(&self, id: InodeId, old: Option<Inode>) {
+        if let Some(before) = &self.records.before {
+            before.borrow_mut().inodes.entry(id).or_insert(old);
+        }
+    }
+
+    /// Calls `run`, and also returns what it has overwritten.
+    pub(super) fn noting_writes<R>(&mut self, run: impl FnOnce(&mut Self) -> R) -> (R, Before) {
+        self.records.before = Some(RefCell::default());
+        let result = run(self);
+        (result, self.records.before.take().unwrap_or_default().into_inner())
+    }
+
     /// An inode in any state, even if it is being freed.
     pub(super) fn any_inode(&mut self, id: InodeId) -> Result<Option<&Inode>, ViewError> {
         Ok(self.cached(id)?.now.as_ref())
@@ -316,9 +358,7 @@ impl<'v> Txn<'v> {
         id: InodeId,
         change: impl FnOnce(&mut Inode) -> R,
     ) -> Result<R, ViewError> {
-        let cached = self.cached(id)?;
-        cached.dirty = true;
-        match &mut cached.now {
+        match self.changing(id)? {
             Some(inode) => Ok(change(inode)),
             None => Err(corrupt(format!("inode {id} is missing"))),
         }
@@ -332,14 +372,13 @@ impl<'v> Txn<'v> {
         superblock.inode_count += 1;
         // Ids are never reused, so the view cannot hold this inode and need not be read.
         self.inodes.insert(id, CachedInode { old: None, now: Some(inode), dirty: true });
+        self.note(id, None);
         Ok(id)
     }
 
     /// Stores an inode of a dump. The counters stay as they are: they come with the dump's superblock.
     pub(super) fn restore_inode(&mut self, id: InodeId, inode: Inode) -> Result<(), ViewError> {
-        let cached = self.cached(id)?;
-        cached.now = Some(inode);
-        cached.dirty = true;
+        *self.changing(id)? = Some(inode);
         Ok(())
     }
 
@@ -348,9 +387,7 @@ impl<'v> Txn<'v> {
         if self.any_inode(id)?.is_some_and(Inode::is_dir) {
             self.records.delete(&keys::policy(id))?;
         }
-        let cached = self.cached(id)?;
-        cached.now = None;
-        cached.dirty = true;
+        *self.changing(id)? = None;
         let superblock = self.founded()?;
         superblock.inode_count = superblock.inode_count.saturating_sub(1);
         Ok(())
