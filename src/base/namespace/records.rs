@@ -270,6 +270,33 @@ impl Record for StoredInodeOwned {
 }
 
 impl Inode {
+    /// An empty inode of the user root with mode 0 and one link, made at `at`.
+    pub(super) const fn new(kind: FileKind, at: Timestamp) -> Self {
+        Self {
+            kind,
+            mode: 0,
+            nlink: 1,
+            uid: 0,
+            gid: 0,
+            rdev: 0,
+            size: 0,
+            used: 0,
+            atime: at,
+            mtime: at,
+            ctime: at,
+            btime: at,
+            version: Version(1),
+            parent: InodeId(0),
+            target: Bytes::new(),
+            home: None,
+            xattr_count: 0,
+            acl: None,
+            freeing: false,
+            claim: None,
+            grant: None,
+        }
+    }
+
     /// The stored bytes of the inode.
     pub(super) fn encode(&self) -> Bytes {
         let record = self.encode_without_grant();

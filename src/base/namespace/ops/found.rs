@@ -1,13 +1,10 @@
 //! The first command of a cluster: its identity and the root directory.
 
-use bytes::Bytes;
-
 use super::super::Txn;
 use super::super::records::{Healthy, Inode, Superblock};
 use super::super::{keys, txn::Step};
 use crate::types::{
-    BLOCK_LEN_MAX, ClusterId, Epoch, FileKind, FsError, Layout, ROOT_INODE, SessionId, Timestamp,
-    UpdateReply, Version,
+    BLOCK_LEN_MAX, ClusterId, Epoch, FileKind, FsError, Layout, ROOT_INODE, SessionId, Timestamp, UpdateReply,
 };
 
 /// Founds the cluster. Fails with EEXIST if the cluster is founded already, so a repeat by the next leader is
@@ -40,29 +37,7 @@ pub(crate) fn found(
         restoring: None,
     })?;
     txn.records.put_bytes(keys::HEALTHY, Healthy::encode(&[]))?;
-    txn.new_inode(Inode {
-        kind: FileKind::Dir,
-        mode: 0o755,
-        nlink: 2,
-        uid: 0,
-        gid: 0,
-        rdev: 0,
-        size: 0,
-        used: 0,
-        atime: at,
-        mtime: at,
-        ctime: at,
-        btime: at,
-        version: Version(1),
-        parent: ROOT_INODE,
-        target: Bytes::new(),
-        home: None,
-        xattr_count: 0,
-        acl: None,
-        freeing: false,
-        claim: None,
-        grant: None,
-    })?;
+    txn.new_inode(Inode { mode: 0o755, nlink: 2, parent: ROOT_INODE, ..Inode::new(FileKind::Dir, at) })?;
     Ok(UpdateReply::Done)
 }
 

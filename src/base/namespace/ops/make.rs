@@ -11,7 +11,7 @@ use super::super::{Txn, ViewError, keys};
 use super::acl;
 use crate::types::{
     Access, ExtentSource, FileKind, FsError, INLINE_LEN_MAX, InodeId, Level, MODE_BITS, MakeNode,
-    SYMLINK_LEN_MAX, UpdateReply, Version,
+    SYMLINK_LEN_MAX, UpdateReply,
 };
 
 pub(crate) fn make(txn: &mut Txn<'_>, caller: &Caller<'_>, make: &MakeNode) -> Step<UpdateReply> {
@@ -95,27 +95,12 @@ pub(super) fn born(
     };
     let (gid, mode) = access::group_and_mode_of_new(parent, caller.cred, mode, is_dir);
     let mut inode = Inode {
-        kind,
         mode,
         nlink: if is_dir { 2 } else { 1 },
         uid: caller.cred.uid,
         gid,
-        rdev: 0,
-        size: 0,
-        used: 0,
-        atime: caller.at,
-        mtime: caller.at,
-        ctime: caller.at,
-        btime: caller.at,
-        version: Version(1),
         parent: super::parent::parent_in(txn, kind, parent_id)?,
-        target: Bytes::new(),
-        home: None,
-        xattr_count: 0,
-        acl: None,
-        freeing: false,
-        claim: None,
-        grant: None,
+        ..Inode::new(kind, caller.at)
     };
     let id = txn.founded()?.next_inode;
     if let Some(default) = default {

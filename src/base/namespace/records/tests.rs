@@ -6,30 +6,7 @@ use crate::types::{Capacity, DomainLabel, FsError, NodeAddress, NodeId, NodeStat
 
 /// An inode that belongs to the user root, has mode 0, and was never changed.
 pub(in crate::namespace) fn sample_inode(kind: FileKind) -> Inode {
-    let at = Timestamp(1_700_000_000_000_000_000);
-    Inode {
-        kind,
-        mode: 0,
-        nlink: 1,
-        uid: 0,
-        gid: 0,
-        rdev: 0,
-        size: 0,
-        used: 0,
-        atime: at,
-        mtime: at,
-        ctime: at,
-        btime: at,
-        version: Version(1),
-        parent: InodeId(0),
-        target: Bytes::new(),
-        home: None,
-        xattr_count: 0,
-        acl: None,
-        freeing: false,
-        claim: None,
-        grant: None,
-    }
+    Inode::new(kind, Timestamp(1_700_000_000_000_000_000))
 }
 
 fn hex(bytes: &[u8]) -> String {
