@@ -8,6 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+#[path = "tidy/pages.rs"]
+mod pages;
 #[path = "tidy/source.rs"]
 mod source;
 
@@ -89,7 +91,7 @@ const CONFINED: &[(&str, &[&str], &str)] = &[
     ("Instant::now", &["src/transport/runtime/"], "a simulation owns the clock"),
     ("SystemTime", &["src/transport/runtime/"], "a simulation owns the clock"),
     ("rand", &["src/transport/runtime/"], "a simulation owns the dice"),
-    // `src/http` and the sockets of a mount may bypass `src/transport/net`: they serve people and Prometheus, and
+    // `src/http` and the sockets of a mount may bypass `net`: they serve people and Prometheus, and
     // never run in a simulation.
     (
         "tokio::net",

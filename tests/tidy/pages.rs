@@ -1,0 +1,86 @@
+//! Rules of the documentation: links lead somewhere, and only developers' pages name sources.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+}
+
+fn read(page: &Path) -> String {
+    fs::read_to_string(page).unwrap_or_else(|error| panic!("{}: {error}", page.display()))
+}
+
+fn pages_in(folder: &str) -> Vec<PathBuf> {
+    let paths = fs::read_dir(root().join(folder)).unwrap().map(|entry| entry.unwrap().path());
+    paths.filter(|path| path.extension().is_some_and(|extension| extension == "md")).collect()
+}
+
+/// The lines outside of code blocks.
+fn prose(text: &str) -> impl Iterator<Item = &str> {
+    text.split("\n```").step_by(2).flat_map(str::lines)
+}
+
+/// The targets of the links that stay in the repository.
+fn links(text: &str) -> impl Iterator<Item = &str> {
+    let rests = prose(text).flat_map(|line| line.split("](").skip(1));
+    rests.filter_map(|rest| rest.split(')').next()).filter(|target| !target.contains("://"))
+}
+
+/// The anchor of a line, if it is a heading.
+fn anchor(line: &str) -> Option<String> {
+    let title = line.strip_prefix('#')?.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+    Some(title.chars().filter(|c| c.is_alphanumeric() || "-_".contains(*c)).collect())
+}
+
+fn leads_somewhere(page: &Path, link: &str) -> bool {
+    let (file, wanted) = link.split_once('#').unwrap_or((link, ""));
+    let target = if file.is_empty() { page.to_owned() } else { page.parent().unwrap().join(file) };
+    target.exists() && (wanted.is_empty() || prose(&read(&target)).filter_map(anchor).any(|a| a == wanted))
+}
+
+/// The paths of sources and tests that a page names.
+fn sources_named(text: &str) -> impl Iterator<Item = &str> {
+    let is_path =
+        |word: &&str| word.starts_with("src/") || word.starts_with("tests/") || word.ends_with(".rs");
+    text.split('`').filter(is_path)
+}
+
+#[test]
+fn every_link_leads_to_a_file_and_a_heading() {
+    let mut broken = Vec::new();
+    for page in [".", "docs", "docs/decisions"].into_iter().flat_map(pages_in) {
+        let text = read(&page);
+        for link in links(&text).filter(|link| !leads_somewhere(&page, link)) {
+            broken.push(format!("{}: {link}", page.display()));
+        }
+    }
+    assert!(broken.is_empty(), "{broken:#?}");
+}
+
+#[test]
+fn broken_links_are_noticed() {
+    let text = "[a](#limits), [b](#none)\n```\n[c](code)\n```\n[d](none.md), [e](https://example.org)";
+    let page = root().join("README.md");
+    let broken: Vec<&str> = links(text).filter(|link| !leads_somewhere(&page, link)).collect();
+    assert_eq!(broken, ["#none", "none.md"]);
+}
+
+#[test]
+fn pages_for_users_and_operators_name_no_sources() {
+    let readme = read(&root().join("README.md"));
+    let tables = readme.split_once("| to use it |").unwrap().1.split_once("| to develop it |").unwrap().0;
+    assert!(links(tables).count() > 10);
+    for page in links(tables) {
+        let text = read(&root().join(page));
+        assert_eq!(sources_named(&text).next(), None, "{page}: name it in docs/promises.md instead");
+    }
+}
+
+#[test]
+fn the_tests_of_the_promises_exist() {
+    let text = read(&root().join("docs/promises.md"));
+    assert!(sources_named(&text).count() > 50);
+    let missing: Vec<&str> = sources_named(&text).filter(|path| !root().join(path).exists()).collect();
+    assert!(missing.is_empty(), "docs/promises.md names {missing:?}");
+}
