@@ -197,6 +197,24 @@ impl<'r, 'v> Edit<'r, 'v> {
         self.put(&extent)
     }
 
+    /// Replaces all extents of the file with `new`, which are in order and do not overlap. This takes one
+    /// scan. An `insert` for each would scan each time, and step over the same deleted records again.
+    pub(super) fn replace_all(&mut self, new: Vec<Extent>) -> Result<(), ViewError> {
+        self.cut(0, u64::MAX)?;
+        let mut new = new.into_iter();
+        let Some(mut last) = new.next() else { return Ok(()) };
+        for next in new {
+            if last.end() == next.offset
+                && let Some(both) = joined(&last, &next)
+            {
+                last = both;
+            } else {
+                self.put(&std::mem::replace(&mut last, next))?;
+            }
+        }
+        self.put(&last)
+    }
+
     /// Splits the extent that crosses `at`, so that one extent ends there and another begins.
     pub(super) fn split(&mut self, at: u64) -> Result<(), ViewError> {
         let (over, _) = touching(self.records, self.inode, at.saturating_sub(1), at, 1)?;

@@ -9,11 +9,23 @@ use super::super::extents::{self, Edit, SIZE_MAX};
 use super::super::routes::Routes;
 use super::super::txn::Step;
 use super::super::usable::require_file;
-use super::super::{Txn, access};
+use super::super::{Txn, ViewError, access};
 use super::xattr::drop_capability;
 use crate::types::{BlockId, BlockRef, Extent, ExtentSource, FsError, Level, Publish, UpdateReply};
 
 pub(crate) fn publish(txn: &mut Txn<'_>, caller: &Caller<'_>, publish: &Publish) -> Step<UpdateReply> {
+    publish_with(txn, caller, publish, |edit, pieces| {
+        pieces.into_iter().try_for_each(|piece| edit.insert(piece))
+    })
+}
+
+/// A publish in which `store` puts the checked extents into the file.
+pub(super) fn publish_with(
+    txn: &mut Txn<'_>,
+    caller: &Caller<'_>,
+    publish: &Publish,
+    store: fn(&mut Edit<'_, '_>, Vec<Extent>) -> Result<(), ViewError>,
+) -> Step<UpdateReply> {
     let id = publish.inode;
     let inode = txn.inode(id)?;
     require_file(&inode)?;
@@ -51,12 +63,12 @@ pub(crate) fn publish(txn: &mut Txn<'_>, caller: &Caller<'_>, publish: &Publish)
     };
     let home = first_block(true).or(inode.home).or_else(|| first_block(false));
     let mut edit = Edit::new(&txn.records, id);
-    for mut piece in pieces {
+    for piece in &mut pieces {
         if let ExtentSource::Block { block, .. } = &mut piece.source {
             *block = blocks[&block.id];
         }
-        edit.insert(piece)?;
     }
+    store(&mut edit, pieces)?;
     let used = edit.write_counts()?;
     let superblock = txn.founded()?;
     superblock.used = used.of_all(superblock.used);
@@ -70,9 +82,9 @@ pub(crate) fn publish(txn: &mut Txn<'_>, caller: &Caller<'_>, publish: &Publish)
         _ => None,
     };
     let attr = txn.with_inode(id, |inode| {
+        inode.used = used.of(inode.used);
         if changes {
             inode.size = size;
-            inode.used = used.of(inode.used);
             inode.home = home;
             inode.mode = access::mode_after_write(inode, caller.rights);
             inode.modified(caller.at);

@@ -4,7 +4,7 @@
 //! grows with the number of old and new extents (decision 0041).
 
 use super::super::command::Caller;
-use super::super::extents::{self, Edit};
+use super::super::extents::{self, Edit, Used};
 use super::super::txn::Step;
 use super::super::usable::require_file;
 use super::super::{Txn, access};
@@ -20,14 +20,13 @@ pub(crate) fn replace(txn: &mut Txn<'_>, caller: &Caller<'_>, replace: &Replace)
     }
     let (size, home, used) = match &replace.contents {
         NewContents::Extents { extents, size } => {
-            let holes = holes_around(extents, *size).ok_or(FsError::BadExtent)?;
+            if !are_in_order(extents, *size) {
+                return Err(FsError::BadExtent.into());
+            }
             let (extents, grow_to) = (extents.clone(), Some(*size));
             let publish = Publish { inode: id, extents, grow_to, append: false, mtime: None };
-            super::publish::publish(txn, caller, &publish)?;
-            let home = txn.named(id)?.home;
-            let mut edit = Edit::new(&txn.records, id);
-            holes.into_iter().try_for_each(|(start, end)| edit.cut(start, end))?;
-            (*size, home, edit.write_counts()?)
+            super::publish::publish_with(txn, caller, &publish, |edit, pieces| edit.replace_all(pieces))?;
+            (*size, txn.named(id)?.home, Used::default())
         }
         NewContents::Of(from) => {
             let source = txn.inode(*from)?;
@@ -35,15 +34,7 @@ pub(crate) fn replace(txn: &mut Txn<'_>, caller: &Caller<'_>, replace: &Replace)
             super::rewrite::note_clone(txn, [*from, id])?;
             let (taken, _) = extents::touching(&txn.records, *from, 0, source.size, usize::MAX)?;
             let mut edit = Edit::new(&txn.records, id);
-            // From front to back: a scan then never has to step over many deleted records.
-            let mut done = 0;
-            for extent in taken {
-                let part = extents::part(&extent, 0, source.size);
-                edit.cut(done, part.offset)?;
-                done = part.end();
-                edit.insert(part)?;
-            }
-            edit.cut(done, u64::MAX)?;
+            edit.replace_all(taken.iter().map(|extent| extents::part(extent, 0, source.size)).collect())?;
             (source.size, source.home, edit.write_counts()?)
         }
     };
@@ -65,23 +56,18 @@ pub(crate) fn replace(txn: &mut Txn<'_>, caller: &Caller<'_>, replace: &Replace)
     Ok(UpdateReply::Attr(attr))
 }
 
-/// The ranges before, between and behind `extents`. `None` unless the extents are in order and within `size`.
-fn holes_around(extents: &[Extent], size: u64) -> Option<Vec<(u64, u64)>> {
-    let (mut holes, mut end) = (Vec::new(), 0);
-    for extent in extents {
-        holes.push((end, extent.offset));
-        end = extent.offset.checked_add(extent.len).filter(|next| end <= extent.offset && *next <= size)?;
-    }
-    holes.push((end, u64::MAX));
-    Some(holes)
+/// True if each extent ends before the next one begins, and the last one within `size`.
+fn are_in_order(extents: &[Extent], size: u64) -> bool {
+    let limits = extents.iter().skip(1).map(|next| next.offset).chain([size]);
+    extents.iter().zip(limits).all(|(e, limit)| e.offset.checked_add(e.len).is_some_and(|end| end <= limit))
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::fixture::Bench;
     use super::*;
-    use crate::namespace::check;
-    use crate::types::{ExtentSource, InodeId, ROOT_INODE, Update};
+    use crate::namespace::{Command, Op, Recorder, apply, check};
+    use crate::types::{Cred, ExtentSource, InodeId, ROOT_INODE, Update, codec};
 
     fn with(inode: InodeId, contents: NewContents) -> Update {
         Update::Replace(Replace { inode, contents, mode: None, mtime: None })
@@ -104,6 +90,43 @@ mod tests {
             assert_eq!(bench.bytes(inode), b"\0ab\0ab\0");
             assert_eq!(bench.attr(inode).used, 4);
             assert_eq!(check(&bench.view).unwrap(), Vec::<String>::new());
+        }
+    }
+
+    #[test]
+    fn neighbours_are_joined_and_empty_contents_use_nothing() {
+        let mut bench = Bench::new();
+        let inode = bench.make_file("a");
+        for (offsets, count, used) in [(&[0, 2, 4, 7][..], 2, 8), (&[], 0, 0)] {
+            bench.update(with(inode, pairs_at(offsets, 9))).unwrap();
+            let (extents, _) = extents::touching(&bench.view, inode, 0, u64::MAX, usize::MAX).unwrap();
+            assert_eq!((extents.len(), bench.attr(inode).used), (count, used));
+            assert_eq!(check(&bench.view).unwrap(), Vec::<String>::new());
+        }
+    }
+
+    /// A scan steps over deleted records. So with a scan for each new extent, the time would be quadratic for
+    /// a file that was emptied just before.
+    #[test]
+    fn work_and_weight_are_linear_in_the_extents() {
+        let many = pairs_at(&Vec::from_iter((0..300).map(|index| 3 * index)), 900);
+        let mut bench = Bench::new();
+        let (a, b) = (bench.make_file("a"), bench.make_file("b"));
+        bench.update(with(a, many.clone())).unwrap();
+        bench.update(with(b, many.clone())).unwrap();
+        for new in [many, NewContents::Of(b)] {
+            let recorder = Recorder::new(&bench.view);
+            let (mut txn, mut request) = (Txn::new(&recorder), bench.request);
+            for update in [with(a, pairs_at(&[], 0)), with(a, new)] {
+                request = request.next();
+                let (session, cred) = (bench.session, Cred::root());
+                let op = Op::Client { session, request, lowest_unanswered: request, cred, update };
+                assert!(op.weight() >= codec::encode(&op).unwrap().len());
+                apply(&mut txn, &Command { at: bench.now, op }).unwrap().unwrap();
+            }
+            let scans = recorder.finish().ranges;
+            let read: usize = scans.iter().map(|scan| scan.records.len()).sum();
+            assert!(scans.len() <= 4 && read <= 900, "{} scans of {read} records", scans.len());
         }
     }
 
