@@ -114,11 +114,11 @@ impl Grant {
     ) -> Option<UpdateResult> {
         let first = self.packs.count();
         let Update::Publish(publish) = update else { return self.run(cred, update, (first, 0), log) };
-        // A publish that refers to a block of another session is not logged, because only a server can tell
-        // whether that block still exists.
-        let is_foreign = |extent: &Extent| matches!(extent.source, ExtentSource::Block { block, .. } if block.id.session != self.session.id());
+        // A publish that refers to a block is not logged. The log outlives its session, but an unpublished
+        // block does not.
+        let is_block = |extent: &Extent| matches!(extent.source, ExtentSource::Block { .. });
         match inline_len(publish) {
-            _ if publish.extents.iter().any(is_foreign) => None,
+            _ if publish.extents.iter().any(is_block) => None,
             ..=INLINE_LEN_MAX => self.run(cred, update, (first, 0), log),
             len if len > packed_max => None,
             len => {
@@ -219,5 +219,51 @@ impl Grant {
             log.push(Entry { at, ..Logged::End.into() });
             log.hurry();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::super::packs::put_back;
+    use super::*;
+    use crate::testing::Fake;
+    use crate::types::{BlockId, BlockRef, Checksum, GroupId, OwnerUpdate, Publish};
+    use crate::{PutOptions, namespace};
+
+    /// Blocks end with their session, so the log could not be sent again if it relied on one.
+    #[tokio::test]
+    async fn the_log_has_all_bytes_that_it_publishes() {
+        let fake = Fake::start(1, 1).await;
+        fake.raise_level();
+        let (client, root) = (fake.client().await, Cred::root());
+        let inode = client.put(&b""[..], "/f", PutOptions::default()).await.unwrap().inode;
+        let take = OwnerUpdate::Take { grant: 1, inodes: vec![inode], id_count: 0 };
+        client.core.update(&root, Update::Owner(take)).await.unwrap();
+        let mut grant = Grant::new(client.core.connection.live_session().unwrap(), 1);
+        let (session, mut log) = (grant.session.id(), Log::default());
+        let records = namespace::owned_records(&fake.world.view(), session, &[inode], true).unwrap();
+        grant.records.learn(records, |_| true);
+        let publish = |source| {
+            let extents = vec![Extent { offset: 0, len: 9000, source }];
+            Update::Publish(Publish { inode, extents, grow_to: None, append: false, mtime: None })
+        };
+        let block =
+            |group| BlockRef { id: BlockId { session, index: 1 }, group, len: 9000, checksum: Checksum(0) };
+        // The second group is newer than the records of the grant.
+        for group in [1, 9999].map(GroupId) {
+            let update = publish(ExtentSource::Block { block: block(group), block_offset: 0 });
+            assert_eq!(grant.change(&root, &update, 9000, &mut log), None, "{group:?}");
+        }
+
+        let bytes = ExtentSource::Inline(Bytes::from(vec![7; 9000]));
+        grant.change(&root, &publish(bytes.clone()), 9000, &mut log).unwrap().unwrap();
+        grant.packs.stored(&[0], block(GroupId(1)));
+        let entry = log.entries().next().unwrap();
+        let Logged::Change { update, .. } = &entry.step else { panic!("{entry:?}") };
+        let Ok(Update::Publish(mut logged)) = codec::decode(update) else { panic!("{entry:?}") };
+        put_back(&mut logged.extents, &entry.contents);
+        assert_eq!(logged.extents[0].source, bytes);
     }
 }

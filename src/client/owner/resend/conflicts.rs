@@ -38,8 +38,7 @@ impl Resender<'_> {
                 self.leave_out();
                 return Ok(());
             }
-            Update::Make(_) => true,
-            Update::Publish(_) => self.contents.extents(change).is_some(),
+            Update::Make(_) | Update::Publish(_) => true,
             Update::Link(_) => self.is_as_expected(&expected, &[]).await?,
             Update::Rename(rename) if rename.mode != RenameMode::Exchange && !is_source_gone => {
                 self.is_as_expected(&expected, &places[..1]).await?
@@ -78,7 +77,7 @@ impl Resender<'_> {
 
     /// Call this when contents are lost. The rest of the log then leaves all older files alone, because one
     /// of them may be the original of the lost file.
-    pub(super) fn spare_old_files(&mut self) {
+    fn spare_old_files(&mut self) {
         let inodes = self.changes.iter().flat_map(|change| change.basis.inodes());
         self.detours.spoiled.extend(inodes.filter(|inode| !self.made.contains(inode)));
     }

@@ -74,9 +74,7 @@ fn passes(error: &ClientError) -> bool {
     match error {
         ClientError::Rpc { last, .. } => last.retry() != RetryClass::Never && !last.is_about_key(),
         ClientError::Fs(error) => *error == FsError::NoSpace || error.retry() != RetryClass::Never,
-        ClientError::SessionExpired { .. }
-        | ClientError::NotDurable { .. }
-        | ClientError::BlockLost { .. } => true,
+        ClientError::SessionExpired { .. } | ClientError::NotDurable { .. } => true,
         _ => false,
     }
 }
@@ -184,12 +182,12 @@ impl<'c> Resender<'c> {
 
     /// The change as it is sent. `None` if it must not be sent as it is.
     fn resent(&self, change: &Change) -> Result<Option<Resent>, ClientError> {
-        let Some(extents) = self.contents.extents(change).filter(|_| !change.is_doubtful) else {
+        if change.is_doubtful {
             return Ok(None);
-        };
+        }
         let (mut update, expected) = self.detours.lead(change);
         if let Update::Publish(publish) = &mut update {
-            publish.extents = extents;
+            publish.extents = self.contents.extents(change);
         }
         let update = codec::encode(&update).map_err(|e| unfit(&e))?.into();
         Ok(Some(Resent { at: change.at, cred: change.cred.clone(), update, expected }))
