@@ -1,29 +1,30 @@
 //! `get`: a whole file as a stream, with bounded memory and several blocks in flight.
 //!
-//! Holds: a get that succeeds has no bytes from both sides of a put. Bytes that are appended meanwhile are
-//! left out.
+//! Holds: a get that succeeds has the contents that the file had at one moment, before the first byte was
+//! written out. Bytes that are appended later are left out.
 //! Not here: directory trees, and attributes of local files (`cli`).
 
 use std::collections::VecDeque;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 use std::path::Path;
 
 use bytes::Bytes;
 
 use crate::runtime::{self, Task};
-use crate::types::{Access, Attr, FileKind, FsError, InodeId};
+use crate::types::{Access, Attr, FileKind, FsError, InodeId, Version};
 
 use super::super::blocks::budget;
 use super::super::blocks::stream::BlockWriter;
 use super::super::error::At;
 use super::super::{Client, ClientError};
-use super::extents::{Piece, Planned, Source};
+use super::extents::{Piece, PlanPage, Planned, Source};
 
 /// A file as it was when a get began.
 struct Begun {
     attr: Attr,
-    /// The first piece that is no hole. A put replaces this piece; an append or a chmod does not.
-    first: Option<Piece>,
+    /// The end and the [`digest`] of each page of the plan. The pages themselves could fill the memory.
+    pages: Vec<(u64, u64)>,
 }
 
 impl Client {
@@ -36,7 +37,8 @@ impl Client {
     ///
     /// # Errors
     /// Those of the writer and of `open(2)`; [`ClientError::BlockLost`]. An error of the kind
-    /// `StaleNetworkFileHandle` if the file is replaced meanwhile, and its old bytes are out of reach.
+    /// `StaleNetworkFileHandle` if the file is replaced or overwritten meanwhile, and its old bytes are out
+    /// of reach.
     pub async fn get(&self, path: impl AsRef<Path>, writer: impl BlockWriter) -> Result<Attr, ClientError> {
         let path = path.as_ref();
         let attr = self.stat(path).await?;
@@ -57,24 +59,48 @@ impl Client {
         // While the handle is held, the file can be read to its end even if it is unlinked.
         let session = self.core.connection.session(self.core.deadline()).await?;
         let _handle = session.hold(inode);
-        let mut page = self.core.plan_page(&self.cred, inode, 0, u64::MAX).await?;
-        let first = page.pieces.iter().find(|piece| piece.source != Source::Zeros).cloned();
-        let begun = Begun { attr: page.attr, first };
-        loop {
-            self.copy_out(&begun, page.pieces.into(), &mut writer).await?;
-            let Some(at) = page.next else { break };
-            page = self.core.plan_page(&self.cred, inode, at, begun.attr.size).await?;
-            if page.attr.version != begun.attr.version {
-                self.require_unreplaced(&begun).await?;
+        let first = self.core.plan_page(&self.cred, inode, 0, u64::MAX).await?;
+        let Begun { attr, pages } = self.survey(&first).await?;
+        let (mut first, mut at) = (Some(first).filter(|first| first.attr.version == attr.version), 0);
+        for (end, surveyed) in pages {
+            while at < end {
+                let page = match first.take() {
+                    Some(first) => first,
+                    None => self.core.plan_page(&self.cred, inode, at, end).await?,
+                };
+                // A rewrite changes the pieces but not the version; an append or a chmod does the opposite.
+                if page.attr.version != attr.version
+                    && (page.attr.size < attr.size || digest(&page.pieces) != surveyed)
+                {
+                    return Err(replaced());
+                }
+                at = page.next.unwrap_or(end);
+                self.copy_out(&attr, page.pieces.into(), &mut writer).await?;
             }
         }
         writer.end().await?;
-        Ok(begun.attr)
+        Ok(attr)
+    }
+
+    /// Plans the file to its end; it may grow meanwhile. The get shows the moment of the last page. An
+    /// earlier page belongs to that moment if it is still the same afterwards.
+    async fn survey(&self, first: &PlanPage) -> Result<Begun, ClientError> {
+        let note = |page: &PlanPage| (page.next.unwrap_or(page.attr.size), digest(&page.pieces));
+        let (mut attr, mut pages, mut next) = (first.attr.clone(), vec![note(first)], first.next);
+        while let Some(at) = next {
+            let page = self.core.plan_page(&self.cred, attr.inode, at, u64::MAX).await?;
+            if page.attr.size <= attr.size && (page.attr.size, page.attr.mtime) != (attr.size, attr.mtime) {
+                return Err(replaced());
+            }
+            pages.push(note(&page));
+            (attr, next) = (page.attr, page.next);
+        }
+        Ok(Begun { attr, pages })
     }
 
     async fn copy_out(
         &self,
-        begun: &Begun,
+        begun: &Attr,
         mut pieces: VecDeque<Piece>,
         writer: &mut impl BlockWriter,
     ) -> Result<(), ClientError> {
@@ -97,18 +123,13 @@ impl Client {
                     }
                     permit => permit,
                 };
-                let (client, inode) = (self.clone(), begun.attr.inode);
-                let read = async move { client.read_ahead(inode, piece, permit).await };
+                let (client, inode, version) = (self.clone(), begun.inode, begun.version);
+                let read = async move { client.read_ahead(inode, version, piece, permit).await };
                 coming.push_back(runtime::spawn("client-download", read));
             }
             let Some(read) = coming.pop_front() else { return Ok(()) };
             match read.await.unwrap_or(Err(ClientError::Closed))? {
-                Read::Bytes { bytes, is_newer, permit: _permit } => {
-                    if is_newer {
-                        self.require_unreplaced(begun).await?;
-                    }
-                    writer.take(bytes).await?;
-                }
+                Read::Bytes(bytes, _permit) => writer.take(bytes).await?,
                 Read::Zeros(len) => writer.take_hole(len).await?,
             }
         }
@@ -117,48 +138,49 @@ impl Client {
     async fn read_ahead(
         &self,
         inode: InodeId,
+        version: Version,
         piece: Piece,
         permit: budget::Permit,
     ) -> Result<Read, ClientError> {
         if piece.source == Source::Zeros {
             return Ok(Read::Zeros(piece.len));
         }
-        let (core, len) = (&self.core, piece.len);
+        let core = &self.core;
         if let Planned::Bytes(bytes) =
             core.read_planned(&self.cred, inode, piece.clone(), core.deadline()).await?
         {
-            return Ok(Read::Bytes { bytes, is_newer: false, permit });
+            return Ok(Read::Bytes(bytes, permit));
         }
         let bytes = core.read_piece(&self.cred, inode, piece, core.deadline()).await?;
-        if bytes.len() as u64 == len {
-            Ok(Read::Bytes { bytes, is_newer: true, permit })
+        // The planned block is gone. Only a rewrite keeps the bytes, and it keeps the version too.
+        if self.getattr(inode).await?.version == version {
+            Ok(Read::Bytes(bytes, permit))
         } else {
             Err(replaced())
         }
     }
+}
 
-    /// Fails if the file was replaced or cut. A rewrite replaces blocks too, but leaves the version alone.
-    async fn require_unreplaced(&self, begun: &Begun) -> Result<(), ClientError> {
-        let (from, to) =
-            begun.first.as_ref().map_or((0, 0), |first| (first.offset, first.offset + first.len));
-        let now = self.core.plan_page(&self.cred, begun.attr.inode, from, to).await?;
-        let has_only_grown = now.attr.size >= begun.attr.size && now.pieces == begun.first.as_slice();
-        if now.attr.version == begun.attr.version || has_only_grown { Ok(()) } else { Err(replaced()) }
+/// Tells whether two plans name the same bytes. It leaves out the groups of blocks, because blocks move.
+fn digest(pieces: &[Piece]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    for Piece { offset, len, source } in pieces {
+        match source {
+            Source::Zeros => (0, offset, len).hash(&mut hasher),
+            Source::Here(bytes) => (1, offset, len, bytes).hash(&mut hasher),
+            Source::Block(block, from) => (2, offset, len, block.id, from).hash(&mut hasher),
+        }
     }
+    hasher.finish()
 }
 
 /// A piece that was read: its bytes with their permit, or the number of zeros.
 enum Read {
-    Bytes {
-        bytes: Bytes,
-        /// The planned block is gone, and these are the bytes that the file has now.
-        is_newer: bool,
-        permit: budget::Permit,
-    },
+    Bytes(Bytes, budget::Permit),
     Zeros(u64),
 }
 
 fn replaced() -> ClientError {
-    let text = "the file was replaced while it was read: read it again";
+    let text = "the file was replaced or overwritten while it was read: read it again";
     io::Error::new(io::ErrorKind::StaleNetworkFileHandle, text).into()
 }
