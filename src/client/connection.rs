@@ -70,8 +70,6 @@ pub(super) struct Connection {
     epoch: AtomicU64,
     /// See [`Connection::newest_epoch`].
     seen_epoch: AtomicU64,
-    /// How often the client has begun to send a log again. A map that is on its way then is fetched again.
-    pub(super) resends: AtomicU64,
     session: RwLock<Option<Arc<Session>>>,
     renewing: tokio::sync::Mutex<()>,
     closed: AtomicBool,
@@ -117,7 +115,6 @@ impl Connection {
             map: RwLock::new(Arc::new(ClusterMap::default())),
             epoch: AtomicU64::new(0),
             seen_epoch: AtomicU64::new(0),
-            resends: AtomicU64::new(0),
             session: RwLock::new(None),
             renewing: tokio::sync::Mutex::new(()),
             closed: AtomicBool::new(false),
@@ -412,14 +409,7 @@ impl Connection {
 
     async fn fetch_map(&self, newer_than: Epoch, deadline: Instant) -> Result<Arc<ClusterMap>, ClientError> {
         let query = Query::Map { newer_than };
-        let answer = loop {
-            let resends = self.resends.load(Ordering::Relaxed);
-            let answer = Box::pin(self.query(&Cred::root(), &query, None, deadline)).await?;
-            if resends == self.resends.load(Ordering::Relaxed) {
-                break answer;
-            }
-        };
-        match answer.result? {
+        match self.query(&Cred::root(), &query, None, deadline).await?.result? {
             QueryReply::Map(Some(map)) => {
                 let map = Arc::<ClusterMap>::from(map);
                 {

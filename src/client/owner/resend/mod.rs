@@ -122,7 +122,6 @@ impl<'c> Resender<'c> {
         let state = &mut *owner.state.write();
         state.end();
         state.resends += 1;
-        updates.connection.resends.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         // An upload that failed during the outage says nothing about the data servers.
         state.habits.resume_packing();
         let first = state.log.position();
