@@ -164,6 +164,14 @@ pub trait Machine: Send + Sync + 'static {
     /// When the directory cannot be written.
     fn incoming_path(&self, id: &str) -> Result<PathBuf, StoreError>;
 
+    /// Keeps a copy of the state for an operator, because a leader's snapshot is about to replace it.
+    ///
+    /// # Errors
+    /// When the disk fails, or the state is damaged.
+    fn set_aside(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
     /// Verifies the received file and replaces the whole state with it, durably. Afterwards,
     /// [`Machine::position`] returns the position of the snapshot.
     ///

@@ -5,6 +5,9 @@
 //! stop hands leadership over, then closes the socket, the log and the state. A kill at any moment loses
 //! nothing that was acknowledged.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -18,16 +21,16 @@ use super::peers::Peers as PeerChannels;
 use super::proposer::Proposer;
 use super::raft::{Consensus, Peers, Prepared, RaftConfig, Timers};
 use super::service::{Bounds, Entrance, Service};
-use super::state::{Needed, State, StateConfig};
+use super::state::{Needed, OpenError, State, StateConfig};
 use super::status::MetaStatusSource;
 use super::tasks::start_tasks;
 use super::{Machine, StoreError};
 use crate::config::MetaConfig;
-use crate::net::{Key, Limits, Server};
+use crate::net::{Key, Limits, Server, try_listen};
 use crate::runtime::disk::{Disk, RealDisk};
-use crate::runtime::{self, Tasks};
-use crate::types::{ClusterId, Level, MetaNode, NodeAddress, NodeId};
-use crate::wire::status::{ServerStatus, StatusSource};
+use crate::runtime::{self, Failures, Tasks};
+use crate::types::{ClusterId, Level, LogIndex, MetaNode, NodeAddress, NodeId};
+use crate::wire::status::{MetaStatus, ServerStatus, StatusSource};
 use crate::wire::{Hello, Role, RpcError};
 
 /// Bytes that must be free on the disk for a start, because log and database are opened for writing.
@@ -35,6 +38,8 @@ const START_ROOM: u64 = 3 << 20;
 /// How long a starting server waits for its peers to say which cluster they belong to. A running peer answers
 /// in a moment.
 const STRANGER_PATIENCE: Duration = Duration::from_millis(500);
+/// Pause between two questions whether a peer has the state.
+const PEERS_PAUSE: Duration = Duration::from_millis(500);
 
 /// A running metadata server.
 pub struct MetaServer {
@@ -94,6 +99,9 @@ impl MetaServer {
         let addresses: BTreeMap<NodeId, NodeAddress> =
             configured.iter().map(|v| (v.node, v.address.clone())).collect();
 
+        // The port is not held while the directory opens: callers would wait there, instead of asking others.
+        let listen = NodeAddress(config.listen.clone());
+        try_listen(&listen).await.map_err(|e| StoreError::new("starting", e))?;
         let (looked_at, directory) = (disk.clone(), config.directory.clone());
         runtime::blocking("room-to-start", move || room_to_start(&*looked_at, &directory)).await?;
         let (claimed, directory) = (disk.clone(), config.directory.clone());
@@ -113,7 +121,7 @@ impl MetaServer {
         let channels = PeerChannels::new(node, &addresses, &hello, key.clone());
         refuse_misfits(&config, identity.cluster(), &channels).await?;
 
-        let (log, state) = open_directory(&config, disk, identity.cluster()).await?;
+        let (log, state) = open_directory(&config, disk, identity.cluster(), &channels).await?;
 
         let peers = Peers { addresses: addresses.clone(), hello: hello.clone(), key: key.clone() };
         let machine: Arc<dyn Machine> = Arc::new(state.clone());
@@ -132,7 +140,6 @@ impl MetaServer {
         let source = Arc::new(MetaStatusSource::new(service.observed(), &config));
         service.set_status(source.clone());
 
-        let listen = NodeAddress(config.listen.clone());
         if let Some(cluster) = service.cluster() {
             identity.adopt(cluster)?;
         }
@@ -219,19 +226,41 @@ async fn open_directory(
     config: &MetaConfig,
     disk: Arc<dyn Disk>,
     cluster: Option<ClusterId>,
+    peers: &PeerChannels,
 ) -> Result<(Prepared, State), StoreError> {
     let mut log = Prepared::read(raft_config(config, disk.clone())).await?;
-    let needed = if config.servers().iter().any(|server| server.node != config.node_id()) {
-        Needed::Nothing
-    } else if log.is_empty() && cluster.is_some() {
-        Needed::Everything
-    } else {
-        Needed::UpTo(log.purged())
-    };
-    let state_config = state_config(config, disk);
-    let state = runtime::blocking("open-state", move || State::open_with(state_config, needed)).await?;
-    log.state_is_complete = needed == Needed::Everything;
-    Ok((log, state))
+    let has_peers = config.servers().iter().any(|server| server.node != config.node_id());
+    let mut needed =
+        if log.is_empty() && cluster.is_some() { Needed::Everything } else { Needed::UpTo(log.purged()) };
+    log.state_is_complete = needed == Needed::Everything && !has_peers;
+    loop {
+        let state_config = state_config(config, disk.clone());
+        match runtime::blocking("open-state", move || State::open_with(state_config, needed)).await {
+            Ok(state) => return Ok((log, state)),
+            Err(OpenError::Lacks(lack)) if has_peers => {
+                wait_for_state(peers, log.committed().max(LogIndex(1)), &lack).await;
+                needed = Needed::Nothing;
+            }
+            Err(OpenError::Lacks(error) | OpenError::Failed(error)) => return Err(error),
+        }
+    }
+}
+
+/// Returns once a peer has applied `index`. Until then, the view of this server may be the last copy of the
+/// state, because one power cut can do the same damage to all servers.
+async fn wait_for_state(peers: &PeerChannels, index: LogIndex, lack: &StoreError) {
+    let failures = Failures::new();
+    while !of_peers(&peers.statuses(STRANGER_PATIENCE).await).any(|peer| peer.applied >= index.0) {
+        if failures.failed(lack).is_some() {
+            logs::error!(error = %lack, "this server starts as soon as another one has the state");
+        }
+        runtime::sleep(PEERS_PAUSE).await;
+    }
+}
+
+/// The statuses of the peers that have answered.
+fn of_peers(told: &[(NodeId, Result<String, RpcError>)]) -> impl Iterator<Item = MetaStatus> {
+    told.iter().filter_map(|(_, told)| serde_json::from_str::<ServerStatus>(told.as_ref().ok()?).ok()?.meta)
 }
 
 fn state_config(config: &MetaConfig, disk: Arc<dyn Disk>) -> StateConfig {
@@ -332,10 +361,7 @@ async fn refuse_misfits(
     peers: &PeerChannels,
 ) -> Result<(), StoreError> {
     let told = peers.statuses(STRANGER_PATIENCE).await;
-    let status = |json: &String| serde_json::from_str::<ServerStatus>(json).ok();
-    let statuses = told.iter().filter_map(|(_, told)| told.as_ref().ok().and_then(status));
-    let level =
-        statuses.filter_map(|status| status.meta).map(|meta| Level(meta.level)).max().unwrap_or_default();
+    let level = of_peers(&told).map(|meta| Level(meta.level)).max().unwrap_or_default();
     if level > config.program.levels.last {
         let reason = config.program.levels.unknown(level);
         return Err(StoreError::new("the cluster that the servers in `peers` form", reason));

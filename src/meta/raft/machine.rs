@@ -175,9 +175,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     ) -> Result<(), io::Error> {
         let machine = self.machine.clone();
         let path = file.path.clone();
-        let installed = runtime::blocking("install snapshot", move || machine.install_snapshot(&path))
-            .await
-            .map_err(stop)?;
+        let install = move || machine.set_aside().and_then(|()| machine.install_snapshot(&path));
+        let installed = runtime::blocking("install snapshot", install).await.map_err(stop)?;
         let writer = PositionWriter::new(&installed.position, self.members.clone()).map_err(stop)?;
         let (last, _) = writer.current();
         if last != meta.last_log_id {

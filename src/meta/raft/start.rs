@@ -58,6 +58,11 @@ impl Prepared {
         self.log.hard().purged.map_or(LogIndex(0), |id| log_index(id.index))
     }
 
+    /// The last index that the log knows to be committed.
+    pub(crate) fn committed(&self) -> LogIndex {
+        self.log.hard().committed.map_or(LogIndex(0), |id| log_index(id.index)).max(self.purged())
+    }
+
     /// Opens the log for writing. Does blocking I/O.
     fn open(self) -> Result<(RaftConfig, Log, Quiet), StoreError> {
         let Self { mut config, log, .. } = self;

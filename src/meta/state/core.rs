@@ -20,7 +20,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::{Condvar, Mutex, RwLock};
 
 use super::super::{Position, Room, SnapshotFile, StoreError};
-use super::StateConfig;
 use super::cut::{Cut, Disk};
 use super::engines::Engine;
 use super::frozen::Frozen;
@@ -33,6 +32,7 @@ use super::recover::{self, Opened};
 use super::snapshot::{SnapshotWriter, verify};
 use super::snapshots::Snapshots;
 use super::writer::{self, Ended, Queue};
+use super::{StateConfig, aside};
 use crate::namespace::rewrite::Changed;
 use crate::namespace::{ChangeSet, Memo, Published, ViewError};
 
@@ -201,6 +201,19 @@ impl Core {
             |out, stamp, path| {
                 out.finish()?;
                 self.snapshots.adopt(path, stamp)
+            },
+        )
+    }
+
+    /// Writes the applied state into a folder of `aside`, and returns that folder.
+    pub(super) fn set_aside(&self) -> Result<PathBuf, StoreError> {
+        let _work = self.snapshot_work.lock();
+        self.copy(
+            Packing::Lz4,
+            |stamp| self.snapshots.building_path(&Snapshots::id(stamp)),
+            |out, stamp, path| {
+                out.finish()?;
+                aside::keep(&self.config, path, &Snapshots::id(stamp))
             },
         )
     }

@@ -9,6 +9,7 @@
 //! Reading order: `record`, `memory` (how reads find a record), `writer`, `engines`, `engine`, `cache`,
 //! `filter`, `parts`, `journal`, `cut` and `snapshot`, `recover`, `core`.
 
+mod aside;
 mod cache;
 mod core;
 mod cut;
@@ -48,7 +49,7 @@ pub use self::lock_watch::LockWatch;
 use self::manifest::DirLock;
 use self::memory::ReadView;
 use self::packing::Packing;
-pub(super) use self::recover::Needed;
+pub(super) use self::recover::{Needed, OpenError};
 use self::snapshots::Snapshots;
 use super::{Entry, Machine, Position, Room, SnapshotFile, StateHash, StoreError};
 use crate::namespace::{self, ChangeSet, Command, Memo, Reply, Txn, View, ViewError};
@@ -181,11 +182,11 @@ impl State {
     /// The directory is in use by another process, or cannot be read or written, or the state has a format
     /// level that this program does not know.
     pub fn open(config: StateConfig) -> Result<Self, StoreError> {
-        Self::open_with(config, Needed::Nothing)
+        Self::open_with(config, Needed::Nothing).map_err(|(OpenError::Lacks(e) | OpenError::Failed(e))| e)
     }
 
     /// As [`State::open`], but refuses a directory that lacks what is `needed`, and removes no view from it.
-    pub(super) fn open_with(config: StateConfig, needed: Needed) -> Result<Self, StoreError> {
+    pub(super) fn open_with(config: StateConfig, needed: Needed) -> Result<Self, OpenError> {
         let boot = config.boot_id.clone().unwrap_or_else(|| config.disk.boot_id());
         recover::check(&config, &boot, needed)?;
         Self::start(config, |config, snapshots| recover::open(config, &boot, snapshots, needed))
@@ -202,10 +203,10 @@ impl State {
     }
 
     /// Locks the directory, gets a view from `open`, and starts the writer.
-    fn start(
+    fn start<E: From<StoreError>>(
         config: StateConfig,
-        open: impl FnOnce(&StateConfig, &Snapshots) -> Result<recover::Opened, StoreError>,
-    ) -> Result<Self, StoreError> {
+        open: impl FnOnce(&StateConfig, &Snapshots) -> Result<recover::Opened, E>,
+    ) -> Result<Self, E> {
         let dir = &config.dir;
         let disk = &config.disk;
         disk.make_dirs(dir).map_err(|e| StoreError::new(format!("making {}", dir.display()), e))?;
@@ -229,8 +230,8 @@ impl State {
         let of_state = || format!("the state in {}", dir.display());
         match state.read(namespace::level) {
             Ok((level, _)) if levels.has(level) => {}
-            Ok((level, _)) => return Err(StoreError::new(of_state(), levels.unknown(level))),
-            Err(e) => return Err(StoreError::new(of_state(), e)),
+            Ok((level, _)) => return Err(StoreError::new(of_state(), levels.unknown(level)).into()),
+            Err(e) => return Err(StoreError::new(of_state(), e).into()),
         }
         Ok(state)
     }
@@ -366,6 +367,21 @@ impl Machine for State {
         if let Err(error) = self.core().snapshots.keep_newest() {
             logs::warn!(%error, "the disk is nearly full, and an older snapshot cannot be removed");
         }
+        // A state that was set aside may be an only copy, so it stays until its room is needed for files.
+        if let Some(_work) = self.core().snapshot_work.try_lock()
+            && self.room().is_ok_and(|room| room.free < room.reserve)
+            && let Err(error) = aside::remove_but(&self.core().config, 0)
+        {
+            logs::warn!(%error, "the disk is nearly full, and a state that was set aside cannot be removed");
+        }
+    }
+
+    fn set_aside(&self) -> Result<(), StoreError> {
+        if self.core().memory.read().stamp.tally.records > 0 {
+            let folder = self.core().set_aside()?;
+            logs::info!(folder = %folder.display(), "the state is set aside before a snapshot replaces it");
+        }
+        Ok(())
     }
 
     fn position(&self) -> Position {

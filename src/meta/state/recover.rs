@@ -10,8 +10,8 @@
 //! otherwise: remove it, load the newest snapshot that verifies ──> or an older one ──> or start empty
 //! ```
 //!
-//! A view that no other server can replace is removed only after a snapshot was verified that reaches the
-//! log ([`Needed`]).
+//! A view is removed only after a snapshot was verified that reaches the log, or another server has said that
+//! it has the state ([`Needed`]).
 //!
 //! A view can be older than the newest snapshot in two cases. First, a crash came between receiving a
 //! snapshot and loading it. Second, sled mistook a damaged part of its own log for the end of that log, and
@@ -50,7 +50,7 @@ pub(super) struct Opened {
 /// What a directory must hold for its server to start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Needed {
-    /// Other servers can send the state.
+    /// Another server has the state, and can send it.
     Nothing,
     /// The state up to this index, after which the log begins.
     UpTo(LogIndex),
@@ -58,9 +58,22 @@ pub(crate) enum Needed {
     Everything,
 }
 
+/// Why a state does not open.
+pub(crate) enum OpenError {
+    /// The directory lacks what is [`Needed`].
+    Lacks(StoreError),
+    Failed(StoreError),
+}
+
+impl From<StoreError> for OpenError {
+    fn from(error: StoreError) -> Self {
+        Self::Failed(error)
+    }
+}
+
 /// Refuses a directory that lacks what is `needed`, as far as that shows without opening the view. Changes
 /// nothing.
-pub(super) fn check(config: &StateConfig, boot: &str, needed: Needed) -> Result<(), StoreError> {
+pub(super) fn check(config: &StateConfig, boot: &str, needed: Needed) -> Result<(), OpenError> {
     if needed == Needed::Nothing {
         return Ok(());
     }
@@ -72,7 +85,7 @@ pub(super) fn check(config: &StateConfig, boot: &str, needed: Needed) -> Result<
 }
 
 /// An error unless a whole snapshot has what is `needed`. `why` says why the view is not used.
-fn check_rebuild(config: &StateConfig, needed: Needed, why: &str) -> Result<(), StoreError> {
+fn check_rebuild(config: &StateConfig, needed: Needed, why: &str) -> Result<(), OpenError> {
     let lack = match needed {
         Needed::Nothing | Needed::UpTo(LogIndex(0)) => return Ok(()),
         Needed::Everything => "the raft log is missing".to_owned(),
@@ -80,18 +93,21 @@ fn check_rebuild(config: &StateConfig, needed: Needed, why: &str) -> Result<(), 
             let mut lack = format!("no snapshot reaches log index {index}, after which the log begins");
             let snapshots = Snapshots::at(config.disk.clone(), config.dir.join("snapshots"));
             for path in snapshots.after(LogIndex(index.0 - 1))? {
-                let Err(fault) = verify(&*config.disk, &path) else { return Ok(()) };
-                lack = format!("{}: {fault}", path.display());
+                match verify(&*config.disk, &path) {
+                    Ok(_) => return Ok(()),
+                    Err(fault @ Fault::Io(_)) => return Err(fault.into_error("reading", &path).into()),
+                    Err(fault) => lack = format!("{}: {fault}", path.display()),
+                }
             }
             lack
         }
     };
     let reason = format!(
-        "the view cannot be used ({why}), it cannot be rebuilt ({lack}), and `peers` names no other server. Put \
-         missing files back, or save what is left with `pohmelfs dump --directory`, and restore the newest dump \
-         into a new directory"
+        "the view cannot be used ({why}), it cannot be rebuilt ({lack}), and no other server in `peers` has the \
+         state. Put missing files back, or save what is left with `pohmelfs dump --directory`, and restore the \
+         newest dump into a new directory"
     );
-    Err(StoreError::new(format!("the state in {}", config.dir.display()), reason))
+    Err(OpenError::Lacks(StoreError::new(format!("the state in {}", config.dir.display()), reason)))
 }
 
 /// Opens the state in `config.dir`. The caller has locked the directory, and has called [`check`].
@@ -100,7 +116,7 @@ pub(super) fn open(
     boot: &str,
     snapshots: &Snapshots,
     needed: Needed,
-) -> Result<Opened, StoreError> {
+) -> Result<Opened, OpenError> {
     let (disk, dir) = (&*config.disk, &*config.dir);
     let found = Manifest::read(disk, dir);
     let number = found.as_ref().map_or(0, |m| m.view);

@@ -37,7 +37,7 @@ pub use keys::Authority;
 pub use keys::{Key, KeyError, read_secret};
 pub use lobby::{Guest, Lobby};
 pub use server::{Handler, Limits, Request, Server};
-pub use socket::{is_free, is_this_machine};
+pub use socket::{is_free, is_this_machine, try_listen};
 pub use unix::{ROOT_SOCKETS, UnixSocket, make_own};
 pub use visitors::{PeerInfo, Proof};
 

@@ -48,6 +48,15 @@ pub fn is_free(address: &str) -> bool {
     std::net::TcpListener::bind(address).is_ok()
 }
 
+/// Listens on `address` for a moment.
+///
+/// # Errors
+/// Those of [`super::Server::bind`].
+#[doc(hidden)]
+pub async fn try_listen(address: &NodeAddress) -> io::Result<()> {
+    listen(address, false).await.map(drop)
+}
+
 async fn look_up(address: &NodeAddress) -> io::Result<Vec<SocketAddr>> {
     let found: Vec<SocketAddr> = tokio::net::lookup_host(address.0.as_str())
         .await

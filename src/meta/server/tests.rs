@@ -1,0 +1,161 @@
+//! Neither a start nor a leader's snapshot destroys the only copy of a state.
+
+use std::fs;
+use std::net::TcpListener;
+use std::path::PathBuf;
+
+use futures::future::join_all;
+use tempfile::TempDir;
+
+use super::*;
+use crate::client::{Client, ClientOptions};
+use crate::namespace::View;
+
+/// Three servers on this machine, which purge their logs early.
+fn configs(root: &Path) -> Vec<MetaConfig> {
+    let ports = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+    let mut common = MetaConfig { unix_socket: false, ..MetaConfig::example() };
+    (common.limits.snapshot_entries, common.limits.keep_entries) = (20, 1);
+    for (peer, port) in common.peers.iter_mut().zip(&ports) {
+        peer.address = port.local_addr().unwrap().to_string();
+    }
+    let configs = common.peers.iter().map(|peer| MetaConfig {
+        node: peer.node,
+        name: peer.name.clone(),
+        listen: peer.address.clone(),
+        advertise: peer.address.clone(),
+        directory: root.join(&peer.name),
+        ..common.clone()
+    });
+    configs.collect()
+}
+
+async fn until(what: &str, holds: impl Fn() -> bool) {
+    let deadline = runtime::now() + Duration::from_secs(60);
+    while !holds() {
+        assert!(runtime::now() < deadline, "waited in vain until {what}");
+        runtime::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+/// Runs `work` in a runtime of its own, whose end releases all that its servers have held.
+fn phase<T>(work: impl Future<Output = T>) -> T {
+    tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap().block_on(work)
+}
+
+/// Starts the servers, makes directories until all have purged the first one from their logs, and stops them.
+/// Returns the term and the index of that first directory, and those of the last entry.
+fn run(configs: &[MetaConfig], name: &str) -> [(u64, LogIndex); 2] {
+    phase(async {
+        let started = join_all(configs.iter().cloned().map(MetaServer::start)).await;
+        let servers: Vec<MetaServer> = started.into_iter().map(Result::unwrap).collect();
+        let statuses = || servers.iter().map(|server| server.service.consensus.status());
+        let addresses: Vec<_> = configs.iter().map(MetaConfig::address).collect();
+        let client = Client::connect_with_key(&addresses, ClientOptions::default(), None).await.unwrap();
+        let term = statuses().map(|status| status.term).min().unwrap();
+        client.mkdir(format!("/{name}"), 0o755).await.unwrap();
+        let made = statuses().map(|status| status.last_log).max().unwrap();
+        for number in 0..50 {
+            client.mkdir(format!("/{name}/{number}"), 0o755).await.unwrap();
+        }
+        client.close().await;
+        until("the logs are purged", || statuses().all(|status| status.purged >= made)).await;
+        let last = statuses().map(|status| (status.term, status.last_log)).max().unwrap();
+        join_all(servers.into_iter().map(MetaServer::stop)).await;
+        [(term, made), last]
+    })
+}
+
+fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let mut all = BTreeMap::new();
+    for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
+        if path.is_dir() {
+            all.extend(files(&path));
+        } else {
+            all.insert(path.clone(), fs::read(path).unwrap());
+        }
+    }
+    all
+}
+
+/// True if a dump from `directory` has an entry called `name`.
+fn dump_has(directory: &Path, name: &str) -> bool {
+    let scratch = TempDir::new().unwrap();
+    let frozen = crate::salvage::salvage(directory, scratch.path()).unwrap().frozen;
+    let mut found = false;
+    let scanned = frozen.scan(b"", b"\xff", &mut |_, value| {
+        found |= value.windows(name.len()).any(|part| part == name.as_bytes());
+        std::ops::ControlFlow::Continue(())
+    });
+    scanned.unwrap();
+    found
+}
+
+#[test]
+fn another_history_is_kept_although_the_leader_has_purged_the_conflict() {
+    let root = TempDir::new().unwrap();
+    let all = configs(root.path());
+    run(&all, "common");
+    let images = [files(&all[0].directory), files(&all[1].directory)];
+    let [_, third] = run(&all, "only-on-the-third");
+    for (config, image) in all.iter().zip(images) {
+        fs::remove_dir_all(&config.directory).unwrap();
+        for (path, bytes) in image {
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, bytes).unwrap();
+        }
+    }
+    // Once the majority is ahead in both term and index, its logs show no conflict.
+    for round in 0.. {
+        let [purged, _] = run(&all[..2], &format!("other-{round}"));
+        if purged.0 > third.0 + 1 && purged.1 > third.1 {
+            break;
+        }
+    }
+    run(&all, "together");
+    assert!(!dump_has(&all[2].directory, "only-on-the-third"));
+    let mut aside = fs::read_dir(all[2].directory.join("state/aside")).unwrap();
+    assert!(aside.any(|folder| dump_has(&folder.unwrap().path(), "only-on-the-third")));
+}
+
+#[test]
+fn a_view_that_cannot_be_rebuilt_stays_until_a_peer_has_the_state() {
+    let root = TempDir::new().unwrap();
+    let all = configs(root.path());
+    run(&all, "precious");
+    let whole = files(root.path());
+    for config in &all {
+        fs::remove_file(config.directory.join("state/view.json")).unwrap();
+        files(&config.directory.join("state/snapshots"))
+            .keys()
+            .for_each(|path| fs::remove_file(path).unwrap());
+    }
+    let before = files(root.path());
+    phase(async {
+        let starts = futures::future::select_all(all.iter().cloned().map(MetaServer::start).map(Box::pin));
+        assert!(runtime::timeout(4 * PEERS_PAUSE, starts).await.is_err(), "a server does not wait");
+    });
+    assert!(files(root.path()) == before);
+    assert!(dump_has(&all[0].directory, "precious"));
+
+    for (path, bytes) in whole.iter().filter(|(path, _)| !path.starts_with(&all[0].directory)) {
+        fs::write(path, bytes).unwrap();
+    }
+    run(&all, "later");
+    assert!(dump_has(&all[0].directory, "precious") && dump_has(&all[0].directory, "later"));
+}
+
+#[test]
+fn a_start_on_a_busy_port_changes_nothing() {
+    let root = TempDir::new().unwrap();
+    let mut config = configs(root.path()).remove(0);
+    config.peers.truncate(1);
+    for name in ["in-a-new-directory", "in-a-used-one"] {
+        let (busy, before) = (TcpListener::bind(&config.listen).unwrap(), files(root.path()));
+        let refused = phase(MetaServer::start(config.clone())).err().unwrap();
+        assert!(refused.reason.contains("another process listens"), "{refused}");
+        assert!(files(root.path()) == before, "{name}");
+        drop(busy);
+        run(std::slice::from_ref(&config), name);
+    }
+}
