@@ -105,6 +105,9 @@ pub(super) struct Core {
     pub skipped: Mutex<BTreeMap<BlockId, BlockRef>>,
     /// Blocks that this process has received, and that are not known to be published.
     pub unpublished: Mutex<BTreeSet<BlockId>>,
+    /// Stored blocks under whose ids a writer has sent other bytes. If such an id is freed, the namespace may
+    /// mean those other bytes.
+    pub disputed: Mutex<BTreeSet<BlockId>>,
     /// Makes the next pass of `reclaim` a sweep.
     pub sweep_due: AtomicBool,
     pub started: Instant,
@@ -234,6 +237,7 @@ impl Core {
             published_until: Mutex::default(),
             skipped: Mutex::default(),
             unpublished: Mutex::default(),
+            disputed: Mutex::default(),
             sweep_due: AtomicBool::new(false),
             started: at,
             rates: Mutex::new(Rates { at, read_bytes: 0, write_bytes: 0, read: 0, write: 0 }),

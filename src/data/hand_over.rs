@@ -81,11 +81,11 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
 
 /// Looks at every stored block, and hands over those that belong elsewhere. Returns the number of blocks that
 /// this server should delete but could not delete yet.
-async fn pass(core: &Core) -> Result<u64, RpcError> {
+pub(super) async fn pass(core: &Core) -> Result<u64, RpcError> {
     let mut pass = Pass { core, cluster: core.store.cluster(), silent: BTreeSet::new() };
     let map = core.map();
     let is_leaving = core.is_closed(&map) && !map.grouped().contains(&core.node);
-    let mut after = None;
+    let (mut after, mut has_read_queue) = (None, false);
     core.hand_over.begin();
     loop {
         let page = core.store.list(after, PAGE);
@@ -99,9 +99,13 @@ async fn pass(core: &Core) -> Result<u64, RpcError> {
             other => return Err(unexpected(&other)),
         };
         let mut by_stayers: BTreeMap<Vec<NodeId>, Vec<BlockRef>> = BTreeMap::new();
-        let mut unused = Vec::new();
+        let (mut unused, mut displaced) = (Vec::new(), Vec::new());
         for (StoredBlock { id, len, checksum }, home) in page.into_iter().zip(homes) {
             match home {
+                // The stayers have other bytes under this id, so their replicas prove nothing.
+                Home::Elsewhere { block, .. } if (block.len, block.checksum) != (len, checksum) => {
+                    displaced.push(id)
+                }
                 Home::Elsewhere { block, stayers } => {
                     core.hand_over.found(1);
                     by_stayers.entry(stayers).or_default().push(block);
@@ -121,6 +125,10 @@ async fn pass(core: &Core) -> Result<u64, RpcError> {
                 Home::Nowhere => unused.push(id),
                 Home::Here | Home::Pending => {}
             }
+        }
+        reclaim::set_aside(core, pass.cluster, displaced).await?;
+        if !unused.is_empty() && !std::mem::replace(&mut has_read_queue, true) {
+            reclaim::queue(core).await?;
         }
         let (gone, _) = reclaim::remove_unused(core, pass.cluster, &unused).await?;
         core.hand_over.found((unused.len() - gone.len()) as u64);

@@ -14,7 +14,8 @@
 //! will. That answer must come from a linearizable read; in a sweep, from one made after this server listed
 //! the block. An answer is ignored if it comes from a cluster that this server has left meanwhile, or
 //! from a state that went back (`history`). Only the queue proves that a block was freed. A block that the
-//! namespace merely does not know is set aside, and can come back for a day.
+//! namespace merely does not know is set aside, and can come back for a day. So is a block whose id an
+//! older state may have handed out again: the id was freed in another group, or was sent with other bytes.
 //!
 //! Two kinds of blocks stay although nothing refers to them (`Pending`). An unpublished block stays while the
 //! session of its writer lives. After a restore, older blocks that the namespace does not know stay for a
@@ -224,7 +225,7 @@ pub(super) async fn sweep(core: &Core) -> Result<u64, RpcError> {
                 BlockFate::Pending | BlockFate::Queued | BlockFate::Referenced => {}
             }
         }
-        count += remove(core, cluster, garbage, BlockStore::set_aside).await?.1;
+        count += set_aside(core, cluster, garbage).await?.1;
     }
     if core.store.cluster() == cluster {
         *core.kept.lock() = in_grace.map(|_| kept);
@@ -246,26 +247,24 @@ async fn recent(core: &Core) -> Result<u64, RpcError> {
     Ok(count)
 }
 
-/// Deletes those of `blocks` that are in the reclaim queue, and sets the garbage among them aside.
+/// Sets aside those of `blocks` that nothing will refer to. Call [`queue`] first: it deletes the blocks that
+/// were freed in the groups of this server.
 pub(super) async fn remove_unused(
     core: &Core,
     cluster: Option<ClusterId>,
     blocks: &[BlockId],
 ) -> Result<Gone, RpcError> {
-    let (mut queued, mut garbage) = (Vec::new(), Vec::new());
+    let mut unused = Vec::new();
     for (&id, fate) in blocks.iter().zip(fates(core, blocks).await?) {
         match fate {
-            BlockFate::Queued => queued.push(id),
-            BlockFate::Garbage => garbage.push(id),
+            BlockFate::Queued | BlockFate::Garbage => unused.push(id),
             BlockFate::Referenced => {
                 core.unpublished.lock().remove(&id);
             }
             BlockFate::Pending => {}
         }
     }
-    let (deleted, count) = delete(core, cluster, queued).await?;
-    let (aside, aside_count) = remove(core, cluster, garbage, BlockStore::set_aside).await?;
-    Ok(([deleted, aside].concat(), count + aside_count))
+    set_aside(core, cluster, unused).await
 }
 
 /// Called when a writer sends other bytes under the id of a stored block. An older state hands out the ids of
@@ -277,7 +276,7 @@ pub(super) async fn free_id(core: &Core, id: BlockId) -> Result<bool, RpcError> 
     if is_received() || fates(core, &[id]).await? != [BlockFate::Pending] || is_received() {
         return Ok(false);
     }
-    Ok(!remove(core, cluster, vec![id], BlockStore::set_aside).await?.0.is_empty())
+    Ok(!set_aside(core, cluster, vec![id]).await?.0.is_empty())
 }
 
 async fn fates(core: &Core, blocks: &[BlockId]) -> Result<Vec<BlockFate>, RpcError> {
@@ -290,13 +289,25 @@ async fn fates(core: &Core, blocks: &[BlockId]) -> Result<Vec<BlockFate>, RpcErr
     }
 }
 
-/// Deletes blocks that `cluster` has freed, or that are whole on other servers.
+/// Deletes blocks that `cluster` has freed, or that are whole on other servers. Disputed ones are set aside.
 pub(super) async fn delete(
     core: &Core,
     cluster: Option<ClusterId>,
     blocks: Vec<BlockId>,
 ) -> Result<Gone, RpcError> {
-    remove(core, cluster, blocks, BlockStore::delete).await
+    let (disputed, certain) = blocks.into_iter().partition(|id| core.disputed.lock().contains(id));
+    let (deleted, count) = remove(core, cluster, certain, BlockStore::delete).await?;
+    let (aside, aside_count) = set_aside(core, cluster, disputed).await?;
+    Ok(([deleted, aside].concat(), count + aside_count))
+}
+
+/// Sets aside blocks for which `cluster` has no use.
+pub(super) async fn set_aside(
+    core: &Core,
+    cluster: Option<ClusterId>,
+    blocks: Vec<BlockId>,
+) -> Result<Gone, RpcError> {
+    remove(core, cluster, blocks, BlockStore::set_aside).await
 }
 
 /// Takes blocks out of the store on the word of `cluster`, unless its state went back.
@@ -325,6 +336,7 @@ async fn remove(
             match result {
                 Ok(was_here) => {
                     gone.push(id);
+                    core.disputed.lock().remove(&id);
                     core.unpublished.lock().remove(&id);
                     count += u64::from(was_here);
                     core.reclaimed.fetch_add(u64::from(was_here), Relaxed);

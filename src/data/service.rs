@@ -131,8 +131,10 @@ async fn put(core: &Arc<Core>, id: BlockId, checksum: Checksum, payload: Bytes) 
         called.puts.fetch_add(1, SeqCst);
         let stored = (!called.is_closed(&called.map())).then(|| store.put(id, checksum, &payload));
         called.puts.fetch_sub(1, SeqCst);
-        if matches!(stored, Some(Ok(_))) {
-            called.received(id);
+        match stored {
+            Some(Ok(_)) => called.received(id),
+            Some(Err(StoreError::Conflict { .. })) => called.disputed.lock().extend([id]),
+            _ => {}
         }
         stored
     };

@@ -130,6 +130,7 @@ impl Door {
                 let next = if blocks.len() < 2 { None } else { blocks.last().map(|b| b.id) };
                 MetaReply::Blocks { blocks, next }
             }
+            MetaRequest::ReclaimList { .. } if n.is_elsewhere => MetaReply::ReclaimList(Vec::new()),
             MetaRequest::ReclaimList { after, .. } => {
                 let behind = |id: &&BlockId| after.is_none_or(|after| **id > after);
                 let entry = |&block: &BlockId| Unreferenced { block, group: GROUP };
@@ -160,7 +161,10 @@ impl Door {
             MetaRequest::Homes { node, blocks } if n.is_elsewhere => {
                 let stayers: Vec<NodeId> =
                     n.map.data.keys().copied().filter(|other| *other != node).collect();
-                let home = |id| Home::Elsewhere { block: n.referenced[id], stayers: stayers.clone() };
+                let home = |id| match n.referenced.get(id) {
+                    Some(&block) => Home::Elsewhere { block, stayers: stayers.clone() },
+                    None => Home::Nowhere,
+                };
                 MetaReply::Homes(blocks.iter().map(home).collect())
             }
             other => return Err(RpcError::Refused { reason: format!("the fake does not know {other:?}") }),

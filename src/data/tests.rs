@@ -1,5 +1,7 @@
 //! A data server with real sockets and directories, and a fake metadata server.
 
+mod last_second;
+
 use std::path::Path;
 use std::sync::Arc;
 
