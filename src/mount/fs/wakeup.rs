@@ -39,7 +39,7 @@ impl Wakeup {
             String::from_utf8_lossy(&bytes).into_owned()
         };
         // In this order, a thread that is woken between the two reads is noticed by the second one.
-        let is_waiting = (age < SENDING && waits_for_fuse(&read("wchan"))) || is_runnable(&read("stat"));
+        let is_waiting = (age < SENDING && may_wait_for_fuse(&read("wchan"))) || is_runnable(&read("stat"));
         if !is_waiting || age > STARVED_MAX {
             return true;
         }
@@ -52,9 +52,10 @@ impl Wakeup {
     }
 }
 
-/// `wchan` names the function of the kernel in which a thread sleeps.
-fn waits_for_fuse(wchan: &str) -> bool {
-    wchan.contains("request_wait_answer") || wchan.contains("fuse")
+/// `wchan` names the function of the kernel in which a thread sleeps. It is `0` while the thread is on a run
+/// queue, and since Linux 6.12 a thread may stay there for a while after it has gone to sleep.
+fn may_wait_for_fuse(wchan: &str) -> bool {
+    wchan == "0" || wchan.contains("request_wait_answer") || wchan.contains("fuse")
 }
 
 /// The state follows the name of the program, which may itself contain brackets.
