@@ -230,6 +230,22 @@ fn a_large_directory_is_listed_completely_after_several_threads_filled_it() {
     });
 }
 
+/// The kernel gives the lowest free device number to the next mount.
+#[test]
+fn the_end_of_an_unmounted_filesystem_spares_the_next_one_with_its_number() {
+    on_each(plain, |old| {
+        // Programs that other tests start may keep the mount busy for a moment.
+        rustix::mount::unmount(old.dir.path(), rustix::mount::UnmountFlags::DETACH).unwrap();
+        let mut next = [(); 3].map(|()| mounted(Transport::Dev, plain).unwrap());
+        next.iter().for_each(|new| fs::write(new.path("file"), "kept").unwrap());
+        old.unmount();
+        for new in &mut next {
+            assert_eq!(fs::read(new.path("file")).unwrap(), b"kept");
+            new.unmount();
+        }
+    });
+}
+
 #[test]
 fn extended_attributes_have_sizes_and_limits() {
     on_each(plain, |fixture| {

@@ -12,6 +12,7 @@
 mod abi;
 mod answer;
 mod attach;
+mod connection;
 mod device;
 mod dir_page;
 mod encode;

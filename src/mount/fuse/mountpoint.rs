@@ -5,18 +5,19 @@
 //! requests wait, and if another program has already unmounted the directory.
 
 use std::fs;
-use std::io::{IoSliceMut, Write};
+use std::io::IoSliceMut;
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use rustix::mount::{MountFlags, UnmountFlags};
+use rustix::mount::UnmountFlags;
 use rustix::net::{
     AddressFamily, RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SocketFlags, SocketType,
 };
 
 use super::attach::{Tree, mount_root};
+use super::connection::Connection;
 use super::device::Device;
 use super::error::{DEVICE, Errno, HELPER, MountError};
 use super::mount_check::{FS_TYPE, SUBTYPE, check, find};
@@ -28,8 +29,7 @@ use super::options::Options;
 #[derive(Debug)]
 pub struct Mountpoint {
     dir: PathBuf,
-    /// The minor device number, which is also the number of the kernel's FUSE connection.
-    minor: u32,
+    connection: Connection,
     mounted: bool,
     /// The filesystem whose subdirectory is still to be mounted on `dir`.
     tree: Option<Tree>,
@@ -39,7 +39,8 @@ impl Mountpoint {
     /// Mounts a new filesystem on `dir`. Its requests then arrive through the device. Once threads are
     /// running that answer these requests, call [`Mountpoint::mount_subdir`].
     pub fn mount(dir: &Path, options: &Options) -> Result<(Self, Device), MountError> {
-        let mut mountpoint = Self { dir: check(dir)?, minor: 0, mounted: false, tree: None };
+        let mut mountpoint =
+            Self { dir: check(dir)?, connection: Connection::default(), mounted: false, tree: None };
         if !rustix::process::geteuid().is_root() {
             let device = mount_by_helper(&mountpoint.dir, options)?;
             mountpoint.is_there();
@@ -48,7 +49,7 @@ impl Mountpoint {
         let device = Device::open().map_err(device_error)?;
         if options.has_subdir() {
             let tree = Tree::of(&device, options).map_err(MountError::Subdir)?;
-            mountpoint.minor = tree.minor().map_err(MountError::Subdir)?;
+            mountpoint.connection = Connection::of(tree.minor().map_err(MountError::Subdir)?);
             mountpoint.tree = Some(tree);
         } else {
             mount_root(&mountpoint.dir, &device, options)?;
@@ -60,7 +61,7 @@ impl Mountpoint {
     fn is_there(&mut self) {
         self.mounted = true;
         let entry = find(&self.dir).filter(|entry| entry.fs_type == FS_TYPE);
-        self.minor = entry.map_or(0, |entry| entry.minor());
+        self.connection = Connection::of(entry.map_or(0, |entry| entry.minor()));
     }
 
     /// Mounts the directory `subdir` of the filesystem. Does nothing if [`Mountpoint::mount`] has mounted the
@@ -81,7 +82,7 @@ impl Mountpoint {
     /// Sets how far the kernel reads ahead, in KiB. Only root may do that; for others the kernel's default
     /// applies.
     pub fn set_read_ahead(&self, kb: u32) {
-        let file = format!("/sys/class/bdi/0:{}/read_ahead_kb", self.minor);
+        let file = format!("/sys/class/bdi/0:{}/read_ahead_kb", self.connection.minor);
         if let Err(e) = fs::write(&file, kb.to_string()) {
             logs::debug!(file, error = %e, "read-ahead stays at the kernel's default");
         }
@@ -89,13 +90,16 @@ impl Mountpoint {
 
     /// The directories on which the filesystem is mounted and not hidden by another mount, the latest first.
     fn places(&self) -> Vec<PathBuf> {
-        let table = if self.minor == 0 { None } else { mounts() };
+        let table = if self.connection.minor == 0 { None } else { mounts() };
         // Without /proc the table of mounts is unknown, so fall back on the directory that was mounted first.
         let Some(table) = table else { return vec![self.dir.clone()] };
+        if !self.connection.has_its_number() {
+            return Vec::new();
+        }
         let is_topmost = |entry: &MountEntry| {
             table.iter().rfind(|other| other.dir == entry.dir).is_some_and(|top| top.id == entry.id)
         };
-        let ours = |entry: &&MountEntry| entry.fs_type == FS_TYPE && entry.minor() == self.minor;
+        let ours = |entry: &&MountEntry| entry.fs_type == FS_TYPE && entry.minor() == self.connection.minor;
         table.iter().rev().filter(ours).filter(|e| is_topmost(e)).map(|entry| entry.dir.clone()).collect()
     }
 
@@ -107,7 +111,7 @@ impl Mountpoint {
     /// Unmounts even if the filesystem is in use: calls on it then fail.
     pub fn unmount_by_force(&mut self) -> Result<(), Errno> {
         let unmounted = self.unmount_with(UnmountFlags::FORCE | UnmountFlags::DETACH);
-        abort(self.minor);
+        self.connection.abort();
         unmounted
     }
 
@@ -139,30 +143,10 @@ impl Mountpoint {
         if unmounted { Ok(()) } else { Err(Errno::BUSY) }
     }
 
-    /// The number of the kernel's connection, for [`abort`].
-    pub fn minor(&self) -> u32 {
-        self.minor
+    /// The kernel's connection.
+    pub fn connection(&self) -> Connection {
+        self.connection
     }
-}
-
-/// Aborts the kernel's connection number `minor`. Needed if requests wait for an answer, or if the mount was
-/// detached from its directory while files were open.
-pub fn abort(minor: u32) {
-    const CONNECTIONS: &str = "/sys/fs/fuse/connections";
-    let file = Path::new(CONNECTIONS).join(minor.to_string()).join("abort");
-    if !file.exists() && rustix::process::geteuid().is_root() && is_empty(CONNECTIONS) {
-        // Distributions mount fusectl on `CONNECTIONS`, but containers do not. If this mount fails, the write
-        // below fails too, and that failure is logged.
-        let _ = rustix::mount::mount("fusectl", CONNECTIONS, "fusectl", MountFlags::empty(), None);
-    }
-    let written = fs::OpenOptions::new().write(true).open(file).and_then(|mut f| f.write_all(b"1"));
-    if let Err(e) = written {
-        logs::debug!(minor, error = %e, "connection not aborted: it has ended already, or fusectl is not mounted");
-    }
-}
-
-fn is_empty(dir: &str) -> bool {
-    fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_none())
 }
 
 impl Drop for Mountpoint {

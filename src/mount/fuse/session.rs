@@ -25,7 +25,7 @@ use super::filesystem::Filesystem;
 use super::init::{self, Init};
 use super::interrupt::Interrupts;
 use super::life::{END_TIMEOUT, Phase, Until, spawn};
-use super::mountpoint::{Mountpoint, abort};
+use super::mountpoint::Mountpoint;
 use super::notify::{Next, Notification, Notifier};
 use super::options::{Negotiated, Options, Transport};
 use super::parse::Limits;
@@ -92,7 +92,7 @@ impl Mount {
     /// The device number, as in the table of mounts.
     #[must_use]
     pub fn number(&self) -> String {
-        format!("0:{}", self.mountpoint.minor())
+        format!("0:{}", self.mountpoint.connection().minor)
     }
 
     /// The descriptor of `/dev/fuse` for this mount. A program that has it can mount the filesystem once more
@@ -133,7 +133,7 @@ impl Mount {
     /// When the directory is still mounted, for instance because the user may not unmount it.
     pub async fn unmount(self) -> Result<(), MountError> {
         let Self { mut mountpoint, phases, .. } = self;
-        let minor = mountpoint.minor();
+        let connection = mountpoint.connection();
         let mut unmounting = Box::pin(runtime::blocking("unmount", move || {
             mountpoint.unmount().or_else(|e| {
                 logs::warn!(dir = %mountpoint.dir().display(), error = %e, "cannot unmount normally: unmounting by force");
@@ -144,14 +144,14 @@ impl Mount {
             Ok(unmounted) => unmounted,
             Err(_) => {
                 logs::warn!("the kernel cannot write back its cache in time: the mount is aborted");
-                abort(minor);
+                connection.abort();
                 unmounting.await
             }
         };
         unmounted.map_err(|errno| MountError::System { what: "unmount", errno })?;
         if runtime::timeout(GONE_TIMEOUT, wait(&phases, Phase::Gone)).await.is_err() {
             // A program detached the mount from its directory while files were open.
-            abort(minor);
+            connection.abort();
         }
         if runtime::timeout(END_TIMEOUT, wait(&phases, Phase::Ended)).await.is_err() {
             logs::warn!("some requests of the mount do not end: not waiting for them");
@@ -201,7 +201,7 @@ fn start<F: Filesystem>(
         },
         runtime: handle.clone(),
     });
-    let rings = rings.map(|rings| rings.start(&device, &server, mountpoint.minor())).transpose();
+    let rings = rings.map(|rings| rings.start(&device, &server, mountpoint.connection())).transpose();
     let rings = rings.map_err(MountError::Uring)?;
     stats.agreed(negotiated);
     connect(notifier, device.clone(), stats.clone());

@@ -26,12 +26,12 @@ use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 use rustix::thread::CpuSet;
 
+use super::connection::Connection;
 use super::device::Device;
 use super::encode::Encoded;
 use super::error::Errno;
 use super::filesystem::Filesystem;
 use super::life::{END_TIMEOUT, spawn};
-use super::mountpoint::abort;
 use super::options::Options;
 use super::ring::{Completion, Ring};
 use super::ring_memory::{Region, Slot};
@@ -143,13 +143,13 @@ impl Rings {
     }
 
     /// Starts the threads, and returns when the kernel has accepted all rings. After an error all threads
-    /// stop, and the mount is no longer usable. `minor` is the number of the kernel's FUSE connection; that
+    /// stop, and the mount is no longer usable. `connection` is the kernel's FUSE connection; that
     /// connection is aborted if a ring fails.
     pub fn start<F: Filesystem>(
         self,
         device: &Device,
         server: &Arc<Server<F>>,
-        minor: u32,
+        connection: Connection,
     ) -> Result<RunningRings, String> {
         let (report, reports) = mpsc::channel();
         let running = RunningRings(self.queues.iter().map(|prepared| prepared.queue.clone()).collect());
@@ -162,7 +162,7 @@ impl Rings {
                 server: server.clone(),
                 in_use: 0,
                 idle_len_max: self.idle_len_max,
-                minor,
+                connection,
             };
             let report = report.clone();
             let spawned = spawn(name, move || {
@@ -211,7 +211,7 @@ struct QueueThread<F> {
     /// How many entries hold a request or an answer.
     in_use: usize,
     idle_len_max: usize,
-    minor: u32,
+    connection: Connection,
 }
 
 impl<F: Filesystem> QueueThread<F> {
@@ -262,7 +262,7 @@ impl<F: Filesystem> QueueThread<F> {
                 error = %e,
                 "a queue has failed and the mount was aborted: mount the directory again"
             );
-            abort(self.minor);
+            self.connection.abort();
         }
     }
 
