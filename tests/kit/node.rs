@@ -141,9 +141,9 @@ impl Node {
         assert!(self.child.is_none(), "{} runs already", self.name);
         let log = OpenOptions::new().create(true).append(true).open(&self.log).unwrap();
         let pretend = self.pretend.as_ref().map(|program| ("POHMELFS_PRETEND", program));
-        let ours = program_path();
+        let program = self.program.clone().unwrap_or_else(program_path);
         let tcp_alone = self.program.is_none() && !self.id.is_multiple_of(2);
-        let child = run_at(&self.place, self.program.as_ref().unwrap_or(&ours))
+        let child = run_at(&self.place, &program)
             .envs(pretend)
             .arg(self.role.to_string())
             .arg("--config")
