@@ -62,8 +62,9 @@ impl Side {
         let mount = shell(&format!(r#"mfsmount "$1" -H {HOST} && mfssetgoal 3 "$1""#));
         let side = Self::new("MooseFS", mount, Command::new("umount"), link);
         wait(until("three copies in MooseFS", async || {
-            let probe = "echo x >probe && sync probe && mfsfileinfo probe && rm probe";
-            let ran = shell(probe).current_dir(&side.root).output().unwrap();
+            let probe = shell(r#"cd "$1" && echo x >probe && sync probe && mfsfileinfo probe && rm probe"#);
+            // The tools of MooseFS reach their mount over loopback.
+            let ran = link.map(|link| link.behind(&probe)).unwrap_or(probe).arg(&side.root).output().unwrap();
             if String::from_utf8_lossy(&ran.stdout).contains("copy 3") {
                 Ok(())
             } else {

@@ -251,7 +251,8 @@ impl<'a> Run<'a> {
             self.row("`cargo build` of a small crate, 1/min", &build);
         }
         if has("dbench") {
-            let dbench = format!("dbench -t {} -D . 4", (3 * self.time).as_secs().max(1));
+            // dbench reports 0 for a run of one second.
+            let dbench = format!("dbench -t {} -D . 4", (3 * self.time).as_secs().max(3));
             self.row("dbench 4, MB/s", &|dir| {
                 let said = output(shell(&dbench).current_dir(dir));
                 number_after(&said, "Throughput ").unwrap_or_else(|| panic!("dbench gives no figure: {said}"))
