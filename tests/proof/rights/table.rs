@@ -150,7 +150,7 @@ fn every_kind_of_request_is_documented_and_tried() {
         ("update", "types/update", "Update", ""),
         ("query", "types/update", "Query", ""),
     ] {
-        let source = read(&format!("src/{file}.rs"));
+        let source = read(&format!("src/base/{file}.rs"));
         let body =
             source.split_once(&format!("\npub enum {name} {{")).unwrap().1.split_once("\n}").unwrap().0;
         let variants = body.lines().filter_map(|line| line.strip_prefix("    ")).map(word);
