@@ -19,7 +19,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::{Mutex as Queue, Notify, OwnedMutexGuard};
+use tokio::sync::{Mutex as Queue, Notify, OwnedMutexGuard, oneshot};
 
 use super::linearizer::Linearizer;
 use super::proposer::Proposer;
@@ -28,7 +28,7 @@ use crate::namespace::{self, Op};
 use crate::runtime::{self, Instant};
 use crate::types::{Claim, InodeId, SessionId};
 use crate::wire::RpcError;
-use crate::wire::claims::ClaimsRequest;
+use crate::wire::claims::{ClaimsRequest, Peek, Written};
 
 /// A recall is repeated after this time: it may have been lost, or the writer's session may have ended.
 const RECALL_PERIOD: Duration = Duration::from_millis(100);
@@ -49,6 +49,8 @@ pub(super) struct Claims {
     /// For each file, a queue of the updates that wait for the file. The updates run in order of arrival. So
     /// a writer that claims the file again and again cannot keep the other updates waiting for ever.
     queues: Mutex<BTreeMap<InodeId, Weak<Queue<()>>>>,
+    /// The questions to writers that readers wait for.
+    peeks: Mutex<BTreeMap<Claim, oneshot::Sender<Option<Written>>>>,
 }
 
 /// Removes claims from `wanted` when their request no longer waits.
@@ -66,8 +68,8 @@ impl Drop for Wanting<'_> {
 impl Claims {
     pub(super) fn new(reader: Arc<StateReader>, linearizer: Arc<Linearizer>, proposer: Proposer) -> Self {
         let signals = std::iter::repeat_with(Notify::new).take(SIGNALS).collect();
-        let (wanted, ended, queues) = Default::default();
-        Self { reader, linearizer, proposer, wanted, signals, ended, queues }
+        let (wanted, ended, queues, peeks) = Default::default();
+        Self { reader, linearizer, proposer, wanted, signals, ended, queues, peeks }
     }
 
     pub(super) async fn answer(&self, request: ClaimsRequest) -> Result<Vec<Claim>, RpcError> {
@@ -85,6 +87,25 @@ impl Claims {
             }
             ClaimsRequest::End(claims) => self.end(self.standing(claims)?.0).await.map(|()| Vec::new()),
         }
+    }
+
+    /// Passes a question to a writer, or its answer to the reader. Each question has a number of its own, so
+    /// an answer is never older than its question.
+    pub(super) async fn peek(&self, peek: Peek) -> Option<Written> {
+        let question = match peek {
+            Peek::Ask(claim) => [Claim { number: Peek::BIT | runtime::random_below(Peek::BIT), ..claim }],
+            Peek::Tell(question, written) => {
+                // The reader may have stopped waiting.
+                let _ = self.peeks.lock().remove(&question)?.send(written);
+                return None;
+            }
+        };
+        let (tell, told) = oneshot::channel();
+        self.peeks.lock().retain(|_, tell| !tell.is_closed());
+        self.peeks.lock().insert(question[0], tell);
+        let _wanting = Wanting(self, &question);
+        self.tell(question[0]);
+        runtime::timeout(ClaimsRequest::WAIT_MAX, told).await.ok()?.ok()?
     }
 
     /// The claim on a file, unless it belongs to the session `own`.

@@ -147,7 +147,8 @@ fn golden_meta_messages() {
         "MetaRequest",
         "meta_request",
         "src/base/wire/message.rs",
-        [requests, upkeep::requests(), rights::requests(), super::owners::requests()].concat(),
+        [requests, upkeep::requests(), rights::requests(), super::owners::requests(), super::owners::peeks()]
+            .concat(),
     );
     let addresses = vec![(node, NodeAddress(ADDRESS.into()))];
     let replies = vec![
@@ -201,7 +202,13 @@ fn golden_meta_messages() {
         "MetaReply",
         "meta_reply",
         "src/base/wire/message.rs",
-        [replies, upkeep::replies(), super::owners::replies()].concat(),
+        [
+            replies,
+            upkeep::replies(),
+            super::owners::replies(),
+            vec![MetaReply::Peeked(Some(super::owners::WRITTEN))],
+        ]
+        .concat(),
     );
 }
 

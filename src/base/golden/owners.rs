@@ -2,6 +2,7 @@
 
 use super::samples::claims;
 use crate::types::*;
+use crate::wire::claims::{Peek, Written};
 use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::owners::{OwnerReply, OwnerRequest};
 
@@ -17,4 +18,11 @@ pub(super) fn replies() -> Vec<MetaReply> {
     [OwnerReply::WritesBack(true), OwnerReply::Records(Records::default(), Epoch(4)), met]
         .map(MetaReply::Owner)
         .into()
+}
+
+pub(super) const WRITTEN: Written = Written { end: 9, len: 8, at: Timestamp(3), unprivileged: true };
+
+pub(super) fn peeks() -> Vec<MetaRequest> {
+    let claim = Claim { session: SessionId(300), number: 7, inode: InodeId(3) };
+    [Peek::Ask(claim), Peek::Tell(claim, Some(WRITTEN))].map(MetaRequest::Peek).into()
 }

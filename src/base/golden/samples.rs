@@ -234,6 +234,7 @@ pub(super) fn queries() -> Vec<Query> {
         Query::List { inode, after: Cookie(1 << 62), limit: 256 },
         Query::Cuts { inode, size: 4096 },
         Query::Here { start: inode, names: names() },
+        Query::Ahead { pages: vec![(inode, Cookie(5), 6)], files: vec![inode] },
     ]
 }
 

@@ -17,11 +17,12 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use super::keys::subject;
-use super::lookup::hash_rule;
+use super::lookup::{hash_rule, inode_of};
+use super::policies::NO_DIR;
 use super::records::{Inode, Record, Slot};
 use super::{Key, Owned, View, ViewError, dentry, keys};
 use crate::types::{
-    Claim, Cookie, Cred, FsResult, InodeId, LogIndex, Name, Query, QueryReply, RecordRange, Records,
+    Attr, Claim, Cookie, Cred, FsResult, InodeId, LogIndex, Name, Query, QueryReply, RecordRange, Records,
     SessionId,
 };
 
@@ -138,6 +139,14 @@ impl Partial {
         let rule = hash_rule(&reader).ok()?;
         let entry = dentry::find(&reader, rule, parent, name).ok()?;
         Some(entry.map(|(_, entry)| entry.inode))
+    }
+
+    /// The attributes of an inode, and the directory that probably holds it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn placed(&self, owned: Option<&Owned>, id: InodeId) -> Option<(Attr, Option<InodeId>)> {
+        let inode = inode_of(&Reader { owned, ..self.reader() }, id).ok()??;
+        Some((inode.attr(id), Some(inode.parent).filter(|dir| ![NO_DIR, id].contains(dir))))
     }
 
     /// The inode of each known dentry, with its directory and name.

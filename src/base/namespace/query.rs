@@ -22,8 +22,8 @@ use super::usable::require_file;
 use super::view::scan;
 use super::{View, ViewError, access, extents, inspect, keys, mount_queries};
 use crate::types::{
-    Access, Cookie, Cred, DataNode, DomainLabel, FileKind, Found, FsError, FsTotals, Group, GroupId, InodeId,
-    Name, NodeId, NodeState, Query, QueryReply, Storage, fitting,
+    Access, Cookie, Cred, DataNode, DomainLabel, ExtentSource, FileKind, Found, FsError, FsTotals, Group,
+    GroupId, INLINE_LEN_MAX, InodeId, Name, NodeId, NodeState, Query, QueryReply, Storage, fitting,
 };
 
 /// Answers one query with the rights of `cred`.
@@ -83,6 +83,7 @@ fn answer(view: &dyn View, cred: &Cred, query: &Query) -> Step<QueryReply> {
             Routes::new(view).resolve(&mut extents)?;
             Ok(QueryReply::Extents { attr: inode.attr(*id), extents, end: !more })
         }
+        Query::Ahead { pages, files } => Ok(ahead(view, cred, pages, files)?),
         Query::StatFs => totals(view).map(QueryReply::Totals),
         Query::Map { newer_than } => {
             let newer = superblock(view)?.epoch > *newer_than;
@@ -118,6 +119,34 @@ fn answer(view: &dyn View, cred: &Cred, query: &Query) -> Step<QueryReply> {
             mount_queries::list(view, *inode, *after, (*limit).clamp(1, Query::READDIR_MAX))
         }
     }
+}
+
+/// See [`Query::Ahead`].
+fn ahead(
+    view: &dyn View,
+    cred: &Cred,
+    pages: &[(InodeId, Cookie, u32)],
+    files: &[InodeId],
+) -> Result<QueryReply, ViewError> {
+    let mut left = Query::AHEAD_MAX;
+    for &(inode, after, limit) in pages {
+        let limit = limit.min(left);
+        if limit == 0 {
+            break;
+        }
+        left -= limit;
+        let _ = query(view, cred, &Query::ReadDir { inode, after, limit, with_attrs: true })?;
+    }
+    // Inline extents carry their bytes. There is room for one of full length in each file.
+    let mut room = u64::from(Query::AHEAD_MAX) * INLINE_LEN_MAX as u64;
+    for inode in files.iter().take(Query::AHEAD_MAX as usize) {
+        if let Ok(QueryReply::Extents { extents, .. }) = query(view, cred, &Query::first_extents(*inode))? {
+            let inline = extents.iter().filter(|extent| matches!(extent.source, ExtentSource::Inline(_)));
+            let Some(rest) = room.checked_sub(inline.map(|extent| extent.len).sum()) else { break };
+            room = rest;
+        }
+    }
+    Ok(QueryReply::Steps(Vec::new()))
 }
 
 /// Lets a client truncate a large file to `size` in several steps. Returns the sizes for these steps: the end

@@ -294,9 +294,21 @@ pub enum Query {
         /// The names of the path in order, at most [`Query::WALK_MAX`]; may be empty.
         names: Vec<super::Name>,
     },
+    /// Reads what a client will probably need soon. The answer is empty: the client wants the records behind
+    /// it. Parts that fail, or exceed [`Query::AHEAD_MAX`], are left out.
+    #[doc(hidden)]
+    Ahead {
+        /// Pages with the attributes of their entries: directory, cookie before the page, number of entries.
+        pages: Vec<(InodeId, super::Cookie, u32)>,
+        /// Files, for [`Query::first_extents`].
+        files: Vec<InodeId>,
+    },
 }
 
 impl Query {
+    /// Maximum number of entries, and of files, in one [`Query::Ahead`].
+    #[doc(hidden)]
+    pub const AHEAD_MAX: u32 = 512;
     /// Maximum number of names of one [`Query::Walk`], [`Query::Steps`] or [`Query::Here`].
     pub const WALK_MAX: usize = 256;
     /// Maximum number of entries in one page of a directory.
@@ -394,8 +406,15 @@ impl Query {
             | Self::Cuts { inode, .. }
             | Self::LockWaits { inode, .. } => Some(*inode),
             Self::TestLock { lock, .. } => Some(lock.inode),
-            Self::StatFs | Self::Map { .. } => None,
+            Self::StatFs | Self::Map { .. } | Self::Ahead { .. } => None,
         }
+    }
+
+    /// Asks for as many extents as a small file usually has at most.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn first_extents(inode: InodeId) -> Self {
+        Self::Extents { inode, offset: 0, len: u64::MAX, limit: 32 }
     }
 }
 

@@ -42,7 +42,7 @@ impl Query {
             | Self::LockWaits { .. } => Use::Checked,
             Self::ReadDir { .. } | Self::List { .. } | Self::Extents { .. } => Use::Read,
             Self::Cuts { .. } => Use::Write,
-            Self::StatFs | Self::Map { .. } => return None,
+            Self::StatFs | Self::Map { .. } | Self::Ahead { .. } => return None,
         };
         self.subject().map(|inode| (inode, used))
     }

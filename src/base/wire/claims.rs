@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::{Claim, SessionId};
+use crate::types::{Claim, SessionId, Timestamp};
 
 /// A request about at most [`Claim::BATCH_MAX`] claims. New variants go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,4 +23,36 @@ impl ClaimsRequest {
     /// The maximum time that a request waits at the leader. A follower that forwards the request waits twice
     /// as long for the leader's answer.
     pub const WAIT_MAX: Duration = Duration::from_millis(500);
+}
+
+/// A *peek* gets the size and the time of a claimed file from its writer, while the bytes are on their way.
+///
+/// The leader passes the question on in its answer to [`ClaimsRequest::Watch`]: as a claim whose number is
+/// random, and has the bit [`Peek::BIT`]. An older writer ends that claim, which changes nothing.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Peek {
+    /// A reader asks about the file under this claim.
+    Ask(Claim),
+    /// The writer answers this question. `None`: it has no unpublished writes under a claim.
+    Tell(Claim, Option<Written>),
+}
+
+impl Peek {
+    /// Marks a question among recalled claims.
+    pub const BIT: u64 = 1 << 62;
+}
+
+/// The unpublished writes to a file.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Written {
+    /// The offset after the last written byte.
+    pub end: u64,
+    /// The number of bytes.
+    pub len: u64,
+    /// The time of the last write.
+    pub at: Timestamp,
+    /// True if the writes clear setuid and setgid.
+    pub unprivileged: bool,
 }

@@ -197,6 +197,9 @@ pub enum MetaRequest {
     /// A client will never publish these blocks, at most [`BLOCKS_MAX`]. Answered by [`MetaReply::Done`].
     #[doc(hidden)]
     Abandon(Vec<Unreferenced>),
+    /// The size and the time of a claimed file. Answered by [`MetaReply::Peeked`], from the leader.
+    #[doc(hidden)]
+    Peek(super::claims::Peek),
 }
 
 /// Maximum number of troubles in one report of a data server.
@@ -504,6 +507,9 @@ pub enum MetaReply {
     /// To `History`.
     #[doc(hidden)]
     History(super::history::HistoryReply),
+    /// To `Peek`: what the writer has told in time.
+    #[doc(hidden)]
+    Peeked(Option<super::claims::Written>),
 }
 
 /// The time after a restore during which older blocks are kept although nothing refers to them, in case a

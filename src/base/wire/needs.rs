@@ -5,7 +5,7 @@
 //! Not here: which files a confined key may use (`types/uses`, `namespace/bounds`), and the need of each
 //! update (`types/description`).
 
-use super::claims::ClaimsRequest;
+use super::claims::{ClaimsRequest, Peek};
 use super::message::{ChangeRequest, DataRequest, MetaRequest, Topic};
 use super::owners::OwnerRequest;
 use super::rights::{Denial, RightsRequest};
@@ -68,6 +68,7 @@ impl Need {
             | MetaRequest::Accepted
             | MetaRequest::FilesFree
             | MetaRequest::Policy(_)
+            | MetaRequest::Peek(_)
             | MetaRequest::Claims(ClaimsRequest::Watch(_) | ClaimsRequest::Recall(_))
             | MetaRequest::Rights(RightsRequest::Tokens(_) | RightsRequest::Revoked) => Self::Read,
             MetaRequest::Claims(ClaimsRequest::End(_)) | MetaRequest::Abandon(_) => Self::Write,
@@ -116,6 +117,7 @@ impl Need {
     pub const fn of_query(query: &Query) -> Self {
         match query {
             Query::Access { access, .. } if access.0 & Access::WRITE.0 != 0 => Self::Write,
+            Query::Ahead { .. } => Self::WholeRead,
             Query::Lookup { .. }
             | Query::Walk { .. }
             | Query::GetAttr { .. }
@@ -170,8 +172,10 @@ pub fn sessions_of(request: &MetaRequest) -> Vec<SessionId> {
         | MetaRequest::Owner(OwnerRequest::Records { session, .. })
         | MetaRequest::Rights(RightsRequest::Tokens(session)) => vec![*session],
         MetaRequest::Claims(ClaimsRequest::End(claims)) => claims.iter().map(|claim| claim.session).collect(),
+        MetaRequest::Peek(Peek::Tell(question, _)) => vec![question.session],
         MetaRequest::Query { .. }
         | MetaRequest::Claims(ClaimsRequest::Recall(_))
+        | MetaRequest::Peek(Peek::Ask(_))
         | MetaRequest::Owner(OwnerRequest::WritesBack)
         | MetaRequest::Rights(_)
         | MetaRequest::Records(_)
@@ -212,6 +216,7 @@ pub fn uses_of(request: &MetaRequest) -> Option<Vec<(InodeId, Use<'_>)>> {
         // A key that is bound to a directory may read the attributes of the directories above that directory.
         // So it may read their policies too.
         MetaRequest::Policy(inode) => Some(vec![(*inode, Use::Walk(&[]))]),
+        MetaRequest::Peek(Peek::Ask(claim)) => Some(vec![(claim.inode, Use::Checked)]),
         MetaRequest::Claims(ClaimsRequest::Recall(claims)) => {
             // An answer may name grants on inodes that the key cannot use, such as the directories above the
             // key's own directory. So grants are not checked: the recall of a grant only makes its owner send
@@ -225,6 +230,7 @@ pub fn uses_of(request: &MetaRequest) -> Option<Vec<(InodeId, Use<'_>)>> {
         | MetaRequest::FilesFree
         | MetaRequest::Claims(ClaimsRequest::Watch(_) | ClaimsRequest::End(_))
         | MetaRequest::Abandon(_)
+        | MetaRequest::Peek(Peek::Tell(..))
         | MetaRequest::Rights(_) => Some(Vec::new()),
         _ => None,
     }

@@ -317,6 +317,7 @@ impl Service {
             | MetaRequest::Change(_)
             | MetaRequest::Report(_)
             | MetaRequest::Order(_)
+            | MetaRequest::Peek(_)
             | MetaRequest::Claims(_)
             | MetaRequest::Owner(_)
             | MetaRequest::History(Sign { .. })
@@ -459,6 +460,7 @@ impl Service {
                 Ok(MetaReply::Updated { result, epoch })
             }
             MetaRequest::Change(change) => self.update_of_holder(&leader, change).await,
+            MetaRequest::Peek(peek) => Ok(MetaReply::Peeked(self.claims.peek(peek).await)),
             MetaRequest::Claims(request) => Ok(MetaReply::Claims(self.claims.answer(request).await?)),
             MetaRequest::Records(asked) => {
                 self.allow_records(&asked.holder)?;
