@@ -15,6 +15,7 @@
 //! 2. `blocks`: requests to data servers.
 //! 3. `core`: coherent queries and updates. It joins `records` (the cache of names and attributes), `ticket`
 //!    and `updates` (updates on their way), and `claims` and `owner` (changes that are not durable yet).
+//!    `trail` tells it how far to work ahead of programs.
 //!
 //! On top are `workers` and the calls of [`Client`]: `names` (directories, attributes, locks), `file` (open
 //! files, whole files), `write_back`, `rights` (keys), `shortcuts` (calls as in `std::fs`).
@@ -37,6 +38,7 @@ mod rights;
 mod shortcuts;
 mod ticket;
 mod tokens;
+mod trail;
 mod updates;
 mod workers;
 mod write_back;
@@ -63,6 +65,8 @@ use self::core::Core;
 use self::metadata::retry::Patience;
 use self::metadata::servers::MetaServers;
 
+#[doc(hidden)]
+pub use self::blocks::local_cache::LocalCache;
 pub use self::blocks::stream::{BlockReader, BlockWriter};
 pub use self::claims::ClaimUse;
 pub use self::error::ClientError;
@@ -212,6 +216,25 @@ impl Client {
     #[must_use]
     pub fn cache_use(&self) -> (u64, u64, u64) {
         self.core.transfers.sectors.usage()
+    }
+
+    /// The present limit of the sector cache, in bytes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn cache_max(&self) -> u64 {
+        self.core.transfers.sectors.capacity()
+    }
+
+    /// Changes the limit of the sector cache.
+    #[doc(hidden)]
+    pub fn set_cache_max(&self, len: u64) {
+        self.core.transfers.sectors.set_capacity(len);
+    }
+
+    /// Adds a cache below the sector cache. Only the first call counts.
+    #[doc(hidden)]
+    pub fn attach_local_cache(&self, cache: Arc<dyn LocalCache>) {
+        self.core.transfers.local.get_or_init(|| cache);
     }
 
     /// Statistics of the cached records, from which this client answers queries about names and attributes by

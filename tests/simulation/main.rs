@@ -26,7 +26,9 @@ mod roll;
 mod run;
 mod seeded;
 mod shrink;
+mod stage;
 mod timer_stories;
+mod walk_stories;
 
 use std::process::{Command, Output};
 use std::sync::Mutex;

@@ -1,9 +1,8 @@
-//! A cache of the sectors and pages that were read, shared by all files of a client.
+//! The blocks, sectors and pages that were read, in memory and shared by all files of a client.
 //!
-//! `file/reader` uses the cache for small reads.
-//! Holds: the cache keeps at most the configured number of bytes. It is never stale, because blocks never
-//! change, and each read looks up anew which blocks the file has.
-//! Not here: read-ahead data (`file/reader`). A sequential reader needs those bytes only once.
+//! Holds: the cache keeps at most its capacity. It is never stale, because blocks never change, and each read
+//! looks up anew which blocks the file has. Bytes that are read once do not displace those in steady use.
+//! Not here: fetching (`cached`).
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -11,17 +10,27 @@ use bytes::Bytes;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{OptionsBuilder, Weighter};
 
-use crate::types::{BlockId, SECTOR_LEN};
+use crate::types::{BLOCK_LEN_MAX, BlockId, BlockRef, Checksum, SECTOR_LEN};
 
-/// A block, the length of a sector or of a page, and the index of that sector or page.
-type Key = (BlockId, u32, u32);
+/// The memory that an entry takes beside its bytes.
+const OVERHEAD: u64 = 128;
+/// An entry must fit into half a shard. A shard of this length has room for a whole block.
+const SHARD_LEN_MIN: usize = 4 * BLOCK_LEN_MAX as usize;
+
+/// A block, a unit (the length of a page, a sector or a full block), and an index in that unit. The checksum
+/// is part of it, because a cluster that went back to an older state uses ids again.
+type Key = (BlockId, Checksum, u32, u32);
+
+const fn key(block: &BlockRef, unit: u32, index: u32) -> Key {
+    (block.id, block.checksum, unit, index)
+}
 
 #[derive(Clone, Debug)]
 struct ByLength;
 
 impl Weighter<Key, Bytes> for ByLength {
     fn weight(&self, _: &Key, bytes: &Bytes) -> u64 {
-        bytes.len() as u64
+        bytes.len() as u64 + OVERHEAD
     }
 }
 
@@ -43,36 +52,72 @@ impl SectorCache {
             .estimated_items_capacity((len_max / SECTOR_LEN as usize).max(16))
             .weight_capacity(len_max as u64)
             .hot_allocation(0.5)
+            .shards(if len_max >= 4 * SHARD_LEN_MIN { 4 } else { 1 })
             .build()
             .expect("both capacities are given");
         let kept = Cache::with_options(options, ByLength, Default::default(), DefaultLifecycle::default());
         Self { kept, hits: AtomicU64::new(0), misses: AtomicU64::new(0) }
     }
 
-    /// The sector or page, if the cache has it.
-    pub(crate) fn get(&self, key: Key) -> Option<Bytes> {
-        let found = self.kept.get(&key);
-        if found.is_some() { &self.hits } else { &self.misses }.fetch_add(1, Ordering::Relaxed);
-        found
+    pub(crate) fn capacity(&self) -> u64 {
+        self.kept.capacity()
+    }
+
+    pub(crate) fn set_capacity(&self, len_max: u64) {
+        self.kept.set_capacity(len_max);
+    }
+
+    /// The bytes of a block from the offset `at` to the end of the entry that has them.
+    fn entry_from(&self, block: &BlockRef, at: u32, unit: u32) -> Option<Bytes> {
+        [BLOCK_LEN_MAX, SECTOR_LEN, unit].into_iter().find_map(|unit| {
+            let (bytes, skip) = (self.kept.get(&key(block, unit, at / unit))?, (at % unit) as usize);
+            (skip < bytes.len()).then(|| bytes.slice(skip..))
+        })
+    }
+
+    /// The start of `from..end` of a block as far as the cache has it, and the offset of the rest.
+    pub(crate) fn get(&self, block: &BlockRef, mut from: u32, end: u32, unit: u32) -> (Vec<Bytes>, u32) {
+        let mut found = Vec::new();
+        while from < end
+            && let Some(mut bytes) = self.entry_from(block, from, unit)
+        {
+            let len = u32::try_from(bytes.len()).unwrap_or(u32::MAX).min(end - from);
+            bytes.truncate(len as usize);
+            found.push(bytes);
+            from += len;
+        }
+        let unit_count: usize = found.iter().map(|bytes| bytes.len().div_ceil(unit as usize)).sum();
+        self.hits.fetch_add(unit_count as u64, Ordering::Relaxed);
+        (found, from)
     }
 
     /// True if the cache has all sectors that cover `len` bytes of a block, starting at the offset `from`.
-    pub(crate) fn has(&self, block: BlockId, from: u32, len: u32) -> bool {
+    pub(crate) fn has(&self, block: &BlockRef, from: u32, len: u32) -> bool {
         let mut sectors = from / SECTOR_LEN..(from + len).div_ceil(SECTOR_LEN);
-        sectors.all(|index| self.kept.contains_key(&(block, SECTOR_LEN, index)))
+        self.kept.contains_key(&key(block, BLOCK_LEN_MAX, 0))
+            || sectors.all(|index| self.kept.contains_key(&key(block, SECTOR_LEN, index)))
     }
 
-    /// Adds a sector or page. `bytes` should not be a slice of a longer buffer: the whole buffer would stay
-    /// in memory.
-    pub(crate) fn put(&self, key: Key, bytes: Bytes) {
-        self.kept.insert(key, bytes);
+    /// Adds whole units that had to be fetched, starting at the offset `from`.
+    pub(crate) fn put(&self, block: &BlockRef, from: u32, unit: u32, bytes: &Bytes) {
+        self.misses.fetch_add(bytes.len().div_ceil(unit as usize) as u64, Ordering::Relaxed);
+        if bytes.len() == BLOCK_LEN_MAX as usize && self.kept.shard_capacity() >= SHARD_LEN_MIN as u64 {
+            self.kept.insert(key(block, BLOCK_LEN_MAX, 0), bytes.clone());
+        } else {
+            self.copy(block, from, unit, bytes);
+        }
     }
 
-    /// Adds all sectors of a block, unless the block would displace much of the cache.
-    pub(crate) fn put_block(&self, block: BlockId, bytes: &[u8]) {
+    /// Adds a block that was just written.
+    pub(crate) fn put_block(&self, block: &BlockRef, bytes: &[u8]) {
+        self.copy(block, 0, SECTOR_LEN, bytes);
+    }
+
+    /// Adds copies, unless they would displace much of the cache. A slice would keep its whole buffer alive.
+    fn copy(&self, block: &BlockRef, from: u32, unit: u32, bytes: &[u8]) {
         if bytes.len() as u64 <= self.kept.capacity() / 4 {
-            for (sector, index) in bytes.chunks(SECTOR_LEN as usize).zip(0..) {
-                self.put((block, SECTOR_LEN, index), Bytes::copy_from_slice(sector));
+            for (part, index) in bytes.chunks(unit as usize).zip(from / unit..) {
+                self.kept.insert(key(block, unit, index), Bytes::copy_from_slice(part));
             }
         }
     }
@@ -86,15 +131,35 @@ impl SectorCache {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::SessionId;
+    use crate::types::{GroupId, SessionId};
+
+    fn block(index: u64) -> BlockRef {
+        BlockRef {
+            id: BlockId { session: SessionId(1), index },
+            group: GroupId(1),
+            len: 1,
+            checksum: Checksum(0),
+        }
+    }
 
     #[test]
     fn small_files_find_room_in_a_full_cache() {
         let cache = SectorCache::new(32 << 20);
-        let key = |index| (BlockId { session: SessionId(1), index }, SECTOR_LEN, 0);
-        let (sector, small) = (Bytes::from(vec![0; 64 << 10]), Bytes::from(vec![0; 6 << 10]));
-        (0..2_000).for_each(|index| cache.put(key(index), sector.clone()));
-        (2_000..3_000).for_each(|index| cache.put(key(index), small.clone()));
-        assert_eq!((2_000..3_000).filter(|index| cache.get(key(*index)).is_none()).count(), 0);
+        (0..2_000).for_each(|index| cache.put_block(&block(index), &vec![0; 64 << 10]));
+        (2_000..3_000).for_each(|index| cache.put_block(&block(index), &[0; 6 << 10]));
+        assert!((2_000..3_000).all(|index| cache.has(&block(index), 0, 1)));
+    }
+
+    #[test]
+    fn a_scan_of_ten_times_the_cache_stays_within_it_and_spares_what_is_in_use() {
+        let (cache, full) = (SectorCache::new(64 << 20), Bytes::from(vec![0; BLOCK_LEN_MAX as usize]));
+        cache.set_capacity(256 << 20);
+        let are_kept = || (0..6).all(|index| cache.get(&block(index), 5, 70_000, SECTOR_LEN).1 == 70_000);
+        (0..6).for_each(|index| cache.put(&block(index), 0, SECTOR_LEN, &full));
+        assert!(are_kept());
+        (6..646).for_each(|index| cache.put(&block(index), 0, SECTOR_LEN, &full));
+        assert!(are_kept() && (200 << 20..=256 << 20).contains(&cache.usage().0));
+        cache.set_capacity(16 << 20);
+        assert!(cache.usage().0 <= 16 << 20);
     }
 }

@@ -3,8 +3,8 @@
 //! `upload`, `download`, `policies` and `copy` have the calls.
 //! Holds: a transfer needs only the connection, so it never waits for a recall or for the owner's log.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use tokio::sync::Semaphore;
 
@@ -12,6 +12,7 @@ use super::super::connection::Connection;
 use super::budget::{self, FailedLen};
 use super::data_servers::DataServers;
 use super::known_policies::KnownPolicies;
+use super::local_cache::LocalCache;
 use super::sector_cache::SectorCache;
 
 /// The data servers of a client, and the memory that it spends on blocks.
@@ -24,6 +25,7 @@ pub(crate) struct Transfers {
     pub(crate) ahead: Arc<Semaphore>,
     /// Cached sectors of blocks.
     pub(crate) sectors: SectorCache,
+    pub(crate) local: OnceLock<Arc<dyn LocalCache>>,
     /// The dirty bytes of all files: programs wrote them, and their upload has not begun.
     dirty: AtomicUsize,
     /// The total size of the blocks that could not be stored, over all files.
@@ -40,6 +42,7 @@ impl Transfers {
             budget: Arc::new(Semaphore::new(budget::units(options.memory_max))),
             ahead: Arc::new(Semaphore::new(budget::units(options.read_ahead_max))),
             sectors: SectorCache::new(options.cache_max),
+            local: OnceLock::new(),
             dirty: AtomicUsize::new(0),
             failed: FailedLen::default(),
             connection,

@@ -12,7 +12,7 @@ use super::super::metadata::retry::Patience;
 use crate::runtime::{self, Instant};
 use crate::types::Claim;
 use crate::wire::Applied;
-use crate::wire::claims::ClaimsRequest;
+use crate::wire::claims::{ClaimsRequest, Peek, Written};
 use crate::wire::message::{MetaReply, MetaRequest};
 
 /// Pause before the client asks the leader for recalls again, if the last request failed or the client has no
@@ -70,4 +70,12 @@ pub(crate) async fn recalled(connection: &Connection) -> Vec<Claim> {
     }
     runtime::sleep(RETRY_PAUSE).await;
     Vec::new()
+}
+
+/// Asks a writer about its unpublished writes, or answers such a question.
+pub(crate) async fn peek(connection: &Connection, peek: Peek) -> Result<Option<Written>, ClientError> {
+    match connection.request(&MetaRequest::Peek(peek), Patience::Short, runtime::now() + PATIENCE).await? {
+        MetaReply::Peeked(written) => Ok(written),
+        other => Err(unexpected(&other)),
+    }
 }

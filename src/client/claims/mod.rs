@@ -19,6 +19,7 @@ use tokio::sync::Notify;
 use super::metadata::session::Session;
 use crate::runtime::{self, Instant};
 use crate::types::{Claim, InodeId};
+use crate::wire::claims::Written;
 
 /// After the cluster has refused a claim because its format level is too low, the client claims no file for
 /// this long.
@@ -36,6 +37,8 @@ pub(super) trait Claimant: Send + Sync {
     fn give_back(self: Arc<Self>, number: u64) -> BoxFuture<'static, ()>;
     /// Drops the claim if all writes are published and the last write is old.
     fn drop_idle_claim(&self);
+    /// The unpublished writes, if this is the file `inode`.
+    fn written(&self, inode: InodeId) -> Option<Written>;
 }
 
 /// Statistics of a client's claims.
@@ -112,6 +115,12 @@ impl Claims {
         let is_dropped = !table.held.contains_key(&number);
         table.recalled += u64::from(is_dropped);
         is_dropped
+    }
+
+    /// The unpublished writes to a claimed file.
+    pub(super) fn written(&self, inode: InodeId) -> Option<Written> {
+        let claimants: Vec<_> = self.table.lock().held.values().flatten().cloned().collect();
+        claimants.iter().filter_map(Weak::upgrade).find_map(|claimant| claimant.written(inode))
     }
 
     /// Waits for dropped claims that the cluster must hear of.

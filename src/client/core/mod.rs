@@ -6,6 +6,7 @@
 //! allocate and copy their large futures.
 //! Not here: what the calls mean (`names`, `file`).
 
+mod ahead;
 mod queries;
 pub(super) mod recalls;
 mod updates;
@@ -31,6 +32,7 @@ use crate::types::{InodeId, Policy};
 
 /// The parts that all clones of a client share. Each uses only parts that come after it.
 pub(super) struct Core {
+    pub(super) ahead: ahead::Ahead,
     pub(super) owner: Arc<Ownership>,
     pub(super) claims: Arc<Claims>,
     pub(super) updates: Arc<Updates>,
@@ -51,6 +53,7 @@ impl Core {
         let records = Arc::<KeptRecords>::default();
         let connection = Arc::new(Connection::new(servers, options, vec![data.clone(), records.clone()]));
         Self {
+            ahead: ahead::Ahead::default(),
             owner: Arc::default(),
             claims: Arc::default(),
             updates: Arc::new(Updates { connection: connection.clone(), records: records.clone(), settle }),

@@ -14,6 +14,7 @@ use super::super::owner::sender;
 use super::Core;
 use crate::runtime::StopSignal;
 use crate::types::Claim;
+use crate::wire::claims::Peek;
 
 /// Gives claims back when they are recalled, dropped or idle.
 pub(crate) async fn serve(core: Arc<Core>, stop: StopSignal) {
@@ -49,6 +50,11 @@ async fn answer_recalls(core: &Core) {
 async fn give_back(core: &Core, claim: Claim) -> Claim {
     if claim.is_grant() {
         sender::give_back(&core.owner, &core.updates, claim).await;
+    } else if claim.number & Peek::BIT != 0 {
+        let answer = Peek::Tell(claim, core.claims.written(claim.inode));
+        if let Err(error) = exchange::peek(&core.connection, answer).await {
+            logs::debug!(%error, "cannot tell a reader the size of a file: it will ask again");
+        }
     } else if core.claims.give_back(claim.number).await {
         exchange::end(&core.connection, vec![claim]).await;
     }

@@ -10,7 +10,7 @@ use super::super::metadata::session::Session;
 use super::Core;
 use crate::namespace;
 use crate::runtime::{self, Instant};
-use crate::types::{Cred, FileKind, InodeId, Name, OwnerUpdate, Query, QueryReply, Update, UpdateReply};
+use crate::types::{Cred, InodeId, Name, Query, Update, UpdateReply};
 use crate::wire::Applied;
 
 impl Core {
@@ -157,35 +157,20 @@ impl Core {
     async fn worth_taking(&self, update: &Update) -> Option<Vec<InodeId>> {
         let namespace::Touched { mut inodes, names, .. } = namespace::needed_by(update);
         let appends = matches!(update, Update::Publish(publish) if publish.append);
-        let first = *inodes.first().filter(|_| update.can_be_logged() && (appends || !names.is_empty()))?;
-        let removes_tree = self.owner.weigh(update, first, &inodes)?;
+        // Other writes count by their claim: their publish may not fit into the log.
+        let counts = update.can_be_logged() && (appends || !matches!(update, Update::Publish(_)));
+        let first = *inodes.first().filter(|_| counts)?;
+        let is_busy = self.owner.weigh((appends || !names.is_empty()).then_some(first), &inodes)?;
+        let neighbours = self.take_ahead(update).await;
+        if !is_busy && neighbours.is_empty() {
+            return None;
+        }
         for (parent, name) in names {
             // If the lookup fails, take no inodes. The update is then sent to the cluster as usual, and its
             // reply reports the error.
             inodes.extend(self.inode_behind(parent, name).await.ok()?);
         }
-        let neighbours = match update {
-            Update::Unlink(unlink) if removes_tree && !unlink.dir => self.next_files_to_take(first).await?,
-            _ => Vec::new(),
-        };
         self.owner.still_to_take(inodes, neighbours)
-    }
-
-    /// Lists the next files to take in `dir`, which a program is emptying. Returns `None` if the listing
-    /// fails. Each call continues where the last one ended. So the client soon owns all files, in whatever
-    /// order the program removes them.
-    async fn next_files_to_take(&self, dir: InodeId) -> Option<Vec<InodeId>> {
-        let after = self.owner.taken_up_to(dir);
-        // Leave room for two more inodes in the request that takes these files: the directory, and the file
-        // that is being removed.
-        let limit = u32::try_from(OwnerUpdate::TAKE_MAX - 2).ok()?;
-        let listing = Query::ReadDir { inode: dir, after, limit, with_attrs: false };
-        let Ok(QueryReply::Page { entries, end }) = self.query(&Cred::root(), listing).await else {
-            return None;
-        };
-        let last = entries.last().filter(|_| !end).map(|entry| entry.cookie);
-        self.owner.takes_up_to(dir, last);
-        Some(entries.iter().filter(|entry| entry.kind != FileKind::Dir).map(|entry| entry.inode).collect())
     }
 
     /// True if a publish of `len` bytes can probably be logged together with its bytes. Such bytes go into

@@ -75,7 +75,7 @@ impl File {
                 .upload_under(core.policy_of(inode).await?, &session, bytes.clone(), &ids)
                 .await?;
             if keeps {
-                core.transfers.sectors.put_block(block.id, &bytes);
+                core.transfers.sectors.put_block(&block, &bytes);
             }
             Ok(block)
         })

@@ -19,9 +19,10 @@ use super::unpublished::State;
 use super::{File, Inner, SIZE_MAX, attr_of};
 use crate::runtime;
 use crate::types::{
-    Attr, Cred, Extent, ExtentSource, FileKind, FsError, INLINE_LEN_MAX, MakeNode, Publish, Update,
+    Attr, Cred, Extent, ExtentSource, FileKind, FsError, INLINE_LEN_MAX, InodeId, MakeNode, Publish, Update,
 };
 use crate::wire::Applied;
+use crate::wire::claims::Written;
 
 /// A busy writer keeps a recalled claim until the claim is this old. Otherwise two competing writers would
 /// need three commands for each write: claim, publish, and end the claim.
@@ -213,6 +214,10 @@ impl File {
 impl Claimant for Inner {
     fn give_back(self: Arc<Self>, number: u64) -> BoxFuture<'static, ()> {
         Box::pin(File(self, None).give_back_claim(number))
+    }
+
+    fn written(&self, inode: InodeId) -> Option<Written> {
+        self.overlay.lock().written().filter(|_| self.inode == inode)
     }
 
     fn drop_idle_claim(&self) {

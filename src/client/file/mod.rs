@@ -30,6 +30,7 @@ mod logged;
 mod lost_writes;
 pub(super) mod overlay;
 mod own_changes;
+mod peek;
 pub(super) mod put;
 pub(super) mod reader;
 pub(super) mod replace;

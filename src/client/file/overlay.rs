@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use crate::runtime::{self, Instant};
 use crate::types::{Attr, Timestamp};
+use crate::wire::claims::Written;
 
 const S_ISUID: u32 = 0o4000;
 const S_ISGID: u32 = 0o2000;
@@ -37,6 +38,16 @@ impl Overlay {
         self.since.get_or_insert_with(runtime::now);
         self.unprivileged |= unprivileged;
         self.told = false;
+    }
+
+    /// The writes, as another client is told of them.
+    pub(super) fn written(&self) -> Option<Written> {
+        Some(Written { end: self.end, len: self.len, at: self.written_at?, unprivileged: self.unprivileged })
+    }
+
+    /// The writes of another client.
+    pub(super) fn of(Written { end, len, at, unprivileged }: Written) -> Self {
+        Self { end: end.min(i64::MAX as u64), len, written_at: Some(at), unprivileged, ..Self::default() }
     }
 
     /// The time of the last write.

@@ -9,8 +9,7 @@
 //!   read ──> plan (one query, reaching ahead for a sequential reader)
 //!              ├─ inline, holes             answer from the plan
 //!              ├─ read ahead already        wait for it, no copy
-//!              ├─ small                     fetch whole sectors or pages, and cache them
-//!              └─ else                      fetch from a data server
+//!              └─ else                      whole sectors or pages, through the caches
 //! ```
 //!
 //! Holds: the memory for read-ahead is bounded for all readers together; a random reader fetches only the
@@ -42,8 +41,8 @@ const WINDOW_MAX: u64 = 16 << 20;
 /// Simultaneous reads of a sequential reader may arrive out of order. A read within this distance of the
 /// expected offset still counts as sequential.
 const DISORDER: u64 = 4 << 20;
-/// Reads of up to this many bytes use the sector cache.
-const SMALL_MAX: u64 = 128 << 10;
+/// In a file up to this length, random reads fetch whole sectors: a thousand reads bring all of it.
+const BY_SECTORS_MAX: u64 = 64 << 20;
 /// Random reads of up to this many bytes may fetch pages instead of sectors.
 const BY_PAGES_MAX: u64 = 16 << 10;
 /// Maximum number of extents that one query asks for when a read is planned.
@@ -193,6 +192,10 @@ impl Reader {
             return Ok(Vec::new());
         }
         let _reading = Reading::begin(&self.ahead);
+        let is_first = self.found.lock().is_none();
+        if is_first && self.file.core().begins_to_read(self.file.inode()) {
+            Box::pin(self.file.core().read_ahead(self.file.inode())).await;
+        }
         let mut rounds = 0;
         let (own_end, layers, size, published) = loop {
             // Read the unpublished writes before the published bytes. If a flush publishes the writes in
@@ -260,7 +263,7 @@ impl Reader {
     /// `size` is the size of the file, and `len` is the length of the read. Whole sectors pay off if the
     /// reader is sequential, or if the cache will soon have the whole file.
     fn unit(&self, size: u64, len: u64) -> u32 {
-        let fits = index(size) <= self.file.core().connection.options.cache_max;
+        let fits = size <= BY_SECTORS_MAX && size <= self.file.core().transfers.sectors.capacity();
         if fits || len > BY_PAGES_MAX || self.ahead.lock().in_order > 0 { SECTOR_LEN } else { PAGE_LEN }
     }
 
@@ -329,7 +332,7 @@ impl Reader {
         let len = part(piece.len);
         let mut ahead = self.ahead.lock();
         if ahead.find(&block, from, len).is_some()
-            || self.file.core().transfers.sectors.has(block.id, from, len)
+            || self.file.core().transfers.sectors.has(&block, from, len)
         {
             return;
         }
@@ -339,7 +342,7 @@ impl Reader {
         // calls.
         let _home = self.file.core().connection.home.enter();
         let bytes = runtime::spawn("client-read-ahead", async move {
-            core.transfers.read_block(&block, from, len, core.deadline()).await.ok()
+            core.transfers.fetch(&block, from, len, SECTOR_LEN).await
         });
         let end = piece.offset + piece.len;
         ahead.chunks.push_back(Chunk { end, block, from, len, bytes: bytes.shared(), _room: room });
@@ -360,11 +363,7 @@ impl Reader {
         {
             return Ok(Ok(vec![bytes.slice(skip..skip + len as usize)]));
         }
-        let is_cached = self.file.core().transfers.sectors.has(block.id, from, len);
-        if (is_cached || piece.len <= SMALL_MAX)
-            && let Some(bytes) =
-                self.cached(&block, from, len, if is_cached { SECTOR_LEN } else { unit }).await
-        {
+        if let Some(bytes) = self.file.core().transfers.read_cached(&block, from, len, unit).await {
             return Ok(Ok(bytes));
         }
         self.read_planned(piece).await
@@ -379,42 +378,6 @@ impl Reader {
             Planned::Bytes(bytes) => Ok(vec![bytes]),
             Planned::Changed(_, block) => Err(block),
         })
-    }
-
-    /// Reads a part of a block in whole units, through the sector cache. `None` if no replica returns them.
-    async fn cached(&self, block: &BlockRef, from: u32, len: u32, unit: u32) -> Option<Vec<Bytes>> {
-        let core = self.file.core();
-        let (first, last) = (from / unit, (from + len - 1) / unit);
-        let mut found: Vec<Option<Bytes>> =
-            (first..=last).map(|i| core.transfers.sectors.get((block.id, unit, i))).collect();
-        if let (Some(a), Some(b)) =
-            (found.iter().position(Option::is_none), found.iter().rposition(Option::is_none))
-        {
-            let number = |i: usize| first + u32::try_from(i).unwrap_or(0);
-            let start = number(a) * unit;
-            let end = ((number(b) + 1) * unit).min(block.len);
-            let bytes = core.transfers.read_block(block, start, end - start, core.deadline()).await.ok()?;
-            for (slot, i) in found.iter_mut().zip(first..).take(b + 1).skip(a) {
-                let at = (i * unit - start) as usize;
-                let part = bytes.slice(at..bytes.len().min(at + unit as usize));
-                // Copy the bytes: a slice in the cache would keep the whole buffer in memory.
-                let kept = Bytes::copy_from_slice(&part);
-                core.transfers.sectors.put((block.id, unit, i), kept.clone());
-                *slot = Some(kept);
-            }
-        }
-        let mut out = Vec::with_capacity(found.len());
-        for (i, sector) in (first..).zip(found) {
-            let sector = sector?;
-            let start = i * unit;
-            let a = from.max(start) - start;
-            let b = (from + len).min(start + unit) - start;
-            if b as usize > sector.len() {
-                return None;
-            }
-            out.push(sector.slice(a as usize..b as usize));
-        }
-        Some(out)
     }
 }
 

@@ -493,11 +493,18 @@ impl Client {
     #[doc(hidden)]
     pub async fn shown_child_at(&self, parent: InodeId, name: Name) -> Result<(Attr, Duration), ClientError> {
         let query = Query::Steps { start: parent, names: vec![name] };
-        let (reply, ttl) = match self.core.show_by_records(&self.cred, &query).await {
-            Some((reply, ttl)) => (reply?, ttl),
-            None => (self.ask(query).await?, Duration::ZERO),
+        let mut shown = self.core.show_from_here(&self.cred, &query);
+        if shown.is_none() {
+            Box::pin(self.core.look_up_ahead(parent, &query)).await;
+            shown = self.core.show_by_records(&self.cred, &query).await;
+        }
+        let Some((reply, ttl)) = shown else {
+            let recalling = async { one(self.ask(query.clone()).await?) };
+            return Ok((Box::pin(self.or_peek(&query, recalling)).await?, Duration::ZERO));
         };
-        Ok((one(reply)?, ttl))
+        let attr = one(reply?)?;
+        self.core.ahead.names.used([attr.inode], crate::runtime::now());
+        Ok((attr, ttl))
     }
 
     /// The attributes of an inode, and how long a kernel may keep them.
@@ -509,7 +516,10 @@ impl Client {
         match self.core.show_by_records(&self.cred, &here(inode)).await {
             Some((reply, ttl)) => Ok((one(reply?)?, ttl)),
             // Use `getattr`, because older servers do not know `Query::Here`.
-            None => Ok((self.getattr(inode).await?, Duration::ZERO)),
+            None => Ok((
+                Box::pin(self.or_peek(&Query::GetAttr { inode }, self.getattr(inode))).await?,
+                Duration::ZERO,
+            )),
         }
     }
 
@@ -537,9 +547,14 @@ impl Client {
         limit: u32,
     ) -> Result<(Vec<Listed>, bool), ClientError> {
         let query = Query::List { inode, after, limit };
+        Box::pin(self.core.list_ahead(inode, after)).await;
         let asked = self.core.query_past_owners(&self.cred, &query, None, true, self.core.deadline());
         match Box::pin(asked).await?.result? {
-            QueryReply::Listed { entries, end } => Ok((entries, end)),
+            QueryReply::Listed { entries, end } => {
+                let inodes = entries.iter().map(|entry| entry.seen.attr.inode);
+                self.core.ahead.names.used(inodes, crate::runtime::now());
+                Ok((entries, end))
+            }
             other => Err(unexpected(&other)),
         }
     }

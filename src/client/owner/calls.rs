@@ -13,7 +13,7 @@ use super::super::metadata::session::Session;
 use super::log::{BATCH_LEN_MAX, Log};
 use super::{Ownership, State, SyncMark};
 use crate::runtime::{self, Instant};
-use crate::types::{Cookie, Cred, FileKind, InodeId, OwnerUpdate, Update, UpdateReply, UpdateResult};
+use crate::types::{Cred, FileKind, InodeId, OwnerUpdate, Update, UpdateReply, UpdateResult};
 use crate::wire::Applied;
 
 impl State {
@@ -30,7 +30,8 @@ impl State {
     }
 
     fn may_have(&self, inode: InodeId) -> bool {
-        self.owns(inode) || self.habits.may_take(inode, runtime::now())
+        let is_leaving = self.grant.as_ref().is_some_and(|grant| grant.leaving.contains(&inode));
+        self.owns(inode) || (!is_leaving && self.habits.may_take(inode, runtime::now()))
     }
 }
 
@@ -56,6 +57,11 @@ impl Ownership {
         let is_first = !state.log.ends_with_change();
         let result = grant.change(cred, update, packed_max, &mut state.log)?;
         state.counts.changes += u64::from(result.is_ok());
+        if let Some(entry) = state.log.newest().filter(|_| result.is_ok()) {
+            let changed = || entry.basis.versions().map(|(inode, _)| inode);
+            changed().for_each(|inode| state.habits.logged(inode, entry.at));
+            self.trail.used(changed(), entry.at);
+        }
         if is_first || state.log.fills_batch() {
             self.work.notify_one();
         }
@@ -82,22 +88,27 @@ impl Ownership {
         }
     }
 
-    /// Counts an update of `first` that needs `inodes`. `None` if they are not worth taking. Otherwise, true
-    /// if a program seems to remove a whole tree.
-    pub(crate) fn weigh(&self, update: &Update, first: InodeId, inodes: &[InodeId]) -> Option<bool> {
+    /// Counts an update that needs `inodes`, and that changes a name in `grown` or appends to it. True if
+    /// they are worth taking even alone; `None` if they must be left to other clients.
+    pub(crate) fn weigh(&self, grown: Option<InodeId>, inodes: &[InodeId]) -> Option<bool> {
         let (state, now) = (&mut *self.state.write(), runtime::now());
-        let removes_tree = state.habits.removes(matches!(update, Update::Unlink(_)), now);
-        let is_busy = state.habits.changes(first, now) || removes_tree || state.owns(first);
-        (is_busy && inodes.iter().all(|inode| state.may_have(*inode))).then_some(removes_tree)
+        let is_busy = grown.is_some_and(|inode| {
+            state.habits.changes(inode, now) || state.owns(inode) || self.trail.pays(now)
+        });
+        inodes.iter().all(|inode| state.may_have(*inode)).then_some(is_busy)
     }
 
-    /// Where the next files to take in `dir` begin.
-    pub(crate) fn taken_up_to(&self, dir: InodeId) -> Cookie {
-        self.state.read().habits.taken_up_to(dir)
+    /// True if the inode is not owned, and was not given up lately.
+    pub(crate) fn is_untried(&self, inode: InodeId) -> bool {
+        let state = self.state.read();
+        !state.owns(inode) && !state.habits.has_given_up(inode, runtime::now())
     }
 
-    pub(crate) fn takes_up_to(&self, dir: InodeId, last: Option<Cookie>) {
-        self.state.write().habits.takes_up_to(dir, last);
+    /// Counts a change of an inode in `dir`. True if taking the entries of `dir` ahead would have helped.
+    pub(crate) fn misses(&self, dir: InodeId, inode: InodeId) -> bool {
+        let is_untried = self.is_untried(inode);
+        let mut state = self.state.write();
+        is_untried && state.may_have(dir) && state.habits.misses_first(inode, runtime::now())
     }
 
     /// Those of `inodes` and `neighbours` that one request should take. `None` if one of `inodes` must be

@@ -4,22 +4,28 @@
 //! Taking an inode has a cost: one command in the raft log, and one request for the inode's records.
 //! Holds: only speed depends on this file, not correctness. The caller passes the current time to the methods
 //! as `now`.
+//! Not here: the inodes that are taken ahead of a program (`trail`).
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::time::Duration;
 
 use crate::runtime::Instant;
-use crate::types::{Cookie, InodeId, ROOT_INODE};
+use crate::types::{InodeId, ROOT_INODE};
 
 /// When the client changes an inode several times in a row, it sends this many of the changes to the cluster
 /// one by one. At the next change, it takes the inode.
 const CHANGES_MIN: u32 = 3;
 /// Two changes count as "in a row" if the second follows the first within this time.
 const GAP_MAX: Duration = Duration::from_secs(1);
-/// After this many removals in a row, a program is probably removing a tree.
-const REMOVALS_MIN: u32 = 8;
-/// After the client has given an inode up, it does not take the inode again for this long. So if several
+/// Owning an inode was worth a recall if the client has logged this many changes of it, over this time.
+const PAID: (u32, Duration) = (8, Duration::from_millis(100));
+/// After such a recall, the client leaves the inode to others for this long: enough for one look.
+const AVOIDED_MIN: Duration = Duration::from_millis(25);
+/// After any other recall, it waits twice as long as the last time, or at first this long. So if several
 /// clients change the same inode in turn, they seldom have to wait for a recall.
+const AVOIDED_FIRST: Duration = Duration::from_millis(1250);
+/// The longest of these waits.
 const AVOIDED: Duration = Duration::from_secs(5);
 /// If a grant ends because of recalls, or because taking inodes failed, the client takes no inode for this
 /// long.
@@ -47,20 +53,26 @@ impl Row {
 #[derive(Debug, Default)]
 pub(super) struct Habits {
     changes: BTreeMap<InodeId, Row>,
-    removals: Row,
-    /// For each directory that a program is emptying, the last entry that the client has tried to take.
-    taken_up_to: BTreeMap<InodeId, Cookie>,
-    avoided_until: BTreeMap<InodeId, Instant>,
+    misses: BTreeMap<InodeId, Row>,
+    /// For owned inodes: the number of logged changes, and the time of the first.
+    logged: BTreeMap<InodeId, (u32, Instant)>,
+    /// When an inode was given up, and for how long.
+    avoided: BTreeMap<InodeId, (Instant, Duration)>,
     paused_until: Option<Instant>,
     unpacked_until: Option<Instant>,
 }
 
+/// The entry of an inode. A full table begins anew.
+fn slot<T>(table: &mut BTreeMap<InodeId, T>, inode: InodeId) -> Entry<'_, InodeId, T> {
+    if table.len() >= INODES_MAX {
+        table.clear();
+    }
+    table.entry(inode)
+}
+
 impl Habits {
     fn row(&mut self, inode: InodeId) -> &mut Row {
-        if self.changes.len() >= INODES_MAX {
-            self.changes.clear();
-        }
-        self.changes.entry(inode).or_default()
+        slot(&mut self.changes, inode).or_default()
     }
 
     /// Counts a change of an inode. True if the inode is changed again and again.
@@ -73,34 +85,40 @@ impl Habits {
         self.row(dir).add(CHANGES_MIN, now);
     }
 
-    /// Counts the removals in a row. True while a program seems to remove a tree.
-    pub(super) fn removes(&mut self, is_removal: bool, now: Instant) -> bool {
-        if !is_removal {
-            self.removals = Row::default();
-        }
-        is_removal && self.removals.add(1, now) > REMOVALS_MIN
+    /// Counts a change of an inode that is not owned. True for the first in a row.
+    pub(super) fn misses_first(&mut self, inode: InodeId, now: Instant) -> bool {
+        slot(&mut self.misses, inode).or_default().add(1, now) == 1
     }
 
-    /// The cookie of the last entry of `dir` that the client has tried to take. The next files to take come
-    /// after that entry; 0 means the start of the directory.
-    pub(super) fn taken_up_to(&self, dir: InodeId) -> Cookie {
-        self.taken_up_to.get(&dir).copied().unwrap_or(Cookie(0))
+    /// Counts a change of an owned inode.
+    pub(super) fn logged(&mut self, inode: InodeId, now: Instant) {
+        let (count, _) = slot(&mut self.logged, inode).or_insert((0, now));
+        *count = count.saturating_add(1);
     }
 
-    /// Notes the last entry of `dir` that the client tries to take. `last` is `None` if the client has
-    /// reached the end of the directory.
-    pub(super) fn takes_up_to(&mut self, dir: InodeId, last: Option<Cookie>) {
-        if self.taken_up_to.len() >= INODES_MAX {
-            self.taken_up_to.clear();
-        }
-        match last {
-            Some(last) => self.taken_up_to.insert(dir, last),
-            None => self.taken_up_to.remove(&dir),
-        };
+    /// Notes that another client needs an owned inode. True if owning it was worth the recall.
+    pub(super) fn recalled(&mut self, inode: InodeId, now: Instant) -> bool {
+        let has_paid =
+            self.logged.get(&inode).is_some_and(|(count, since)| *count >= PAID.0 && now >= *since + PAID.1);
+        let longer = self
+            .avoided
+            .get(&inode)
+            .map_or(AVOIDED_FIRST, |(_, span)| (*span * 2).clamp(AVOIDED_MIN, AVOIDED));
+        self.avoid_for(inode, now, if has_paid { AVOIDED_MIN } else { longer });
+        has_paid
+    }
+
+    /// Notes that a release is durable. Only now does the time of the other clients begin.
+    pub(super) fn released(&mut self, inode: InodeId, now: Instant) {
+        self.avoided.entry(inode).and_modify(|(since, _)| *since = now);
+    }
+
+    pub(super) fn has_given_up(&self, inode: InodeId, now: Instant) -> bool {
+        self.avoided.get(&inode).is_some_and(|(since, _)| now < *since + AVOIDED)
     }
 
     pub(super) fn avoid(&mut self, inode: InodeId, now: Instant) {
-        self.avoid_until(inode, now + AVOIDED);
+        self.avoid_for(inode, now, AVOIDED);
     }
 
     /// Notes that this client releases an inode for an update of its own. The client avoids the inode (does
@@ -109,15 +127,17 @@ impl Habits {
     /// would then be avoided too. For example, renaming an avoided file releases its directory, and linking a
     /// file into an avoided directory releases that file.
     pub(super) fn gave_up(&mut self, inode: InodeId, now: Instant) {
-        let is_repeated = self.avoided_until.get(&inode).is_some_and(|until| now < *until + GAP_MAX);
-        self.avoid_until(inode, if is_repeated { now + AVOIDED } else { now });
+        let is_repeated = self.avoided_until(inode).is_some_and(|until| now < until + GAP_MAX);
+        self.avoid_for(inode, now, if is_repeated { AVOIDED } else { Duration::ZERO });
     }
 
-    fn avoid_until(&mut self, inode: InodeId, until: Instant) {
-        if self.avoided_until.len() >= INODES_MAX {
-            self.avoided_until.clear();
-        }
-        self.avoided_until.insert(inode, until);
+    fn avoid_for(&mut self, inode: InodeId, now: Instant, span: Duration) {
+        self.logged.remove(&inode);
+        *slot(&mut self.avoided, inode).or_insert((now, span)) = (now, span);
+    }
+
+    fn avoided_until(&self, inode: InodeId) -> Option<Instant> {
+        self.avoided.get(&inode).map(|(since, span)| *since + *span)
     }
 
     pub(super) fn pause(&mut self, now: Instant) {
@@ -125,7 +145,7 @@ impl Habits {
     }
 
     pub(super) fn may_take(&self, inode: InodeId, now: Instant) -> bool {
-        let until = self.paused_until.max(self.avoided_until.get(&inode).copied());
+        let until = self.paused_until.max(self.avoided_until(inode));
         inode != ROOT_INODE && until.is_none_or(|until| until <= now)
     }
 
@@ -145,6 +165,16 @@ impl Habits {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_look_costs_a_moment_and_a_rival_gets_more_and_more_time() {
+        let (mut habits, inode, start) = (Habits::default(), InodeId(7), crate::runtime::now());
+        (0..PAID.0).for_each(|_| habits.logged(inode, start));
+        let now = start + PAID.1;
+        assert!(habits.recalled(inode, now) && habits.may_take(inode, now + AVOIDED_MIN));
+        assert!((0..9).all(|_| !habits.recalled(inode, now)));
+        assert_eq!(habits.avoided_until(inode), Some(now + AVOIDED));
+    }
 
     #[test]
     fn an_inode_is_taken_again_unless_own_updates_need_it_twice_in_a_row() {

@@ -124,6 +124,10 @@ impl Log {
         self.left
     }
 
+    pub(super) fn newest(&self) -> Option<&Entry> {
+        self.entries.back()
+    }
+
     pub(super) fn entries(&self) -> impl Iterator<Item = &Entry> {
         self.entries.iter()
     }

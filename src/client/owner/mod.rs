@@ -34,11 +34,12 @@ use self::log::Log;
 use self::lost_log::Losses;
 pub use self::lost_log::SyncMark;
 pub use self::unstored::Unstored;
+use super::trail::Trail;
 use crate::runtime;
 use crate::types::{Claim, InodeId, Logged, Update};
 
 /// After this many recalls the whole grant ends, because another client is probably walking through all
-/// inodes of the grant.
+/// inodes of the grant. Recalls of inodes that were worth owning do not count.
 const RECALLS_MAX: u32 = 16;
 
 /// Statistics of a client's write-back mode.
@@ -68,6 +69,8 @@ pub struct WriteBackUse {
 pub(super) struct Ownership {
     is_on: AtomicBool,
     state: RwLock<State>,
+    /// Decides which inodes are taken ahead.
+    pub(super) trail: Trail,
     /// Wakes the sender.
     work: Notify,
     /// Notified when steps have left the log.
@@ -209,16 +212,21 @@ impl Ownership {
             return state.lost_number < Some(recalled.number & !Claim::GRANT);
         };
         let is_new = grant.records.has(recalled.inode);
-        grant.recalls += u32::from(is_new);
+        if is_new {
+            grant.recalls += u32::from(!state.habits.recalled(recalled.inode, runtime::now()));
+            self.trail.disturbed(recalled.inode, runtime::now());
+        } else if !state.habits.has_given_up(recalled.inode, runtime::now()) {
+            state.habits.avoid(recalled.inode, runtime::now());
+        }
         state.counts.recalled += u64::from(is_new);
         // The recalled id may be one that the grant has reserved for a future inode. The only way to release
         // such an id is to end the whole grant.
         let is_whole = recalled.inode == Claim::ALL_INODES || grant.records.reserves(recalled.inode);
         if is_whole || grant.recalls >= RECALLS_MAX {
             state.habits.pause(runtime::now());
-            state.end();
+            grant.end(&mut state.log);
         }
-        state.release(recalled.inode);
+        grant.release(recalled.inode, &mut state.log);
         state.log.hurry();
         self.work.notify_one();
         true

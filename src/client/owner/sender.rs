@@ -151,6 +151,7 @@ impl Sender {
             match (&entry.step, &mut state.grant) {
                 (Logged::Release(inode), Some(grant)) => {
                     grant.leaving.remove(inode);
+                    state.habits.released(*inode, runtime::now());
                 }
                 (Logged::End, grant) => *grant = None,
                 _ => {}
@@ -177,7 +178,7 @@ impl Sender {
                 Ok(block) => {
                     // Cache the block, because programs often read the small files that they have just
                     // written.
-                    self.transfers.sectors.put_block(block.id, &bytes);
+                    self.transfers.sectors.put_block(&block, &bytes);
                     self.with_grant(|grant| grant.packs.stored(&packed, block));
                     return (entries, Some(block));
                 }

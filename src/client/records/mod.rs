@@ -13,6 +13,7 @@
 //! not cached.
 //! Not here: the leader's side, which decides how long a lease lasts (`meta::recalls`). (Decision 0026.)
 
+mod ahead;
 mod ask;
 pub(super) mod kernel;
 mod own_updates;

@@ -1,0 +1,64 @@
+//! The attributes of a file whose writer, another client, needs long to publish.
+//!
+//! A `stat` on a mount recalls the claim like any query. If that takes a while, it also asks the writer what
+//! it has written, and the first answer counts.
+//! Holds: the result is what a `stat` by the writer showed at some moment of the call. (Decision 0047.)
+
+use std::time::Duration;
+
+use super::super::claims::exchange;
+use super::super::{Client, ClientError};
+use super::overlay::Overlay;
+use crate::runtime;
+use crate::types::{Attr, Claim, Query};
+use crate::wire::claims::Peek;
+
+/// The wait before the first peek. Most recalls end sooner, and then the file can be leased again.
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+/// The wait doubles up to this time, because older writers and servers never answer.
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+
+impl Client {
+    /// The result of `recalling`, or what the writer tells before that. Both are about the inode that
+    /// `query` finds.
+    pub(crate) async fn or_peek(
+        &self,
+        query: &Query,
+        recalling: impl Future<Output = Result<Attr, ClientError>>,
+    ) -> Result<Attr, ClientError> {
+        let peeking = async {
+            let mut pause = PAUSE_MIN;
+            loop {
+                runtime::sleep(pause).await;
+                if let Some(attr) = Box::pin(self.peek(query)).await {
+                    return attr;
+                }
+                pause = (pause * 2).min(PAUSE_MAX);
+            }
+        };
+        // Neither branch changes anything, and a writer that was recalled goes on publishing.
+        tokio::select! {
+            biased;
+            attr = recalling => attr,
+            attr = peeking => Ok(attr),
+        }
+    }
+
+    /// `None` also after an error, which the recall reports if it lasts.
+    async fn peek(&self, query: &Query) -> Option<Attr> {
+        let (claim, before) = self.claimed(query).await?;
+        let written = exchange::peek(&self.core.connection, Peek::Ask(claim)).await.ok()??;
+        // The writes belong to these attributes only if the file has not changed meanwhile.
+        let (still, mut attr) = self.claimed(query).await?;
+        Overlay::of(written).apply(&mut attr);
+        (still == claim && attr.version == before.version).then_some(attr)
+    }
+
+    /// The published attributes of a file that another client has claimed.
+    async fn claimed(&self, query: &Query) -> Option<(Claim, Attr)> {
+        let answer =
+            self.core.query_past_owners(&self.cred, query, None, false, self.core.deadline()).await.ok()?;
+        let claim = answer.claims.into_iter().find(|claim| !self.core.connection.is_own(claim.session))?;
+        Some((claim, answer.result.ok()?.attrs().pop()?.clone()))
+    }
+}

@@ -1,0 +1,195 @@
+//! Stories about programs that walk a tree which another client made (decisions 0046 and 0047). They count
+//! requests, which a simulation does exactly, and check that working ahead hides no change.
+
+use std::time::Duration;
+
+use pohmelfs::client::{Client, OpenOptions, Reader};
+use pohmelfs::runtime;
+use pohmelfs::types::{Attr, Cookie, FileKind, InodeId, Name, ROOT_INODE, Rename, RenameMode, SetAttr};
+
+use super::owner_stories::{mkdir, name};
+use super::stage::{SHORT, Stage};
+
+/// The tree has 6 directories, each with 8 directories of 20 files.
+const ENTRY_COUNT: u64 = 6 + 6 * 8 * 21;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Walk {
+    List,
+    Grep,
+    Chmod,
+    Rename,
+    Remove,
+}
+
+async fn write(client: &Client, dir: InodeId, text: &str, contents: &'static [u8]) {
+    let file = client.open_at(dir, &name(text), OpenOptions::writing()).await.unwrap().file;
+    file.write_at(0, contents.into()).await.unwrap();
+    file.close().await.unwrap();
+}
+
+async fn read(client: &Client, file: InodeId) -> Vec<u8> {
+    Reader::new(client.share(file).await.unwrap()).read(0, 4096).await.unwrap().concat()
+}
+
+async fn chmod(client: &Client, inode: InodeId, mode: u32) {
+    client.setattr_at(inode, SetAttr { mode: Some(mode), ..SetAttr::default() }, false).await.unwrap();
+}
+
+async fn find(client: &Client, dir: InodeId, name: Name) -> Attr {
+    client.shown_child_at(dir, name).await.unwrap().0
+}
+
+async fn fill(maker: &Client, parent: InodeId, text: &str, count: u32) -> InodeId {
+    let dir = mkdir(maker, parent, text).await.unwrap();
+    for n in 0..count {
+        write(maker, dir, &format!("{n}"), b"old").await;
+    }
+    dir
+}
+
+/// A new client that caches and writes back.
+fn mount(stage: &mut Stage) -> Client {
+    let client = stage.client(0);
+    client.set_cache_max(64 << 20);
+    client.start_write_back();
+    client
+}
+
+/// A cluster with the tree, and with a directory of 300 files.
+fn planted(seed: u64) -> (Stage, InodeId, InodeId) {
+    let mut stage = Stage::new(seed, [SHORT; 3]);
+    stage.set_round_trip(2);
+    let maker = mount(&mut stage);
+    let (tree, flat) = stage.run(async move {
+        let dirs = (fill(&maker, ROOT_INODE, "tree", 0).await, fill(&maker, ROOT_INODE, "flat", 300).await);
+        for upper in 0..6 {
+            let dir = fill(&maker, dirs.0, &format!("{upper}"), 0).await;
+            for lower in 0..8 {
+                fill(&maker, dir, &format!("{lower}"), 20).await;
+            }
+        }
+        maker.close().await;
+        dirs
+    });
+    (stage, tree, flat)
+}
+
+/// Makes the calls that a mount makes for such a program. Only `ls` sorts the names.
+async fn walk(client: &Client, dir: InodeId, how: Walk) {
+    let (mut entries, _) = client.page_with_attrs(dir, Cookie(2), 1000).await.unwrap();
+    if how == Walk::List {
+        entries.sort_by_key(|entry| entry.name.to_string());
+    }
+    for entry in entries {
+        let attr = find(client, dir, entry.name.clone()).await;
+        let is_dir = attr.kind == FileKind::Dir;
+        if how == Walk::Chmod {
+            chmod(client, attr.inode, 0o750).await;
+        }
+        if is_dir {
+            Box::pin(walk(client, attr.inode, how)).await;
+        }
+        match how {
+            Walk::Grep if !is_dir => assert_eq!(read(client, attr.inode).await, b"old"),
+            Walk::Rename => {
+                assert_eq!(attr.mode, 0o750);
+                let (to_name, mode) = (name(&format!("{}~", entry.name)), RenameMode::Replace);
+                client
+                    .rename_at(Rename {
+                        from_parent: dir,
+                        from_name: entry.name,
+                        to_parent: dir,
+                        to_name,
+                        mode,
+                    })
+                    .await
+                    .unwrap();
+            }
+            Walk::Remove if is_dir => client.rmdir_at(dir, entry.name).await.unwrap(),
+            Walk::Remove => assert!(
+                entry.name.to_string().ends_with('~') && client.unlink_at(dir, entry.name).await.is_ok()
+            ),
+            _ => {}
+        }
+    }
+}
+
+#[test]
+fn a_walk_of_any_kind_needs_few_requests() {
+    let (mut stage, tree, _) = planted(1);
+    let applied = |stage: &Stage| stage.status(0).unwrap().meta.unwrap().applied;
+    let counts = [Walk::List, Walk::Grep, Walk::Chmod, Walk::Rename, Walk::Remove].map(|how| {
+        stage.pass(600);
+        let (client, before) = (mount(&mut stage), applied(&stage));
+        let asked = stage.run(async move {
+            find(&client, ROOT_INODE, name("tree")).await;
+            walk(&client, tree, how).await;
+            client.clone().close().await;
+            assert_eq!(client.write_back_use().lost, 0);
+            client.record_use().asked
+        });
+        (how, asked, applied(&stage) - before)
+    });
+    println!("requests for records, and log entries, for {ENTRY_COUNT} entries: {counts:?}");
+    assert!(counts[0].1 < 6 * 8 / 2, "a listing brings the next directories");
+    assert!(counts.iter().all(|(_, asked, entries)| (1..ENTRY_COUNT / 12).contains(&(asked + entries))));
+}
+
+#[test]
+fn one_file_of_many_pays_for_one_and_working_ahead_hides_no_change() {
+    let (mut stage, _, flat) = planted(2);
+    let (walker, other) = (mount(&mut stage), stage.client(0));
+    stage.run(async move {
+        let file = |client, n: u32| find(client, flat, name(&format!("{n}")));
+        let first = file(&walker, 0).await.inode;
+        read(&walker, first).await;
+        chmod(&walker, first, 0o600).await;
+        assert_eq!(
+            (walker.record_use().asked, walker.lease_count(), walker.write_back_use().owned),
+            (2, 2, 0)
+        );
+
+        for n in 1..100 {
+            read(&walker, file(&walker, n).await.inode).await;
+        }
+        assert!(walker.lease_count() > 300 && walker.record_use().asked < 40, "{:?}", walker.record_use());
+        write(&other, flat, "200", b"new").await;
+        let changed = file(&walker, 200).await.inode;
+        assert_eq!(read(&walker, changed).await, b"new");
+
+        // The other client has a lease on a file that is taken ahead, and then changes another such file.
+        runtime::sleep(Duration::from_secs(1)).await;
+        file(&other, 99).await;
+        for n in 1..100 {
+            chmod(&walker, file(&walker, n).await.inode, 0o600).await;
+        }
+        assert!(walker.owns(changed), "{:?}", walker.write_back_use());
+        assert_eq!(file(&other, 99).await.mode, 0o600);
+        chmod(&other, changed, 0o444).await;
+        assert_eq!(file(&walker, 200).await.mode, 0o444);
+    });
+}
+
+#[test]
+fn a_log_that_others_follow_and_append_to_stays_in_write_back() {
+    let mut stage = Stage::new(3, [SHORT; 3]);
+    stage.set_round_trip(2);
+    let (job, other) = (mount(&mut stage), stage.client(0));
+    stage.run(async move {
+        let log = job.open("/log", OpenOptions::writing()).await.unwrap();
+        let followed = other.open("/log", OpenOptions::writing()).await.unwrap();
+        // There are more looks than a grant survives if they count against it.
+        for look in 0..20 {
+            for _ in 0..99 {
+                log.append("j".into()).await.unwrap();
+                runtime::sleep(Duration::from_millis(3)).await;
+            }
+            assert_eq!(followed.attr().await.unwrap().size, look * 100 + 99);
+            assert_eq!(followed.append("o".into()).await.unwrap(), look * 100 + 99);
+        }
+        let usage = job.write_back_use();
+        assert!(usage.changes > 1800 && (usage.recalled, usage.lost) == (20, 0), "{usage:?}");
+        assert_eq!(other.read_to_string("/log").await.unwrap(), ("j".repeat(99) + "o").repeat(20));
+    });
+}
