@@ -31,6 +31,7 @@ mod files;
 mod format;
 #[doc(hidden)]
 pub mod fuzz;
+mod hot;
 mod identity;
 mod index;
 mod open;
@@ -228,6 +229,7 @@ pub struct BlockStore {
     missing: Mutex<Vec<Lacking>>,
     index: Mutex<Index>,
     lately: Mutex<Lately>,
+    hot: hot::HotSectors,
     busy: Busy,
     counters: Counters,
 }
@@ -299,6 +301,7 @@ impl BlockStore {
             missing: Mutex::new(opened.missing),
             index: Mutex::default(),
             lately: Mutex::default(),
+            hot: hot::HotSectors::default(),
             busy: Busy::default(),
             counters: Counters::default(),
         };

@@ -61,8 +61,15 @@ impl BlockStore {
             return None;
         }
         let (_, copy) = self.by_turn(&entry).into_iter().next()?;
-        let way = if (start, end) == (0, entry.len) { self.way(id) } else { Way::Cached };
-        let (_, bytes) = copy.begin_read(entry.block(id), start, end, way).await.ok()?.ok()?;
+        let part = (id, entry.block(id).checksum, start, end);
+        let bytes = if let Some(bytes) = self.hot.get(&part).filter(|_| entry.bad == 0) {
+            bytes
+        } else {
+            let way = if (start, end) == (0, entry.len) { self.way(id) } else { Way::Cached };
+            let (_, bytes) = copy.begin_read(entry.block(id), start, end, way).await.ok()?.ok()?;
+            self.hot.note(part, &bytes);
+            bytes
+        };
         count(&self.counters.get_count, 1);
         count(&self.counters.get_bytes, bytes.len() as u64);
         Some(bytes)
