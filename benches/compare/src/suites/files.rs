@@ -201,6 +201,12 @@ impl<'a> Run<'a> {
         self.cold("`grep -r`, files/s", &through(GREP));
         self.second_run("grep -r", GREP, count);
         self.cold("`chmod -R`, files/s", &through("chmod -R o+w dir-*"));
+        self.cold("`chown -R`, files/s", &through("chown -R 1:1 dir-*"));
+        self.cold(
+            "reads in shuffled order, files/s",
+            &through("find dir-* -type f | shuf | xargs cat >/dev/null"),
+        );
+        self.cold("untar onto the tree, files/s", &through(UNTAR));
         self.cold("`rm -rf`, files/s", &through("rm -rf dir-*"));
     }
 

@@ -29,13 +29,16 @@ pub fn mount(plan: &Plan) -> Vec<Table> {
     sides.extend(
         clusters.iter().flat_map(|ours| MODES.map(|(name, mode)| Side::ours(ours, name, mode, None))),
     );
+    // Only the first build is sure to know the option.
+    sides.push(Side::ours(&clusters[0], "pagecache", "writeback,pagecache", None));
     let stats = output(clusters[0].command("stats").arg(&sides[first].root));
     let transport =
         stats.split_once("transport ").unwrap().1.split(|c: char| !c.is_alphabetic()).next().unwrap();
     let mut table = Table::new(format!("{method}\nOur mounts use the transport `{transport}`."))
         .ratio("write-through", "passthrough")
         .ratio("write-back", "passthrough")
-        .ratio("write-back", "MooseFS");
+        .ratio("write-back", "MooseFS")
+        .ratio("pagecache", "MooseFS");
     for _ in 0..plan.runs(3) {
         for part in PARTS.into_iter().filter(|part| plan.has(part)) {
             Run::part(part, plan, time, &mut sides, &mut table);
