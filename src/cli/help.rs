@@ -19,6 +19,7 @@ const WITHOUT_CLUSTER: &[&str] = &[
     "data",
     "umount",
     "stats",
+    "warm",
     "health",
     "version",
 ];

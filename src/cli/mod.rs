@@ -147,6 +147,8 @@ Examples:
     Umount(mount::UmountArgs),
     /// Show what a mount does: operations, latencies, caches, transport
     Stats(mount::StatsArgs),
+    /// Read files ahead of time into the caches of their mount
+    Warm(mount::WarmArgs),
     /// Work with files without a mount: ls, put, get, rm, du, df and more
     Fs(fs::FsArgs),
     /// Show where each byte of a file is stored: extents, blocks and the addresses of all replicas
@@ -309,6 +311,7 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
         Command::Mount(args) => mount::run(&global, &args),
         Command::Umount(args) => mount::umount(&global, &args),
         Command::Stats(args) => tool(&global, mount::stats(&args)),
+        Command::Warm(args) => tool(&global, mount::warm(&args)),
         Command::Fs(args) => tool(&global, fs::run(&global, &args)),
         Command::Locate(args) => tool(&global, locate::run(&global, &args)),
         Command::Check(args) => tool(&global, check::run(&global, &args)),

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::caches::{self, Caches};
 use super::ending::{self, Ending, NotStored};
 use super::fs::{Atime, FsOptions, MountFs};
 use super::fuse::{self, Mount, MountError, Notifier, Stats};
@@ -147,6 +148,18 @@ impl Service {
         warnings.iter().for_each(|warning| logs::warn!("{warning}"));
         let spare = matches!(behind, Behind::Other(_)).then(|| client.clone());
         Ok(Self { behind, spare, warnings })
+    }
+
+    /// Starts the caches of a new mount.
+    #[doc(hidden)]
+    pub async fn start_caches(&mut self, caches: Caches) {
+        let warning = match &self.behind {
+            Behind::Own(server) => caches.start(server.fs.client(), &server.tasks).await,
+            Behind::Other(joined) => caches.disk.map(|_| {
+                format!("-o cache has no effect: this mount shares the caches of {}", joined.with.display())
+            }),
+        };
+        self.warnings.extend(warning.inspect(|warning| logs::warn!("{warning}")));
     }
 
     /// The directory on which it is mounted.
@@ -305,6 +318,7 @@ impl Server {
         };
         let notifier = Notifier::default();
         let fs = MountFs::new(client.clone(), fs_options, notifier.clone());
+        fs.keep_pages(options.keeps_pages());
         let fuse = fuse::Options {
             ring_memory_max: options.memory_max / 8,
             subdir: subdir.to_owned(),
@@ -432,6 +446,7 @@ impl Status {
         let (cache_bytes, cache_hits, cache_misses) = client.cache_use();
         let (records, claims) = (client.record_use(), client.claim_use());
         let written = client.write_back_use();
+        let limit = (caches::MEMORY_LIMIT.to_owned(), client.cache_max().to_string());
         let micros = |d: Duration| u64::try_from(d.as_micros()).unwrap_or(u64::MAX);
         let op = |op: &fuse::OpSnapshot| OpStatus {
             name: op.name.to_owned(),
@@ -454,7 +469,7 @@ impl Status {
             cluster_id: client.map().cluster.to_string(),
             root: self.root.clone(),
             shares: self.shares,
-            settings: self.settings.clone(),
+            settings: self.settings.clone().into_iter().chain([limit]).collect(),
             session: client.session_id().map_or(0, |s| s.0),
             uptime_s: self.since.elapsed().as_secs(),
             transport: stats.negotiated.map_or_else(String::new, |n| n.transport.name().to_owned()),

@@ -138,6 +138,7 @@ pub(super) fn settings(options: &MountOptions) -> BTreeMap<String, String> {
         ("memory", options.memory_max.to_string()),
         ("transport", options.fuse.transport.name().to_owned()),
         ("sync", yes(options.fuse.sync)),
+        ("pagecache", yes(options.keeps_pages())),
         ("long_cookies", yes(options.long_cookies)),
         ("direct_io", options.fuse.direct_io.map_or_else(|| "auto".to_owned(), yes)),
         ("atime", options.atime.name().to_owned()),
@@ -268,6 +269,10 @@ impl Other {
             return Some(format!(
                 "the program of {other} serves that directory alone (it was mounted with the option separate, or by an older version)"
             ));
+        }
+        if !options.keeps_pages() && self.status.settings.get("pagecache").is_some_and(|value| value == "yes")
+        {
+            return Some(format!("{other} has pagecache=yes, not no"));
         }
         let ours = settings(options);
         let differs = options.asked.iter().find(|name| ours.get(**name) != self.status.settings.get(**name));

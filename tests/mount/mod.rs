@@ -9,6 +9,7 @@
 mod access_times;
 mod bad_input;
 mod bound_keys;
+mod caches;
 mod callers;
 mod capabilities;
 mod copies;

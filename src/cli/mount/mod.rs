@@ -9,6 +9,7 @@ mod helper;
 mod options;
 mod stats;
 mod umount;
+mod warm;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -21,7 +22,9 @@ pub(super) use self::helper::args_of_helper;
 pub(super) use self::stats::{StatsArgs, run as stats};
 pub(super) use self::umount::{UmountArgs, run as umount};
 
+pub(super) use self::warm::{WarmArgs, run as warm};
 use super::{Failure, Global, logging, run_to_end, runtime};
+use crate::mount::caches::Caches;
 use crate::mount::fuse::{Transport, remount};
 use crate::mount::service::{MountOptions, Service};
 use crate::mount::table;
@@ -37,7 +40,7 @@ In fstab, for a client that starts together with its servers:\n  \
 If root mounts a cluster on several directories, they are one filesystem, served by the program of the first mount until \
 the last one is unmounted. So programs can tell that two paths lead to the same file: otherwise `cp` or `mv` of a file onto \
 itself would destroy it. A mount is a filesystem of its own with -o separate, with another key, with other values of the \
-shared options (sync, transport, memory, timeout, writeback, long_cookies, direct_io), and for users other than root; a \
+shared options (sync, transport, memory, timeout, writeback, long_cookies, direct_io, pagecache), and for users other than root; a \
 warning says so.")]
 pub(crate) struct MountArgs {
     /// The directory to mount on
@@ -49,6 +52,8 @@ pub(crate) struct MountArgs {
     /// Mount options, separated by commas: ro, suid, dev, noexec, sync, allow_other, subdir=PATH, transport=,
     /// memory=, timeout=, connect_timeout=SECONDS (longest wait for a cluster that does not answer yet;
     /// default 10), log=FILE, fsname=NAME (shown as the source), separate (a filesystem of its own),
+    /// cache=DIR and cache_size=SIZE (keep what was read on a local disk; default 10G), pagecache (read
+    /// through the kernel's cache: faster, and exact at each open),
     /// writeback (changes are durable after fsync, or else within a second), nowriteback, long_cookies,
     /// direct_io (exact reads, but no shared mappings before Linux 6.6; the default from 6.6 on),
     /// nodirect_io, noatime, nodiratime, key=FILE, remount, and those that only mount(8) reads
@@ -58,7 +63,7 @@ pub(crate) struct MountArgs {
     #[arg(long, value_name = "TRANSPORT")]
     transport: Option<Transport>,
     /// Limit for buffers of file data, for instance 512M. Cached names, the write-back log and io_uring take
-    /// more memory [default: 256M]
+    /// more memory [default: 256M, and a cache of up to a quarter of the memory]
     #[arg(long, value_name = "SIZE", value_parser = options::size)]
     memory: Option<usize>,
     /// Longest time of an operation, in seconds. If no server answers, the operation fails after this time
@@ -98,7 +103,7 @@ pub(super) fn run(global: &Global, args: &MountArgs) -> Result<ExitCode, Failure
     if given.remount {
         return if args.fake { Ok(ExitCode::SUCCESS) } else { change_options(global, args, &given) };
     }
-    let atime = given.atime();
+    let (atime, caches) = (given.atime(), given.caches(&args.dir, args.memory).map_err(Failure::usage)?);
     let log_file = args.log_file.clone().or_else(|| given.log_file.clone());
     let cluster = global.servers()?;
     if args.fake {
@@ -129,6 +134,7 @@ pub(super) fn run(global: &Global, args: &MountArgs) -> Result<ExitCode, Failure
         (fuse.sync, "sync"),
         (fuse.direct_io.is_some(), "direct_io"),
         (given.long_cookies, "long_cookies"),
+        (given.page_cache, "pagecache"),
         (given.write_back.is_some(), "writeback"),
     ];
     let options = MountOptions {
@@ -154,7 +160,7 @@ pub(super) fn run(global: &Global, args: &MountArgs) -> Result<ExitCode, Failure
         .map_err(Failure::usage)?;
     logging::raise_file_limit();
     let ended = helper::enter(args.namespace.as_deref())
-        .and_then(|()| run_to_end(runtime(global)?, Box::pin(serve(&dir, args.tell, options))));
+        .and_then(|()| run_to_end(runtime(global)?, Box::pin(serve(&dir, args.tell, options, caches))));
     if args.tell
         && let Err(failure) = &ended
     {
@@ -189,7 +195,7 @@ fn is_mounted_so(args: &MountArgs) -> bool {
     there.is_some_and(|entry| std::fs::metadata(entry.dir).is_ok())
 }
 
-async fn serve(dir: &Path, tell: bool, options: MountOptions) -> Result<ExitCode, Failure> {
+async fn serve(dir: &Path, tell: bool, options: MountOptions, caches: Caches) -> Result<ExitCode, Failure> {
     let on = |kind| signal(kind).map_err(|e| Failure::new(format!("cannot listen for signals: {e}")));
     let (mut term, mut int) = (on(SignalKind::terminate())?, on(SignalKind::interrupt())?);
     let mut hang_up = on(SignalKind::hangup())?;
@@ -203,6 +209,7 @@ async fn serve(dir: &Path, tell: bool, options: MountOptions) -> Result<ExitCode
         _ = term.recv() => return Err(Failure::new("a signal stopped the mount: nothing is mounted")),
         _ = int.recv() => return Err(Failure::new("a signal stopped the mount: nothing is mounted")),
     };
+    service.start_caches(caches).await;
     service.close_spare_client().await;
     if tell {
         // Detach from the parent process only now. Until the directory is mounted, an automounter lets only

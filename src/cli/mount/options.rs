@@ -1,9 +1,10 @@
 //! Parses mount options, as mount(8) and fstab pass them, and the values of flags.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::config::units;
+use crate::mount::caches::Caches;
 use crate::mount::fs::Atime;
 use crate::mount::fuse::{self, Transport};
 
@@ -17,6 +18,8 @@ pub(super) const MEMORY: usize = 256 << 20;
 /// The largest value that is accepted for `list_ttl` and `call_window`. Neither option has an effect.
 const MILLISECONDS_MAX: Duration = Duration::from_secs(600);
 
+/// Default limit for the cache on a local disk, in bytes.
+const CACHE_SIZE: u64 = 10 << 30;
 /// The lowest memory limit. With less memory there would be no room for a block.
 const MEMORY_MIN: usize = 32 << 20;
 
@@ -28,6 +31,9 @@ pub(super) struct Given {
     pub(super) key: Option<PathBuf>,
     pub(super) transport: Option<Transport>,
     pub(super) memory: Option<usize>,
+    cache: Option<PathBuf>,
+    cache_size: Option<usize>,
+    pub(super) page_cache: bool,
     pub(super) timeout: Option<Duration>,
     /// True if `list_ttl` or `call_window` was given. These options had an effect only in release 0.1.
     pub(super) has_old_times: bool,
@@ -49,6 +55,33 @@ pub(super) struct Given {
 }
 
 impl Given {
+    /// The caches of a mount on `dir`. `memory` is the value of `--memory`.
+    ///
+    /// # Errors
+    /// If the options do not fit together.
+    pub(super) fn caches(&self, dir: &Path, memory: Option<usize>) -> Result<Caches, &'static str> {
+        match &self.cache {
+            None if self.cache_size.is_some() => {
+                return Err("-o cache_size needs a directory: add cache=DIR");
+            }
+            Some(cache)
+                if cache.is_relative()
+                    || std::path::absolute(dir).is_ok_and(|dir| cache.starts_with(dir)) =>
+            {
+                return Err("-o cache: give an absolute path on a local disk, outside the mount");
+            }
+            _ if self.page_cache && self.fuse.direct_io == Some(true) => {
+                return Err("-o pagecache and direct_io contradict each other: give one of them");
+            }
+            _ => {}
+        }
+        let mut caches = Caches::default();
+        caches.follows_memory = memory.or(self.memory).is_none();
+        caches.disk =
+            self.cache.clone().map(|dir| (dir, self.cache_size.map_or(CACHE_SIZE, |len| len as u64)));
+        Ok(caches)
+    }
+
     /// Which reads set access times.
     pub(super) const fn atime(&self) -> Atime {
         match (self.no_atime, self.no_dir_atime) {
@@ -129,14 +162,17 @@ pub(super) fn parse(list: &str, sloppy: bool) -> Result<Given, String> {
             }
             "atime" | "relatime" | "strictatime" | "noatime" => given.no_atime = name == "noatime",
             "diratime" | "nodiratime" => given.no_dir_atime = name == "nodiratime",
-            "direct_io" | "nodirect_io" if option != name => {
-                return Err(format!("-o {name} takes no value: use direct_io or nodirect_io"));
+            "direct_io" | "nodirect_io" | "writeback" | "nowriteback" | "pagecache" | "nopagecache"
+                if option != name =>
+            {
+                let on = name.trim_start_matches("no");
+                return Err(format!("-o {name} takes no value: use {on} or no{on}"));
             }
             "direct_io" | "nodirect_io" => given.fuse.direct_io = Some(name == "direct_io"),
             "long_cookies" => given.long_cookies = true,
-            "writeback" | "nowriteback" if option != name => {
-                return Err(format!("-o {name} takes no value: use writeback or nowriteback"));
-            }
+            "cache" => given.cache = Some(PathBuf::from(value("a directory")?)),
+            "cache_size" => given.cache_size = Some(size(value("a size")?).map_err(named)?),
+            "pagecache" | "nopagecache" => given.page_cache = name == "pagecache",
             "writeback" | "nowriteback" | "dirsync" => given.write_back = Some(name == "writeback"),
             "key" => given.key = Some(PathBuf::from(value("a file")?)),
             "log" => given.log_file = Some(PathBuf::from(value("a file")?)),
@@ -148,6 +184,7 @@ pub(super) fn parse(list: &str, sloppy: bool) -> Result<Given, String> {
                 return Err(format!(
                     "unknown option -o {name}: use ro, suid, dev, noexec, sync, allow_other, separate, subdir=PATH, \
                      transport=auto|uring|dev, memory=SIZE, timeout=SECONDS, connect_timeout=SECONDS, \
+                     cache=DIR, cache_size=SIZE, pagecache, \
                      writeback, nowriteback, noatime, long_cookies, direct_io, nodirect_io, \
                      key=FILE, log=FILE, fsname=NAME, and those of mount(8)"
                 ));

@@ -14,7 +14,7 @@ use crate::cli::fold::fold;
 use crate::cli::status::terminal_width;
 use crate::http::Exposition;
 use crate::mount::status::{self, MountStatus};
-use crate::mount::table;
+use crate::mount::{caches, table};
 
 /// Time between two updates with `--watch`.
 const WATCH_PERIOD: Duration = Duration::from_secs(2);
@@ -86,13 +86,15 @@ fn people(s: &MountStatus, before: Option<&MountStatus>) -> String {
         s.interrupts,
         s.session
     );
+    let limit = s.settings.get(caches::MEMORY_LIMIT).and_then(|text| text.parse().ok());
     let _ = writeln!(
         out,
-        "open: {} files, {} directories; dirty {}, cached {} ({} hits, {} misses); memory limit {}, resident {}",
+        "open: {} files, {} directories; dirty {}, cached {}{} ({} hits, {} misses); memory limit {}, resident {}",
         s.open_files,
         s.open_dirs,
         mib(s.dirty_bytes),
         mib(s.cache_bytes),
+        limit.map(|len| format!(" of {}", mib(len))).unwrap_or_default(),
         s.cache_hits,
         s.cache_misses,
         mib(s.memory_max),

@@ -79,7 +79,7 @@ impl MountFs {
     }
 
     pub(super) async fn getattr(&self, inode: InodeId) -> Result<Answer, Errno> {
-        if let Some(file) = self.shared.inodes.get(inode) {
+        if let Some(file) = self.shared.inodes.get(inode).filter(|_| !self.is_only_read(inode)) {
             // Includes this mount's unpublished writes.
             return Ok(self.attr_answer(&file.attr().await.map_err(|e| errno(&e))?));
         }

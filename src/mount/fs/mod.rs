@@ -30,6 +30,7 @@ mod mapped_writes;
 mod names;
 mod open_files;
 mod opening;
+mod page_cache;
 mod places;
 mod space;
 mod storing;
@@ -127,6 +128,7 @@ struct Shared {
     kernel: Arc<KernelCache>,
     /// True if files that programs may map are read and written through the kernel's cache.
     uses_page_cache: AtomicBool,
+    page_cache: page_cache::PageCache,
     losers: Losers,
     known: Known,
     askers: Askers,
@@ -149,6 +151,7 @@ impl MountFs {
             notifier,
             kernel,
             uses_page_cache: AtomicBool::new(false),
+            page_cache: page_cache::PageCache::default(),
             losers: Losers::default(),
             known: Known::default(),
             askers: Askers::default(),

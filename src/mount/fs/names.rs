@@ -51,7 +51,8 @@ impl MountFs {
     pub(super) fn ttl_of(&self, attr: &Attr, ttl: Duration) -> Duration {
         const SET_IDS: u32 = 0o6000;
         let sets_ids = attr.kind == FileKind::File && attr.mode & SET_IDS != 0;
-        if sets_ids || self.shared.inodes.get(attr.inode).is_some() { TTL } else { ttl }
+        let may_change = self.shared.inodes.get(attr.inode).is_some() && !self.is_only_read(attr.inode);
+        if sets_ids || may_change { TTL } else { ttl }
     }
 
     /// An entry that the kernel may cache, given that no other client changes it for `ttl`.

@@ -78,7 +78,7 @@ impl Drop for Opening<'_> {
 }
 
 impl Opening<'_> {
-    fn finish(mut self, cred: Cred, flags: u32) -> Opened {
+    fn finish(mut self, cred: Cred, flags: u32, reads_pages: bool) -> Opened {
         self.done = true;
         let file = self.file.clone();
         let shared = &self.fs.shared;
@@ -94,7 +94,7 @@ impl Opening<'_> {
         // (decision 0008). But before Linux 6.6, only cached files can be mapped shared. An append bypasses
         // the cache even there: the kernel would split it at the end of a page.
         let may_be_mapped = is_readable(flags) && flags & (flag::APPEND | flag::DIRECT) == 0;
-        let is_cached = may_be_mapped && shared.uses_page_cache.load(Ordering::Relaxed);
+        let is_cached = reads_pages || (may_be_mapped && shared.uses_page_cache.load(Ordering::Relaxed));
         let open = OpenFile {
             told: file.told(),
             reader: Reader::new(file.clone()),
@@ -152,8 +152,9 @@ impl MountFs {
         let is_fresh = pages.any()
             && flags & flag::TRUNCATE == 0
             && self.refresh_pages(&opening.file, &pages).await.is_ok();
-        let mut opened = opening.finish(cred, flags);
-        opened.flags.keep_cache = is_fresh;
+        let reads_pages = self.reads_pages(&attr, flags);
+        let mut opened = opening.finish(cred, flags, reads_pages);
+        opened.flags.keep_cache = (reads_pages && self.keeps_pages(&attr, flags, opened.handle)) || is_fresh;
         self.shared.losers.opened(caller.pid);
         Ok(Answer::Open(opened))
     }
@@ -206,7 +207,7 @@ impl MountFs {
             break (opening, self.with_own_writes(attr).await?, cred);
         };
         self.shared.losers.opened(caller.pid);
-        let opened = opening.finish(cred, flags);
+        let opened = opening.finish(cred, flags, false);
         Ok(Answer::Create(self.entry(&attr), opened))
     }
 
@@ -236,7 +237,7 @@ impl MountFs {
         let (attr, file) = made.map_err(|e| errno(&e))?;
         let cred = caller::writer(&caller, attr.mode);
         let opening = Opening { file: self.shared.inodes.adopt(file), fs: self, done: false };
-        Ok(Answer::Create(self.entry(&attr), opening.finish(cred, flags)))
+        Ok(Answer::Create(self.entry(&attr), opening.finish(cred, flags, false)))
     }
 
     /// Removes an opener. A task publishes the remaining unpublished writes.
@@ -300,6 +301,7 @@ impl MountFs {
     pub(super) async fn flush(&self, handle: u64, lock_owner: u64) -> Result<Answer, Errno> {
         let open = self.shared.files.get(handle).ok_or(Errno::BADF)?;
         let inode = open.file.inode();
+        self.shared.page_cache.closed(handle, &open);
         open.lockers.lock().remove(&lock_owner);
         // Register the close before the owner is forgotten. If the cluster grants the owner another lock
         // after that, the lock request then waits for this close.
