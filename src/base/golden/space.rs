@@ -1,0 +1,65 @@
+//! Samples of the messages and commands for quotas and the trash.
+
+use crate::types::space::*;
+use crate::types::{Cookie, Cred, FileKind, InodeId, Name, Timestamp};
+use crate::wire::PageTopic;
+use crate::wire::message::{MetaReply, MetaRequest};
+
+const DIR: InodeId = InodeId(300);
+pub(crate) const AMOUNT: Amount = Amount { bytes: 70_000, inodes: 4 };
+pub(crate) const LIMIT: Limit = Limit::new(Some(5), None);
+pub(crate) const TOTALS: TrashTotals =
+    TrashTotals { inodes: 1, bytes: 2, given_up: 3, gave_way: Some(Timestamp(4)), is_bypassed: true };
+const PAYER: Payer = Payer { dir: Some(DIR), owner: Some((6, 7)) };
+
+pub(super) fn updates() -> [SpaceUpdate; 6] {
+    [
+        SpaceUpdate::SetLimit { account: Account::Group(7), limit: LIMIT, force: true },
+        SpaceUpdate::Borrow { number: 2, payer: PAYER, need: AMOUNT },
+        SpaceUpdate::Repay(vec![2]),
+        SpaceUpdate::SetTrash { dir: DIR, keep_ms: Some(9) },
+        SpaceUpdate::Restore {
+            below: DIR,
+            inode: InodeId(3),
+            parent: InodeId(4),
+            name: Name::new("a").unwrap(),
+        },
+        SpaceUpdate::Empty(vec![DIR]),
+    ]
+}
+
+pub(super) const fn steps() -> [SpaceStep; 5] {
+    use SpaceStep::*;
+    [Count, Expire, GiveWay(AMOUNT), Bypass(true), FirstTrash { keep_ms: 9 }]
+}
+
+pub(super) fn requests() -> Vec<MetaRequest> {
+    let queries = [
+        SpaceQuery::Payer(DIR),
+        SpaceQuery::Room(DIR),
+        SpaceQuery::Quota(Account::Dir(DIR)),
+        SpaceQuery::Quotas { after: Some(Account::User(6)) },
+        SpaceQuery::Trash { below: DIR, after: InodeId(3) },
+        SpaceQuery::Keep(DIR),
+    ];
+    let past = PageTopic::Snapshot { number: 2, path: b"/a".into(), after: Cookie(3) };
+    let pages = [PageTopic::Holdings, PageTopic::Trash { path: b"/a".into() }, past].map(MetaRequest::Page);
+    queries.into_iter().map(|query| MetaRequest::Space { cred: Cred::root(), query }).chain(pages).collect()
+}
+
+pub(super) fn replies() -> Vec<MetaReply> {
+    let usage = Some(Usage { used: 1, size: 2, files: 3, dirs: 4 });
+    let quota = Quota { account: Account::Dir(DIR), path: b"/a".into(), limit: LIMIT, usage };
+    let (removed, expires) = (Timestamp(5), Timestamp(6));
+    let item =
+        Trashed { inode: DIR, path: b"a".into(), kind: FileKind::Dir, used: 2, by: 3, removed, expires };
+    let answers = [
+        SpaceAnswer::Payer(Some((PAYER, 0o44))),
+        SpaceAnswer::Room(Room { bytes: Some((1, 2)), inodes: None }),
+        SpaceAnswer::Quota(quota.clone()),
+        SpaceAnswer::Quotas { quotas: vec![quota], next: None },
+        SpaceAnswer::Trash { items: vec![item], next: Some(DIR) },
+        SpaceAnswer::Keep { keep_ms: 9, totals: TOTALS },
+    ];
+    answers.map(|answer| MetaReply::Space(Ok(answer))).into()
+}

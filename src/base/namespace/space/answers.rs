@@ -1,0 +1,192 @@
+//! Answers questions about quotas and the trash.
+//!
+//! The functions read through a run of commands that writes nothing, because a run caches the directories.
+
+use super::super::records::{Inode, read};
+use super::super::txn::{Step, Stop};
+use super::super::{Txn, View, ViewError, access, names};
+use super::records::{
+    self, EXPIRY, Expiry, ITEM, Item, LIMIT, LOOSE, Loose, SUMS, State, Sums, account_key, key,
+};
+use super::{sums, trash};
+use crate::types::space::{
+    Account, Limit, Payer, Quota, Room, SpaceAnswer, SpaceQuery, SpaceUpdate, TrashTotals, Trashed,
+};
+use crate::types::{Access, Cred, FsError, FsResult, InodeId, ROOT_INODE, Timestamp};
+
+/// A page ends when its paths have this many bytes.
+const PATHS_LEN_MAX: usize = 256 << 10;
+
+/// What the leader needs to know to choose its next step.
+#[derive(Clone, Copy, Debug)]
+pub struct Outlook {
+    /// True while the sums lack inodes.
+    pub is_counting: bool,
+    /// True if a directory has a rule of the trash, or once had one.
+    pub had_trash: bool,
+    /// The trash.
+    pub trash: TrashTotals,
+    /// When the next item expires.
+    pub next_expiry: Option<Timestamp>,
+}
+
+/// The state of the sums and the trash.
+///
+/// # Errors
+/// When the view cannot be read.
+pub fn outlook(view: &dyn View) -> Result<Outlook, ViewError> {
+    let state = State::of(view)?;
+    let first = if state.trash.inodes > 0 { records::page(view, EXPIRY, None, 1)?.pop() } else { None };
+    Ok(Outlook {
+        is_counting: state.has_sums() && !state.is_counted(),
+        had_trash: state.had_rule,
+        trash: state.trash,
+        next_expiry: first.map(|(_, Expiry(at))| at),
+    })
+}
+
+/// Answers a question of `cred`.
+///
+/// # Errors
+/// When the view cannot be read.
+pub fn answer(view: &dyn View, cred: &Cred, query: SpaceQuery) -> Result<FsResult<SpaceAnswer>, ViewError> {
+    match decide(&mut Txn::new(view), access::rights_of(view, cred)?, query) {
+        Ok(answer) => Ok(Ok(answer)),
+        Err(Stop::Fs(error)) => Ok(Err(error)),
+        Err(Stop::View(error)) => Err(error),
+    }
+}
+
+fn decide(txn: &mut Txn<'_>, cred: &Cred, query: SpaceQuery) -> Step<SpaceAnswer> {
+    let state = State::of(&txn.records)?;
+    Ok(match query {
+        SpaceQuery::Payer(_) if !state.has_limits() => SpaceAnswer::Payer(None),
+        SpaceQuery::Payer(id) => {
+            let inode = txn.inode(id)?;
+            let owner = (state.owner_limit_count > 0).then_some((inode.uid, inode.gid));
+            SpaceAnswer::Payer(Some((
+                Payer { dir: limited(txn, id, &inode)?.first().copied(), owner },
+                inode.mode,
+            )))
+        }
+        SpaceQuery::Room(id) => SpaceAnswer::Room(room(txn, id)?),
+        SpaceQuery::Quota(account) => SpaceAnswer::Quota(quota(txn, cred, account)?),
+        SpaceQuery::Quotas { after } => quotas(txn, cred, after)?,
+        SpaceQuery::Trash { below, after } => items(txn, cred, below, after)?,
+        SpaceQuery::Keep(dir) => {
+            SpaceAnswer::Keep { keep_ms: trash::rule(txn, None, dir)?.1, totals: state.trash }
+        }
+    })
+}
+
+/// The directories whose quotas limit the contents of an inode.
+fn limited(txn: &mut Txn<'_>, id: InodeId, inode: &Inode) -> Result<Vec<InodeId>, ViewError> {
+    let from = match inode.nlink {
+        _ if inode.is_dir() => Some(id),
+        0 => read::<Loose>(&txn.records, &key(LOOSE, id.0))?.map_or(Some(inode.parent), |loose| loose.dir),
+        _ => sums::place(id, inode),
+    };
+    sums::limited(txn, from)
+}
+
+fn room(txn: &mut Txn<'_>, id: InodeId) -> Step<Room> {
+    let (inode, mut room) = (txn.inode(id)?, Room::default());
+    for account in limited(txn, id, &inode)?.into_iter().map(Account::Dir) {
+        let limit: Limit = records::of(&txn.records, LIMIT, account)?;
+        let usage = records::of::<Sums>(&txn.records, SUMS, account)?.usage();
+        for (room, max, used) in
+            [(&mut room.bytes, limit.bytes, usage.used), (&mut room.inodes, limit.inodes, usage.inodes())]
+        {
+            let Some(max) = max else { continue };
+            let (_, free) = room.get_or_insert((used, u64::MAX));
+            *free = max.saturating_sub(used).min(*free);
+        }
+    }
+    Ok(room)
+}
+
+/// Users see their own quotas, and those of the directories that they may list.
+fn quota(txn: &mut Txn<'_>, cred: &Cred, account: Account) -> Step<Quota> {
+    let path = match account {
+        Account::Dir(dir) => {
+            access::require(&txn.dir(dir)?, cred, Access::READ)?;
+            let mut way = sums::way_up(txn, None, Some(dir))?;
+            way.retain(|dir| *dir != ROOT_INODE);
+            for dir in &way {
+                access::require(&txn.named(*dir)?, cred, Access::EXEC)?;
+            }
+            let path = path_of(txn, &way)?;
+            [b"/", path.strip_suffix(b"/").unwrap_or_default()].concat()
+        }
+        Account::User(uid) if cred.is_root() || cred.uid == uid => Vec::new(),
+        Account::Group(gid) if cred.is_root() || cred.in_group(gid) => Vec::new(),
+        Account::User(_) | Account::Group(_) => return Err(FsError::NotOwner.into()),
+    };
+    let records = &txn.records;
+    let is_counted = State::of(records)?.is_counted() && names::are_known(records)?;
+    let usage = is_counted.then_some(records::of::<Sums>(records, SUMS, account)?.usage());
+    Ok(Quota { account, path, limit: records::of(records, LIMIT, account)?, usage })
+}
+
+fn quotas(txn: &mut Txn<'_>, cred: &Cred, after: Option<Account>) -> Step<SpaceAnswer> {
+    let after = after.map(|account| account_key(LIMIT, account).to_vec());
+    let page = records::page::<Limit>(&txn.records, LIMIT, after.as_deref(), SpaceUpdate::LIST_MAX)?;
+    let (mut quotas, mut len) = (Vec::new(), 0);
+    for (count, (key, _)) in (1..).zip(page) {
+        let account = records::account_in(&key)?;
+        match quota(txn, cred, account) {
+            Ok(quota) => {
+                len += quota.path.len();
+                quotas.push(quota);
+            }
+            // It is hidden from the caller, or its directory was removed.
+            Err(Stop::Fs(_)) => {}
+            Err(unreadable) => return Err(unreadable),
+        }
+        if count == SpaceUpdate::LIST_MAX || len > PATHS_LEN_MAX {
+            return Ok(SpaceAnswer::Quotas { quotas, next: Some(account) });
+        }
+    }
+    Ok(SpaceAnswer::Quotas { quotas, next: None })
+}
+
+fn items(txn: &mut Txn<'_>, cred: &Cred, below: InodeId, after: InodeId) -> Step<SpaceAnswer> {
+    access::require(&txn.dir(below)?, cred, Access::EXEC)?;
+    let page = records::page::<Item>(&txn.records, ITEM, Some(&key(ITEM, after.0)), SpaceUpdate::LIST_MAX)?;
+    let (mut items, mut len) = (Vec::new(), 0);
+    for (count, (key, item)) in (1..).zip(page) {
+        let id = InodeId(records::last(&key)?);
+        if let Some(way) = trash::way_to(txn, cred, &item, below)?
+            && let inode = txn.named(id)?
+            && trash::is_for(&item, &inode, cred)
+        {
+            let mut path = path_of(txn, &way.dirs)?;
+            if way.is_broken {
+                path.extend(format!("#{}/", item.dir).bytes());
+            }
+            path.extend(item.name.as_bytes());
+            len += path.len();
+            let Item { by, removed, expires, .. } = item;
+            items.push(Trashed { inode: id, path, kind: inode.kind, used: inode.used, by, removed, expires });
+        }
+        if count == SpaceUpdate::LIST_MAX || len > PATHS_LEN_MAX {
+            return Ok(SpaceAnswer::Trash { items, next: Some(id) });
+        }
+    }
+    Ok(SpaceAnswer::Trash { items, next: None })
+}
+
+/// The names of living or trashed directories in reverse order, each followed by a slash.
+fn path_of(txn: &mut Txn<'_>, way: &[InodeId]) -> Result<Vec<u8>, ViewError> {
+    let mut path = Vec::new();
+    for &id in way.iter().rev() {
+        let dir = txn.named(id)?;
+        let name = match dir.nlink {
+            0 => read::<Item>(&txn.records, &key(ITEM, id.0))?.map(|item| item.name),
+            _ => names::name_of(&txn.records, id, &dir)?,
+        };
+        path.extend(name.map_or_else(|| format!("#{id}").into_bytes(), |name| name.as_bytes().to_vec()));
+        path.push(b'/');
+    }
+    Ok(path)
+}

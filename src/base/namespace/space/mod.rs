@@ -1,0 +1,112 @@
+//! Sums, quotas and the trash (decision 0049).
+//!
+//! No operation knows of them. `apply` runs each change through [`accounted`], which looks at what was
+//! written: it moves the sums, takes the change back if it exceeds a quota, and keeps what has lost its last
+//! name. Holds: a cluster without quotas and trash pays one cached read for each change.
+//!
+//! Reading order: `records`, `sums`, `quotas`, `trash`, `answers`, `verify`.
+
+mod answers;
+mod quotas;
+mod records;
+mod sums;
+#[cfg(test)]
+mod tests;
+mod trash;
+mod verify;
+
+pub use answers::{Outlook, answer, outlook};
+pub(super) use quotas::session_ended;
+pub(super) use records::{TAGS, is_in_trash, survives_restore};
+pub(super) use verify::verify;
+
+use self::records::State;
+use super::Txn;
+use super::command::Caller;
+use super::txn::{Step, Stop};
+use crate::types::space::{SpaceStep, SpaceUpdate};
+use crate::types::{FsError, Timestamp, Update, UpdateReply};
+
+/// Who makes a change.
+#[derive(Clone, Copy)]
+pub(super) enum Author<'a> {
+    Leader,
+    /// A caller that waits for the answer, so that a quota may refuse the update.
+    Waiting(&'a Caller<'a>, &'a Update),
+    /// A caller whose call has returned: the update comes from an owner's log.
+    Returned(&'a Caller<'a>),
+}
+
+/// Calls `run`, which makes one change, and does the accounting for it.
+pub(super) fn accounted(
+    txn: &mut Txn<'_>,
+    author: Author<'_>,
+    run: &mut dyn FnMut(&mut Txn<'_>) -> Step<UpdateReply>,
+) -> Step<UpdateReply> {
+    let state = State::of(&txn.records)?;
+    if !state.has_sums() && state.rule_count == 0 {
+        return run(txn);
+    }
+    let superblock = txn.founded()?.clone();
+    let (reply, before) = txn.noting_writes(run);
+    if let Err(Stop::View(_)) = reply {
+        return reply;
+    }
+    if state.has_sums() {
+        let moves = sums::Moves::of(txn, &before, state.counted_below)?;
+        if let Author::Waiting(caller, update) = author
+            && state.has_limits()
+            && let Some(refusal) = quotas::refusal(&txn.records, &moves, caller, update)?
+        {
+            txn.take_back(before, superblock)?;
+            return Err(refusal.into());
+        }
+        moves.store(&txn.records)?;
+    }
+    if let Author::Waiting(caller, _) | Author::Returned(caller) = author
+        && state.rule_count > 0
+    {
+        trash::follow(txn, &before, caller)?;
+    }
+    for (id, old) in &before.inodes {
+        if old.as_ref().is_some_and(|old| old.is_dir()) && txn.any_inode(*id)?.is_none() {
+            records::forget_dir(&txn.records, *id)?;
+        }
+    }
+    reply
+}
+
+pub(super) fn update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &SpaceUpdate) -> Step<UpdateReply> {
+    let bounded = |len| if len > SpaceUpdate::LIST_MAX { Err(FsError::Invalid) } else { Ok(()) };
+    match update {
+        SpaceUpdate::SetLimit { account, limit, force } => quotas::set(txn, *account, *limit, *force)?,
+        SpaceUpdate::Borrow { number, payer, need } => {
+            return quotas::lend(txn, caller, *number, *payer, *need).map(UpdateReply::Lent);
+        }
+        SpaceUpdate::Repay(numbers) => {
+            bounded(numbers.len())?;
+            numbers.iter().try_for_each(|number| quotas::repay(&txn.records, caller.session, *number))?;
+        }
+        SpaceUpdate::SetTrash { dir, keep_ms } => trash::set(txn, *dir, *keep_ms)?,
+        SpaceUpdate::Restore { below, inode, parent, name } => {
+            return trash::restore(txn, caller, *below, *inode, *parent, name).map(UpdateReply::Attr);
+        }
+        SpaceUpdate::Empty(inodes) => {
+            bounded(inodes.len())?;
+            inodes.iter().try_for_each(|inode| trash::free(txn, *inode, caller.at))?;
+        }
+    }
+    Ok(UpdateReply::Done)
+}
+
+pub(super) fn step(txn: &mut Txn<'_>, at: Timestamp, step: SpaceStep) -> Step<UpdateReply> {
+    match step {
+        SpaceStep::Count => sums::count_more(txn)?,
+        SpaceStep::Expire => trash::shrink(txn, at, None)?,
+        SpaceStep::GiveWay(rest) => trash::shrink(txn, at, Some(rest))?,
+        SpaceStep::Bypass(is_on) => State::change(&txn.records, |state| state.trash.is_bypassed = is_on)?,
+        SpaceStep::FirstTrash { .. } if State::of(&txn.records)?.had_rule => {}
+        SpaceStep::FirstTrash { keep_ms } => trash::set(txn, crate::types::ROOT_INODE, Some(keep_ms))?,
+    }
+    Ok(UpdateReply::Done)
+}

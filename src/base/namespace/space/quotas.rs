@@ -1,0 +1,167 @@
+//! Limits, and the loans that let a mount return from a call before the cluster has seen the change.
+//!
+//! Holds: no loan and no ordinary update takes usage and loans together beyond a limit. So whatever was paid
+//! from a loan fits, unless the limit was lowered or the file has moved since.
+//! Not here: spending a loan (`client/loans`).
+
+use super::super::command::Caller;
+use super::super::records::read;
+use super::super::txn::{Overlay, Step};
+use super::super::{Txn, View, ViewError};
+use super::records::{self, LENT, LIMIT, LOAN, Lent, Loan, SUMS, State, Sums, account_key, key, loan_key};
+use super::sums::{self, Moves};
+use crate::types::space::{Account, Amount, Limit, Payer, ROOM_IS_LENT, SpaceUpdate};
+use crate::types::{FsError, SessionId, Timestamp, Update};
+
+/// A loan takes this part of the free room, so that other mounts find room too.
+const LOAN_PARTS: u64 = 8;
+/// The largest loan: enough for some tenths of a second of the fastest writer.
+const LOAN_MAX: Amount = Amount { bytes: 256 << 20, inodes: 16_384 };
+/// A smaller loan would cost more commands than it saves.
+const LOAN_MIN: Amount = Amount { bytes: 256 << 10, inodes: 8 };
+/// Maximum number of quotas behind one loan, which must fit into a record.
+const ACCOUNTS_MAX: usize = 256;
+/// For how long an update that waits for lent room stops new loans. Its client asks again much sooner.
+const WANTED_MS: u64 = 1_000;
+
+pub(super) fn set(txn: &mut Txn<'_>, account: Account, limit: Limit, force: bool) -> Step<()> {
+    if let Account::Dir(dir) = account {
+        txn.dir(dir)?;
+    }
+    let old: Limit = records::of(&txn.records, LIMIT, account)?;
+    let usage = records::of::<Sums>(&txn.records, SUMS, account)?.usage();
+    let is_low = |new: Option<u64>, old, used| new != old && new.is_some_and(|max| max < used);
+    if !force
+        && (is_low(limit.bytes, old.bytes, usage.used) || is_low(limit.inodes, old.inodes, usage.inodes()))
+    {
+        return Err(FsError::Quota.into());
+    }
+    if !State::of(&txn.records)?.has_sums() {
+        sums::count_more(txn)?;
+    }
+    if limit != old {
+        records::put_limit(&txn.records, account, limit)?;
+        // Clients forget their payers and loans when they hear of a new epoch.
+        let superblock = txn.founded()?;
+        superblock.epoch = superblock.epoch.next();
+    }
+    Ok(())
+}
+
+/// Why the quotas refuse an update with these moves, if they do.
+pub(super) fn refusal(
+    records: &Overlay<'_>,
+    moves: &Moves,
+    caller: &Caller<'_>,
+    update: &Update,
+) -> Result<Option<FsError>, ViewError> {
+    let mut crowded = Vec::new();
+    for (&account, &moved) in &moves.sums {
+        let mut growth = moved;
+        growth += -moves.excused.get(&account).copied().unwrap_or_default();
+        if growth.used <= 0 && growth.inodes() <= 0 {
+            continue;
+        }
+        let Some(limit) = read::<Limit>(records, &account_key(LIMIT, account))? else { continue };
+        let total = moves.total(records, account)?.usage();
+        let exceeds = |lent: Amount| {
+            let is_over =
+                |max: Option<u64>, used: u64, lent| max.is_some_and(|max| used.saturating_add(lent) > max);
+            (growth.used > 0 && is_over(limit.bytes, total.used, lent.bytes))
+                || (growth.inodes() > 0 && is_over(limit.inodes, total.inodes(), lent.inodes))
+        };
+        if exceeds(Amount::default()) {
+            return Ok(Some(FsError::Quota));
+        }
+        if exceeds(records::of::<Lent>(records, LENT, account)?.amount)
+            && !is_paid(records, caller, update, account)?
+        {
+            crowded.push(account);
+        }
+    }
+    let until = caller.at.plus_millis(WANTED_MS);
+    for account in &crowded {
+        records::change(records, &account_key(LENT, *account), |lent: &mut Lent| lent.wanted_until = until)?;
+    }
+    Ok((!crowded.is_empty()).then_some(ROOM_IS_LENT))
+}
+
+/// True for a publish of writes that have returned under a loan. Such a publish brings their time.
+fn is_paid(
+    view: &dyn View,
+    caller: &Caller<'_>,
+    update: &Update,
+    account: Account,
+) -> Result<bool, ViewError> {
+    Ok(matches!(update, Update::Publish(publish) if publish.mtime.is_some())
+        && loans(view, caller.session)?.iter().any(|(_, loan)| loan.accounts.contains(&account)))
+}
+
+fn loans(view: &dyn View, session: SessionId) -> Result<Vec<(Vec<u8>, Loan)>, ViewError> {
+    records::page(view, &key(LOAN, session.0), None, usize::MAX)
+}
+
+/// Fails with [`FsError::Quota`] if the room is too small for a loan. `None` if nothing limits the payer.
+pub(super) fn lend(
+    txn: &mut Txn<'_>,
+    caller: &Caller<'_>,
+    number: u64,
+    payer: Payer,
+    need: Amount,
+) -> Step<Option<Amount>> {
+    let mut accounts = Vec::from_iter(sums::limited(txn, payer.dir)?.into_iter().map(Account::Dir));
+    let records = &txn.records;
+    for account in payer.owner.into_iter().flat_map(|(uid, gid)| [Account::User(uid), Account::Group(gid)]) {
+        accounts.extend(records::has_limit(records, account)?.then_some(account));
+    }
+    if accounts.is_empty() {
+        return Ok(None);
+    }
+    let (key, mut amount) = (loan_key(caller.session, number), LOAN_MAX);
+    for &account in &accounts {
+        let (limit, lent): (Limit, Lent) =
+            (records::of(records, LIMIT, account)?, records::of(records, LENT, account)?);
+        if caller.at < lent.wanted_until {
+            return Err(FsError::Quota.into());
+        }
+        let usage = records::of::<Sums>(records, SUMS, account)?.usage();
+        let share = |max: Option<u64>, used, lent, min| {
+            let share =
+                max.map_or(u64::MAX, |max| max.saturating_sub(used).saturating_sub(lent) / LOAN_PARTS);
+            if share < min { 0 } else { share }
+        };
+        amount.bytes = amount.bytes.min(share(limit.bytes, usage.used, lent.amount.bytes, LOAN_MIN.bytes));
+        amount.inodes =
+            amount.inodes.min(share(limit.inodes, usage.inodes(), lent.amount.inodes, LOAN_MIN.inodes));
+    }
+    let is_too_much =
+        accounts.len() > ACCOUNTS_MAX || loans(records, caller.session)?.len() >= SpaceUpdate::LIST_MAX;
+    if amount.minus(need).is_none() || is_too_much || records.get(&key)?.is_some() {
+        return Err(FsError::Quota.into());
+    }
+    for account in &accounts {
+        records::change(records, &account_key(LENT, *account), |lent: &mut Lent| {
+            lent.amount.bytes += amount.bytes;
+            lent.amount.inodes += amount.inodes;
+            lent.wanted_until = Timestamp::default();
+        })?;
+    }
+    records.put(&key, &Loan { amount, accounts })?;
+    Ok(Some(amount))
+}
+
+pub(super) fn repay(records: &Overlay<'_>, session: SessionId, number: u64) -> Result<(), ViewError> {
+    let key = loan_key(session, number);
+    let Some(loan) = read::<Loan>(records, &key)? else { return Ok(()) };
+    for account in loan.accounts {
+        records::change(records, &account_key(LENT, account), |lent: &mut Lent| {
+            lent.amount = lent.amount.minus(loan.amount).unwrap_or_default();
+        })?;
+    }
+    records.delete(&key)
+}
+
+pub(crate) fn session_ended(txn: &Txn<'_>, session: SessionId) -> Result<(), ViewError> {
+    let records = &txn.records;
+    loans(records, session)?.iter().try_for_each(|(key, _)| repay(records, session, records::last(key)?))
+}

@@ -1,0 +1,343 @@
+//! The records of sums, quotas and the trash, and their keys.
+//!
+//! ```text
+//! 30                       state
+//! 31 kind:1 id:8           sums of an account
+//! 32 kind:1 id:8           limit of an account
+//! 33 kind:1 id:8           all loans of an account together
+//! 34 session:8 number:8    loan
+//! 35 inode:8               where a file without a name counts
+//! 36 00 inode:8            rule of the trash on a directory
+//! 36 01 inode:8            item in the trash
+//! 37 time:8 inode:8        the items, by the time at which they expire
+//! ```
+
+use std::ops::{AddAssign, ControlFlow, Neg, RangeInclusive};
+
+use serde::{Deserialize, Serialize};
+
+use super::super::keys::Range;
+use super::super::records::{Record, read};
+use super::super::txn::Overlay;
+use super::super::view::{corrupt, scan};
+use super::super::{View, ViewError};
+use crate::types::space::{Account, Amount, Limit, TrashTotals, Usage};
+use crate::types::{InodeId, Name, SessionId, Timestamp};
+
+pub(crate) const TAGS: RangeInclusive<u8> = 0x30..=0x37;
+const STATE: &[u8] = &[0x30];
+pub(super) const SUMS: &[u8] = &[0x31];
+pub(super) const LIMIT: &[u8] = &[0x32];
+pub(super) const LENT: &[u8] = &[0x33];
+pub(super) const LOAN: &[u8] = &[0x34];
+pub(super) const LOOSE: &[u8] = &[0x35];
+pub(super) const RULE: &[u8] = &[0x36, 0];
+pub(super) const ITEM: &[u8] = &[0x36, 1];
+pub(super) const EXPIRY: &[u8] = &[0x37];
+
+pub(super) fn key(table: &[u8], number: u64) -> Vec<u8> {
+    [table, &number.to_be_bytes()].concat()
+}
+
+pub(super) fn account_key(table: &[u8], account: Account) -> [u8; 10] {
+    let (kind, id) = match account {
+        Account::Dir(dir) => (0, dir.0),
+        Account::User(uid) => (1, uid.into()),
+        Account::Group(gid) => (2, gid.into()),
+    };
+    let mut key = [kind; 10];
+    key[0] = table[0];
+    key[2..].copy_from_slice(&id.to_be_bytes());
+    key
+}
+
+pub(super) fn loan_key(session: SessionId, number: u64) -> Vec<u8> {
+    key(&key(LOAN, session.0), number)
+}
+
+pub(super) fn expiry_key(at: Timestamp, inode: InodeId) -> Vec<u8> {
+    key(&key(EXPIRY, at.0.max(0).unsigned_abs()), inode.0)
+}
+
+fn wrong(key: &[u8]) -> ViewError {
+    corrupt(format!("key {key:02x?} is of no table that this program knows"))
+}
+
+/// The number at the end of a key.
+pub(super) fn last(key: &[u8]) -> Result<u64, ViewError> {
+    key.last_chunk().map(|number| u64::from_be_bytes(*number)).ok_or_else(|| wrong(key))
+}
+
+pub(super) fn account_in(key: &[u8]) -> Result<Account, ViewError> {
+    let id = last(key)?;
+    match (key.len(), key[1], u32::try_from(id)) {
+        (10, 0, _) => Ok(Account::Dir(InodeId(id))),
+        (10, 1, Ok(uid)) => Ok(Account::User(uid)),
+        (10, 2, Ok(gid)) => Ok(Account::Group(gid)),
+        _ => Err(wrong(key)),
+    }
+}
+
+/// Up to `max` records whose keys begin with `prefix` and come after `after`.
+pub(super) fn page<T: Record>(
+    view: &dyn View,
+    prefix: &[u8],
+    after: Option<&[u8]>,
+    max: usize,
+) -> Result<Vec<(Vec<u8>, T)>, ViewError> {
+    let mut found = Vec::new();
+    scan(view, &Range::prefix(prefix).behind(after.unwrap_or(prefix)), |key, value| {
+        found.push((key.to_vec(), T::decode(value)?));
+        Ok(if found.len() < max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+    })?;
+    Ok(found)
+}
+
+/// An account's record in `table`. A default value is not stored.
+pub(super) fn of<T: Record + Default>(
+    view: &dyn View,
+    table: &[u8],
+    account: Account,
+) -> Result<T, ViewError> {
+    Ok(read(view, &account_key(table, account))?.unwrap_or_default())
+}
+
+/// Changes a record whose default value is not stored.
+pub(super) fn change<T: Record + Default + PartialEq>(
+    records: &Overlay<'_>,
+    key: &[u8],
+    change: impl FnOnce(&mut T),
+) -> Result<(), ViewError> {
+    let mut record = read(records, key)?.unwrap_or_default();
+    change(&mut record);
+    if record == T::default() { records.delete(key) } else { records.put(key, &record) }
+}
+
+/// What is in use in this cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct State {
+    /// The sums include the inodes below this id: 0 before the first quota, and at last `u64::MAX`.
+    pub(super) counted_below: InodeId,
+    pub(super) dir_limit_count: u64,
+    pub(super) owner_limit_count: u64,
+    pub(super) rule_count: u64,
+    pub(super) had_rule: bool,
+    pub(super) trash: TrashTotals,
+}
+
+impl State {
+    pub(super) fn of(view: &dyn View) -> Result<Self, ViewError> {
+        Ok(read(view, STATE)?.unwrap_or_default())
+    }
+
+    pub(super) fn change(records: &Overlay<'_>, edit: impl FnOnce(&mut Self)) -> Result<(), ViewError> {
+        change(records, STATE, edit)
+    }
+
+    pub(super) const fn has_sums(&self) -> bool {
+        self.counted_below.0 > 0
+    }
+
+    pub(super) const fn is_counted(&self) -> bool {
+        self.counted_below.0 == u64::MAX
+    }
+
+    pub(super) const fn has_limits(&self) -> bool {
+        self.dir_limit_count > 0 || self.owner_limit_count > 0
+    }
+}
+
+/// A [`Usage`], or a difference of two. Three sparse files could overflow 64 bits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Sums {
+    pub(super) used: i128,
+    pub(super) size: i128,
+    pub(super) files: i128,
+    pub(super) dirs: i128,
+}
+
+impl Sums {
+    pub(super) fn usage(self) -> Usage {
+        let [used, size, files, dirs] = [self.used, self.size, self.files, self.dirs]
+            .map(|sum| u64::try_from(sum.max(0)).unwrap_or(u64::MAX));
+        Usage { used, size, files, dirs }
+    }
+
+    pub(super) const fn inodes(self) -> i128 {
+        self.files.saturating_add(self.dirs)
+    }
+}
+
+impl AddAssign for Sums {
+    fn add_assign(&mut self, other: Self) {
+        self.used = self.used.saturating_add(other.used);
+        self.size = self.size.saturating_add(other.size);
+        self.files = self.files.saturating_add(other.files);
+        self.dirs = self.dirs.saturating_add(other.dirs);
+    }
+}
+
+impl Neg for Sums {
+    type Output = Self;
+
+    fn neg(self) -> Self {
+        let [used, size, files, dirs] =
+            [self.used, self.size, self.files, self.dirs].map(i128::saturating_neg);
+        Self { used, size, files, dirs }
+    }
+}
+
+/// The room of an account that is reserved for mounts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Lent {
+    pub(super) amount: Amount,
+    /// An update waits for this room, so the account gives no loan until then.
+    pub(super) wanted_until: Timestamp,
+}
+
+/// The same amount, reserved in each of some accounts.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Loan {
+    pub(super) amount: Amount,
+    pub(super) accounts: Vec<Account>,
+}
+
+/// A file without a name counts with what it has grown since it lost the name. So a removal makes room at
+/// once, and yet nobody can write beyond a quota into a removed file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Loose {
+    /// The nearest directory with a quota. The directories below it may be removed before the file is freed.
+    pub(super) dir: Option<InodeId>,
+    pub(super) uncounted: u64,
+}
+
+/// For how long the trash keeps what is removed below a directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Rule {
+    pub(super) keep_ms: u64,
+}
+
+/// An inode in the trash. It has this record in place of that of an orphan.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Item {
+    pub(super) dir: InodeId,
+    pub(super) name: Name,
+    /// The directory whose rule applied. The item is shown there if a directory in between is gone.
+    pub(super) top: InodeId,
+    pub(super) by: u32,
+    pub(super) removed: Timestamp,
+    pub(super) expires: Timestamp,
+    /// What it adds to the totals.
+    pub(super) bytes: u64,
+}
+
+/// The time at which an item expires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Expiry(pub(super) Timestamp);
+
+macro_rules! records {
+    ($($record:ty = $name:literal;)*) => {
+        $(impl Record for $record { const NAME: &'static str = $name; })*
+    };
+}
+
+records! {
+    State = "state of quotas";
+    Sums = "sums";
+    Limit = "limit";
+    Lent = "lent room";
+    Loan = "loan";
+    Loose = "file without a name";
+    Rule = "rule of the trash";
+    Item = "item in the trash";
+    Expiry = "expiry";
+}
+
+pub(super) fn has_limit(view: &dyn View, account: Account) -> Result<bool, ViewError> {
+    Ok(view.get(&account_key(LIMIT, account))?.is_some())
+}
+
+pub(super) fn put_limit(records: &Overlay<'_>, account: Account, limit: Limit) -> Result<(), ViewError> {
+    let more = i64::from(limit != Limit::default()) - i64::from(has_limit(records, account)?);
+    change(records, &account_key(LIMIT, account), |old| *old = limit)?;
+    State::change(records, |state| {
+        let is_dir = matches!(account, Account::Dir(_));
+        let count = if is_dir { &mut state.dir_limit_count } else { &mut state.owner_limit_count };
+        *count = count.saturating_add_signed(more);
+    })
+}
+
+pub(super) fn put_rule(records: &Overlay<'_>, dir: InodeId, rule: Option<Rule>) -> Result<(), ViewError> {
+    let key = key(RULE, dir.0);
+    let more = i64::from(rule.is_some()) - i64::from(records.get(&key)?.is_some());
+    rule.map_or_else(|| records.delete(&key), |rule| records.put(&key, &rule))?;
+    State::change(records, |state| {
+        state.rule_count = state.rule_count.saturating_add_signed(more);
+        state.had_rule |= rule.is_some();
+    })
+}
+
+/// Deletes the records of a directory that was freed.
+pub(super) fn forget_dir(records: &Overlay<'_>, dir: InodeId) -> Result<(), ViewError> {
+    records.delete(&account_key(SUMS, Account::Dir(dir)))?;
+    let lent = account_key(LENT, Account::Dir(dir));
+    change(records, &lent, |lent: &mut Lent| lent.wanted_until = Timestamp::default())?;
+    put_limit(records, Account::Dir(dir), Limit::default())?;
+    put_rule(records, dir, None)
+}
+
+pub(crate) fn is_in_trash(view: &dyn View, inode: InodeId) -> Result<bool, ViewError> {
+    Ok(view.get(&key(ITEM, inode.0))?.is_some())
+}
+
+/// Validates a record of a dump. False for loans, which end with their sessions.
+pub(crate) fn survives_restore(key: &[u8], value: &[u8]) -> Result<bool, ViewError> {
+    let is = |table: &[u8], len: usize| key.starts_with(table) && key.len() == len;
+    match () {
+        () if is(STATE, 1) => State::decode(value).map(|_| true),
+        () if is(SUMS, 10) => account_in(key).and(Sums::decode(value)).map(|_| true),
+        () if is(LIMIT, 10) => account_in(key).and(Limit::decode(value)).map(|_| true),
+        () if is(LENT, 10) || is(LOAN, 17) => Ok(false),
+        () if is(LOOSE, 9) => Loose::decode(value).map(|_| true),
+        () if is(RULE, 10) => Rule::decode(value).map(|_| true),
+        () if is(ITEM, 10) => Item::decode(value).map(|_| true),
+        () if is(EXPIRY, 17) => Expiry::decode(value).map(|_| true),
+        () => Err(wrong(key)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::golden::space::{AMOUNT, LIMIT as MAX, TOTALS};
+
+    #[test]
+    fn golden_records_of_quotas_and_the_trash() {
+        fn of<T: Record>(key: &[u8], record: &T) -> crate::golden::Sample {
+            survives_restore(key, &record.encode()).unwrap();
+            (format!("{}: key and value", T::NAME), [key, &record.encode()].concat())
+        }
+        let (dir, at, name) = (InodeId(300), Timestamp(5), Name::new("a").unwrap());
+        let state = State {
+            counted_below: dir,
+            dir_limit_count: 2,
+            owner_limit_count: 3,
+            rule_count: 4,
+            had_rule: true,
+            trash: TOTALS,
+        };
+        let item = Item { dir, name, top: InodeId(2), by: 3, removed: at, expires: Timestamp(6), bytes: 7 };
+        let samples = vec![
+            of(STATE, &state),
+            of(&account_key(SUMS, Account::Dir(dir)), &Sums { used: 1, size: 2, files: 3, dirs: 4 }),
+            of(&account_key(LIMIT, Account::User(6)), &MAX),
+            of(&account_key(LENT, Account::Group(7)), &Lent { amount: AMOUNT, wanted_until: at }),
+            of(&loan_key(SessionId(2), 3), &Loan { amount: AMOUNT, accounts: vec![Account::User(6)] }),
+            of(&key(LOOSE, 3), &Loose { dir: Some(dir), uncounted: 4 }),
+            of(&key(RULE, 3), &Rule { keep_ms: 9 }),
+            of(&key(ITEM, 3), &item),
+            of(&expiry_key(at, dir), &Expiry(at)),
+        ];
+        crate::golden::check("space_records", samples);
+    }
+}

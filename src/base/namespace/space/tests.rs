@@ -1,0 +1,282 @@
+//! Random histories with `check` after each command, and stories of loans and the trash.
+
+use super::super::ops::fixture::{Bench, name};
+use super::super::{Command, Op, Reply, Txn, apply, check, orphans};
+use super::{answer, outlook};
+use crate::types::space::{
+    Account, Amount, Limit, Payer, Quota, ROOM_IS_LENT, SpaceAnswer, SpaceQuery, SpaceStep, SpaceUpdate,
+    Trashed,
+};
+use crate::types::{
+    Cookie, Cred, Extent, ExtentSource, FileKind, FsError, InodeId, Level, Link, MakeNode, MakeUnnamed,
+    Publish, Query, QueryReply, ROOT_INODE, Rename, RenameMode, SetAttr, SetAttrs, Timestamp, Unlink, Update,
+    UpdateReply,
+};
+
+fn bench() -> Bench {
+    let mut bench = Bench::new();
+    (2..=4).for_each(|level| drop(bench.command(Op::RaiseLevel(Level(level))).unwrap()));
+    bench
+}
+
+fn user(uid: u32) -> Cred {
+    Cred { uid, gid: uid, groups: Vec::new() }
+}
+
+fn op(bench: &mut Bench, uid: u32, update: Update) -> Op {
+    bench.request = bench.request.next();
+    let (session, request) = (bench.session, bench.request);
+    Op::Client { session, request, lowest_unanswered: request, cred: user(uid), update }
+}
+
+fn run(bench: &mut Bench, uid: u32, update: Update) -> Reply {
+    let op = op(bench, uid, update);
+    let reply = bench.command(op);
+    assert_eq!(check(&bench.view).unwrap(), [""; 0]);
+    reply
+}
+
+fn make(bench: &mut Bench, parent: InodeId, text: &str, kind: FileKind) -> InodeId {
+    bench.made(MakeNode { parent, kind, mode: 0o777, ..bench.file(text) })
+}
+
+fn limit(account: Account, bytes: Option<u64>, inodes: Option<u64>, force: bool) -> Update {
+    Update::Space(SpaceUpdate::SetLimit { account, limit: Limit::new(bytes, inodes), force })
+}
+
+fn write(inode: InodeId, offset: u64, len: u64) -> Publish {
+    let extents = vec![Extent { offset, len, source: ExtentSource::Zero }];
+    Publish { inode, extents, grow_to: None, append: false, mtime: None }
+}
+
+fn unlink(parent: InodeId, text: &str, dir: bool) -> Update {
+    Update::Unlink(Unlink { parent, name: name(text), dir })
+}
+
+fn quota(bench: &Bench, account: Account) -> Option<Quota> {
+    let SpaceAnswer::Quota(quota) =
+        answer(&bench.view, &user(0), SpaceQuery::Quota(account)).unwrap().ok()?
+    else {
+        panic!("no quota")
+    };
+    Some(quota)
+}
+
+fn trash(bench: &Bench, uid: u32, below: InodeId) -> Vec<Trashed> {
+    match answer(&bench.view, &user(uid), SpaceQuery::Trash { below, after: InodeId(0) }).unwrap() {
+        Ok(SpaceAnswer::Trash { items, next: None }) => items,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Directory, name, inode and kind of everything below `dir`.
+fn tree(bench: &Bench, dir: InodeId) -> Vec<(InodeId, String, InodeId, bool)> {
+    let list = Query::ReadDir { inode: dir, after: Cookie(0), limit: 4096, with_attrs: false };
+    let Ok(QueryReply::Page { entries, .. }) = bench.ask(&list) else { return Vec::new() };
+    let own = |entry: &crate::types::DirEntry| {
+        (dir, entry.name.to_string(), entry.inode, entry.kind == FileKind::Dir)
+    };
+    entries.iter().flat_map(|entry| tree(bench, entry.inode).into_iter().chain([own(entry)])).collect()
+}
+
+struct Dice(u64);
+
+impl Dice {
+    fn below(&mut self, bound: u64) -> u64 {
+        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (self.0 >> 33) % bound
+    }
+
+    fn of<T: Clone>(&mut self, things: &[T]) -> Option<T> {
+        things.get(usize::try_from(self.below(things.len().max(1) as u64)).unwrap()).cloned()
+    }
+}
+
+fn draw(bench: &mut Bench, dice: &mut Dice) -> Option<Op> {
+    let all = tree(bench, ROOT_INODE);
+    let dirs = Vec::from_iter(all.iter().filter(|entry| entry.3).map(|entry| entry.2).chain([ROOT_INODE]));
+    let (parent, text, uid) = (dice.of(&dirs)?, dice.of(&["a", "b", "c"])?, dice.of(&[0, 1, 2])?);
+    let loose = Vec::from_iter(orphans(&bench.view, None, 100).unwrap().iter().map(|orphan| orphan.inode));
+    let trashed = Vec::from_iter(trash(bench, 0, ROOT_INODE).iter().map(|item| item.inode));
+    let any = [all.iter().map(|entry| entry.2).collect(), loose.clone(), trashed.clone()].concat();
+    let update = match dice.below(24) {
+        0..=4 => {
+            let kind =
+                dice.of(&[FileKind::Dir, FileKind::Dir, FileKind::File, FileKind::File, FileKind::Fifo])?;
+            Update::Make(MakeNode { parent, kind, mode: 0o777, ..bench.file(text) })
+        }
+        5..=8 => Update::Publish(write(dice.of(&any)?, dice.below(200), 1 + dice.below(100))),
+        9..=11 => {
+            let ((from_parent, from, ..), mode) =
+                (dice.of(&all)?, dice.of(&[RenameMode::Replace, RenameMode::Exchange])?);
+            Update::Rename(Rename {
+                from_parent,
+                from_name: name(&from),
+                to_parent: parent,
+                to_name: name(text),
+                mode,
+            })
+        }
+        12 => dice.of(&all).map(|(parent, text, _, dir)| unlink(parent, &text, dir))?,
+        13 => {
+            let names = tree(bench, parent).into_iter().take(4);
+            Update::UnlinkMany(
+                names.map(|(parent, text, _, dir)| Unlink { parent, name: name(&text), dir }).collect(),
+            )
+        }
+        14 | 15 => Update::Link(Link { inode: dice.of(&any)?, parent, name: name(text) }),
+        16 => Update::MakeUnnamed(MakeUnnamed { parent, mode: 0o777, umask: 0, linkable: true }),
+        17 => {
+            let set = SetAttr { uid: Some(uid), size: dice.of(&[None, Some(20)])?, ..SetAttr::default() };
+            return Some(op(
+                bench,
+                0,
+                Update::SetAttrs(SetAttrs { inode: dice.of(&any)?, set, by_handle: true }),
+            ));
+        }
+        18 => {
+            let account =
+                dice.of(&[Account::Dir(parent), Account::Dir(parent), Account::User(1), Account::Group(2)])?;
+            limit(account, dice.of(&[None, Some(150), Some(400)])?, dice.of(&[None, Some(8)])?, true)
+        }
+        19 => Update::Space(SpaceUpdate::SetTrash {
+            dir: parent,
+            keep_ms: dice.of(&[None, Some(0), Some(9), Some(9)])?,
+        }),
+        20 | 21 => Update::Space(SpaceUpdate::Restore {
+            below: ROOT_INODE,
+            inode: dice.of(&trashed)?,
+            parent,
+            name: name(text),
+        }),
+        22 => Update::Space(SpaceUpdate::Empty(vec![dice.of(&trashed)?])),
+        _ => return Some(Op::FreeOrphans(loose)),
+    };
+    Some(op(bench, uid, update))
+}
+
+/// `check` counts all sums anew. Besides, a refused update leaves nothing behind, no removal is refused, and
+/// the state does not depend on how the log is divided into runs.
+#[test]
+fn sums_and_trash_stay_exact_in_random_histories() {
+    let (mut refused, mut restored) = (0, 0);
+    for seed in 0..16 {
+        let (mut bench, mut at_once, mut dice, mut log) = (bench(), bench(), Dice(seed), Vec::new());
+        for _ in 0..300 {
+            let Some(op) = draw(&mut bench, &mut dice) else { continue };
+            let before = bench.without_replies();
+            log.push(Command { at: bench.now, op: op.clone() });
+            let reply = bench.command(op.clone());
+            assert_eq!(check(&bench.view).unwrap(), [""; 0], "seed {seed}: {op:?}");
+            let Op::Client { update, .. } = &op else { continue };
+            if reply == Err(FsError::Quota) {
+                assert!(bench.without_replies() == before, "seed {seed}: {op:?}");
+                assert!(!matches!(update, Update::Unlink(_) | Update::UnlinkMany(_)), "seed {seed}: {op:?}");
+                refused += 1;
+            }
+            restored +=
+                u32::from(reply.is_ok() && matches!(update, Update::Space(SpaceUpdate::Restore { .. })));
+        }
+        let mut txn = Txn::new(&at_once.view);
+        log.iter().for_each(|command| drop(apply(&mut txn, command).unwrap()));
+        let changes = txn.finish();
+        at_once.view.store(&changes);
+        assert!(at_once.view.records == bench.view.records, "seed {seed}");
+        let inodes =
+            std::collections::BTreeSet::from_iter(tree(&bench, ROOT_INODE).iter().map(|entry| entry.2));
+        let usage = quota(&bench, Account::Dir(ROOT_INODE)).unwrap().usage.unwrap();
+        assert_eq!(usage.inodes(), inodes.len() as u64, "seed {seed}");
+        for (key, value) in &bench.view.records {
+            super::super::dump_record(key, value).unwrap();
+        }
+    }
+    assert!(refused > 30 && restored > 10, "{refused} refused, {restored} restored");
+}
+
+#[test]
+fn files_that_change_while_they_are_counted_count_once() {
+    let mut bench = bench();
+    let (a, b) =
+        (make(&mut bench, ROOT_INODE, "a", FileKind::Dir), make(&mut bench, ROOT_INODE, "b", FileKind::Dir));
+    for number in 0..1100 {
+        let file = Update::Make(MakeNode { parent: a, ..bench.file(&number.to_string()) });
+        let op = op(&mut bench, 0, file);
+        bench.command(op).unwrap();
+    }
+    run(&mut bench, 0, limit(Account::Dir(b), Some(100), None, false)).unwrap();
+    assert!(outlook(&bench.view).unwrap().is_counting);
+    for file in [b.next(), InodeId(b.0 + 1100)] {
+        run(&mut bench, 0, Update::Publish(write(file, 0, 10))).unwrap();
+    }
+    let mode = RenameMode::Replace;
+    let rename =
+        Rename { from_parent: ROOT_INODE, from_name: name("a"), to_parent: b, to_name: name("a"), mode };
+    run(&mut bench, 0, Update::Rename(rename)).unwrap();
+    bench.command(Op::Space(SpaceStep::Count)).unwrap();
+    let usage = quota(&bench, Account::Dir(b)).unwrap().usage.unwrap();
+    assert_eq!((usage.used, usage.files, usage.dirs), (20, 1100, 1));
+    assert_eq!(run(&mut bench, 0, limit(Account::Dir(b), Some(19), None, false)), Err(FsError::Quota));
+}
+
+#[test]
+fn lent_room_is_kept_for_its_borrower_and_a_removed_file_is_no_way_around() {
+    const MIB: u64 = 1 << 20;
+    let mut bench = bench();
+    let dir = make(&mut bench, ROOT_INODE, "dir", FileKind::Dir);
+    let file = make(&mut bench, dir, "file", FileKind::File);
+    let mut send = |update| run(&mut bench, 0, update);
+    send(limit(Account::Dir(dir), Some(80 * MIB), None, false)).unwrap();
+    let (payer, need) = (Payer { dir: Some(dir), owner: None }, Amount { bytes: 1, inodes: 0 });
+    let borrow = |number| Update::Space(SpaceUpdate::Borrow { number, payer, need });
+    assert!(matches!(send(borrow(1)), Ok(UpdateReply::Lent(Some(lent))) if lent.bytes == 10 * MIB));
+    assert_eq!(send(Update::Publish(write(file, 0, 71 * MIB))), Err(ROOM_IS_LENT));
+    assert_eq!(send(borrow(2)), Err(FsError::Quota), "the update that waits comes first");
+    send(Update::Publish(write(file, 0, 70 * MIB))).unwrap();
+    send(Update::Publish(write(file, 0, 79 * MIB).written(Timestamp(1)))).unwrap();
+    send(Update::Space(SpaceUpdate::Repay(vec![1]))).unwrap();
+    send(Update::Publish(write(file, 0, 80 * MIB))).unwrap();
+    assert_eq!(send(Update::Publish(write(file, 80 * MIB, 1))), Err(FsError::Quota));
+    send(unlink(dir, "file", false)).unwrap();
+    send(Update::Publish(write(file, 80 * MIB, 80 * MIB))).unwrap();
+    assert_eq!(send(Update::Publish(write(file, 160 * MIB, 1))), Err(FsError::Quota));
+    bench.command(Op::FreeOrphans(vec![file])).unwrap();
+    bench.now = bench.now.plus_millis(2_000);
+    run(&mut bench, 0, borrow(3)).unwrap();
+    run(&mut bench, 0, Update::CloseSession).unwrap();
+}
+
+#[test]
+fn the_trash_shows_a_tree_to_its_remover_until_it_expires_or_gives_way() {
+    let mut bench = bench();
+    let [home, other] = ["home", "other"].map(|text| make(&mut bench, ROOT_INODE, text, FileKind::Dir));
+    let dir = make(&mut bench, home, "dir", FileKind::Dir);
+    let [file, _, _] =
+        [(dir, "a"), (dir, "b"), (home, "c")].map(|(dir, text)| make(&mut bench, dir, text, FileKind::File));
+    run(&mut bench, 0, Update::Space(SpaceUpdate::SetTrash { dir: home, keep_ms: Some(1_000) })).unwrap();
+    for update in [unlink(dir, "a", false), unlink(dir, "b", false), unlink(home, "dir", true)] {
+        run(&mut bench, 7, update).unwrap();
+    }
+    let paths = |bench: &Bench, uid, below| {
+        Vec::from_iter(trash(bench, uid, below).iter().map(|item| item.path().display().to_string()))
+            .join(" ")
+    };
+    assert_eq!(paths(&bench, 7, ROOT_INODE), "home/dir home/dir/a home/dir/b");
+    for (uid, below) in [(8, home), (7, other)] {
+        assert_eq!(paths(&bench, uid, below), "");
+        let restore = SpaceUpdate::Restore { below, inode: file, parent: other, name: name("mine") };
+        assert_eq!(run(&mut bench, uid, Update::Space(restore)), Err(FsError::NotFound));
+    }
+    for step in
+        [SpaceStep::Expire, SpaceStep::GiveWay(Amount { bytes: 0, inodes: 2 }), SpaceStep::Bypass(true)]
+    {
+        bench.command(Op::Space(step)).unwrap();
+    }
+    run(&mut bench, 7, unlink(home, "c", false)).unwrap();
+    assert_eq!(paths(&bench, 7, home), "dir dir/b");
+    run(&mut bench, 0, Update::Space(SpaceUpdate::Empty(vec![dir]))).unwrap();
+    assert_eq!(paths(&bench, 7, home), format!("#{dir}/b"));
+    bench.now = bench.now.plus_millis(1_000);
+    bench.command(Op::Space(SpaceStep::Expire)).unwrap();
+    let totals = outlook(&bench.view).unwrap().trash;
+    assert_eq!((totals.inodes, totals.given_up, orphans(&bench.view, None, 9).unwrap().len()), (0, 2, 4));
+}

@@ -1,0 +1,117 @@
+//! The invariants of sums, loans and the trash, for `check`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+
+use super::super::lookup::inode_of;
+use super::super::records::{Inode, Record};
+use super::super::view::scan;
+use super::super::{Txn, View, ViewError, keys};
+use super::records::{
+    self, Expiry, Item, Lent, Loan, Loose, Rule, State, Sums, account_in, expiry_key, last,
+};
+use super::sums::Moves;
+use crate::types::space::{Account, Amount, Limit};
+use crate::types::{InodeId, SessionId};
+
+/// Returns one line for each violation. The directories must form a tree.
+pub(crate) fn verify(view: &dyn View) -> Result<Vec<String>, ViewError> {
+    let (state, mut bad) = (State::of(view)?, Vec::new());
+    sums(view, &state, &mut bad)?;
+    loans(view, &mut bad)?;
+    settings(view, &state, &mut bad)?;
+    trash(view, &state, &mut bad)?;
+    Ok(bad)
+}
+
+fn all<T: Record>(view: &dyn View, table: &[u8]) -> Result<Vec<(Vec<u8>, T)>, ViewError> {
+    records::page(view, table, None, usize::MAX)
+}
+
+fn sums(view: &dyn View, state: &State, bad: &mut Vec<String>) -> Result<(), ViewError> {
+    let (mut txn, mut moves) = (Txn::new(view), Moves::default());
+    scan(view, &keys::all_inodes().until(&keys::inode(state.counted_below)), |key, value| {
+        moves.count(&mut txn, InodeId(last(key)?), &Inode::decode(value)?).map(ControlFlow::Continue)
+    })?;
+    for (key, stored) in all::<Sums>(view, records::SUMS)? {
+        *moves.sums.entry(account_in(&key)?).or_default() += -stored;
+    }
+    let wrong = moves.sums.iter().filter(|(_, rest)| **rest != Sums::default());
+    bad.extend(wrong.map(|(account, rest)| format!("the sums of {account:?} lack {rest:?}")));
+    for (key, _) in all::<Loose>(view, records::LOOSE)? {
+        let id = InodeId(last(&key)?);
+        if inode_of(view, id)?.is_none_or(|inode| inode.nlink > 0) {
+            bad.push(format!("inode {id} counts as a file without a name, but is none"));
+        }
+    }
+    Ok(())
+}
+
+fn loans(view: &dyn View, bad: &mut Vec<String>) -> Result<(), ViewError> {
+    let mut lent = BTreeMap::<Account, [Amount; 2]>::new();
+    for (key, loan) in all::<Loan>(view, records::LOAN)? {
+        let session = SessionId(keys::first(&key).unwrap_or_default());
+        if view.get(&keys::session(session))?.is_none() {
+            bad.push(format!("session {session} has ended, but still has a loan"));
+        }
+        for account in loan.accounts {
+            let [sum, _] = lent.entry(account).or_default();
+            sum.bytes = sum.bytes.saturating_add(loan.amount.bytes);
+            sum.inodes = sum.inodes.saturating_add(loan.amount.inodes);
+        }
+    }
+    for (key, stored) in all::<Lent>(view, records::LENT)? {
+        lent.entry(account_in(&key)?).or_default()[1] = stored.amount;
+    }
+    let wrong = lent.iter().filter(|(_, [sum, stored])| sum != stored);
+    bad.extend(
+        wrong.map(|(account, [sum, stored])| format!("{account:?} has lent {sum:?}, but counts {stored:?}")),
+    );
+    Ok(())
+}
+
+fn settings(view: &dyn View, state: &State, bad: &mut Vec<String>) -> Result<(), ViewError> {
+    let (mut dirs, mut counts) = (Vec::new(), [0; 3]);
+    for (key, _) in all::<Limit>(view, records::LIMIT)? {
+        if let Account::Dir(dir) = account_in(&key)? {
+            dirs.push(dir);
+            counts[0] += 1;
+        } else {
+            counts[1] += 1;
+        }
+    }
+    for (key, _) in all::<Rule>(view, records::RULE)? {
+        dirs.push(InodeId(last(&key)?));
+        counts[2] += 1;
+    }
+    if counts != [state.dir_limit_count, state.owner_limit_count, state.rule_count] {
+        bad.push(format!("there are {counts:?} quotas and rules of the trash, which contradicts {state:?}"));
+    }
+    for dir in dirs {
+        if !inode_of(view, dir)?.is_some_and(|inode| inode.is_dir()) {
+            bad.push(format!("inode {dir} has a quota or a trash, but is no directory"));
+        }
+    }
+    Ok(())
+}
+
+fn trash(view: &dyn View, state: &State, bad: &mut Vec<String>) -> Result<(), ViewError> {
+    let mut index =
+        BTreeSet::from_iter(all::<Expiry>(view, records::EXPIRY)?.into_iter().map(|(key, _)| key));
+    let (mut inodes, mut bytes) = (0, 0_u64);
+    for (key, item) in all::<Item>(view, records::ITEM)? {
+        let id = InodeId(last(&key)?);
+        (inodes, bytes) = (inodes + 1, bytes.wrapping_add(item.bytes));
+        if inode_of(view, id)?.is_none_or(|inode| inode.nlink > 0) {
+            bad.push(format!("inode {id} is in the trash, but is missing or has a name"));
+        }
+        if !index.remove(&expiry_key(item.expires, id)) {
+            bad.push(format!("inode {id} is in the trash, but never expires"));
+        }
+    }
+    bad.extend(index.iter().map(|key| format!("the expiry {key:02x?} belongs to nothing in the trash")));
+    if (inodes, bytes) != (state.trash.inodes, state.trash.bytes) {
+        bad.push(format!("the trash has {inodes} inodes and {bytes} bytes, but counts {:?}", state.trash));
+    }
+    Ok(())
+}

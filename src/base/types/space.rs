@@ -1,0 +1,289 @@
+//! Sums, quotas and the trash: what callers see of them, and their messages (decision 0049).
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+use super::{FileKind, FsError, InodeId, Name, Timestamp, Use};
+
+/// The answer to an update that fits into a quota only if mounts do not spend their loans. The client sends
+/// it again. `FsError` cannot grow, so this takes the place of an error that has no other use.
+#[doc(hidden)]
+pub const ROOM_IS_LENT: FsError = FsError::Fenced;
+
+/// Something that uses space, and may have a quota.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Account {
+    /// Everything below a directory.
+    Dir(InodeId),
+    /// Everything that a user owns.
+    User(u32),
+    /// Everything that belongs to a group.
+    Group(u32),
+}
+
+impl Account {
+    /// `dir`, `user` or `group`, and the number of the inode, the user or the group.
+    #[must_use]
+    pub fn kind_and_id(self) -> (&'static str, u64) {
+        match self {
+            Self::Dir(dir) => ("dir", dir.0),
+            Self::User(uid) => ("user", uid.into()),
+            Self::Group(gid) => ("group", gid.into()),
+        }
+    }
+}
+
+/// How much an account may use. The default limits nothing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Limit {
+    /// The maximum of [`Usage::used`].
+    pub bytes: Option<u64>,
+    /// The maximum of [`Usage::inodes`].
+    pub inodes: Option<u64>,
+}
+
+impl Limit {
+    /// A limit of bytes, of inodes, or of both.
+    #[must_use]
+    pub const fn new(bytes: Option<u64>, inodes: Option<u64>) -> Self {
+        Self { bytes, inodes }
+    }
+}
+
+/// What an account uses. Replicas, snapshots and the trash do not count.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Usage {
+    /// The bytes of files, without holes.
+    pub used: u64,
+    /// The lengths of files.
+    pub size: u64,
+    /// Inodes other than directories.
+    pub files: u64,
+    /// Directories. A directory does not count in its own account.
+    pub dirs: u64,
+}
+
+impl Usage {
+    /// Files and directories.
+    #[must_use]
+    pub const fn inodes(&self) -> u64 {
+        self.files.saturating_add(self.dirs)
+    }
+}
+
+/// An account with its limit and its usage.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Quota {
+    /// Whose quota it is.
+    pub account: Account,
+    /// The absolute path of a directory; empty for a user or a group.
+    pub path: Vec<u8>,
+    /// What the account may use.
+    pub limit: Limit,
+    /// What it uses. `None` until the cluster has counted its files, which the first quota starts.
+    pub usage: Option<Usage>,
+}
+
+impl Quota {
+    /// The used part of the fuller limit: 1 when it is reached. `None` without a limit.
+    #[must_use]
+    pub fn fill(&self) -> Option<f64> {
+        let both = [(self.usage?.used, self.limit.bytes), (self.usage?.inodes(), self.limit.inodes)];
+        both.into_iter().filter_map(|(used, max)| Some(used as f64 / max?.max(1) as f64)).reduce(f64::max)
+    }
+}
+
+/// A file or directory in the trash.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Trashed {
+    /// The inode, which a restore keeps.
+    pub inode: InodeId,
+    /// Where it was. See also [`Trashed::path`].
+    pub path: Vec<u8>,
+    /// Its kind.
+    pub kind: FileKind,
+    /// Its bytes, without holes.
+    pub used: u64,
+    /// The user who removed it.
+    pub by: u32,
+    /// When it was removed.
+    pub removed: Timestamp,
+    /// When it will be freed.
+    pub expires: Timestamp,
+}
+
+impl Trashed {
+    /// Where it was.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        Path::new(OsStr::from_bytes(&self.path))
+    }
+}
+
+/// The trash of the whole cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct TrashTotals {
+    /// Files and directories in it.
+    pub inodes: u64,
+    /// Their bytes.
+    pub bytes: u64,
+    /// Files and directories that were freed before their time, or not kept, because space was short.
+    pub given_up: u64,
+    /// When that happened last.
+    pub gave_way: Option<Timestamp>,
+    /// True while removals pass the trash by, because the disks of the metadata servers are full.
+    pub is_bypassed: bool,
+}
+
+/// Bytes and inodes.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Amount {
+    pub bytes: u64,
+    pub inodes: u64,
+}
+
+impl Amount {
+    /// The rest after `other`, if there is enough.
+    #[must_use]
+    pub fn minus(self, other: Self) -> Option<Self> {
+        Some(Self {
+            bytes: self.bytes.checked_sub(other.bytes)?,
+            inodes: self.inodes.checked_sub(other.inodes)?,
+        })
+    }
+}
+
+/// Stands for all quotas that an inode counts against. Inodes with the same payer share a loan.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Payer {
+    /// The nearest directory with a quota.
+    pub dir: Option<InodeId>,
+    /// User and group, if any user or group of the cluster has a quota.
+    pub owner: Option<(u32, u32)>,
+}
+
+/// A client's update of quotas or the trash. New variants go to the end.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SpaceUpdate {
+    /// Without `force`, a new limit below the usage is refused.
+    SetLimit { account: Account, limit: Limit, force: bool },
+    /// Reserves room for changes that return before they are sent.
+    Borrow { number: u64, payer: Payer, need: Amount },
+    /// All changes under these loans have arrived.
+    Repay(Vec<u64>),
+    /// 0 keeps nothing. With `None`, the directory follows those above it.
+    SetTrash { dir: InodeId, keep_ms: Option<u64> },
+    /// Gives a name to an inode in the trash that was removed below the directory `below`.
+    Restore { below: InodeId, inode: InodeId, parent: InodeId, name: Name },
+    /// Takes inodes out of the trash for good.
+    Empty(Vec<InodeId>),
+}
+
+impl SpaceUpdate {
+    /// Maximum length of a list in an update, a step or an answer. A server handles it in milliseconds.
+    pub const LIST_MAX: usize = 1024;
+
+    /// The inodes by which a confined key is judged.
+    pub(super) fn uses(&self) -> Vec<(InodeId, Use<'static>)> {
+        match self {
+            Self::Borrow { payer, .. } => Vec::from_iter(payer.dir.map(|dir| (dir, Use::Walk(&[])))),
+            Self::Restore { below, parent, .. } => vec![(*below, Use::Checked), (*parent, Use::Checked)],
+            // These name no inode, or need an admin's key.
+            Self::SetLimit { .. } | Self::Repay(_) | Self::SetTrash { .. } | Self::Empty(_) => Vec::new(),
+        }
+    }
+}
+
+/// A command of the leader. New variants go to the end.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SpaceStep {
+    /// Adds the next inodes to the sums.
+    Count,
+    /// Frees what has expired in the trash.
+    Expire,
+    /// Frees what would expire next, until the trash holds no more than this.
+    GiveWay(Amount),
+    /// Whether removals pass the trash by.
+    Bypass(bool),
+    /// Gives the root a trash, unless one was ever set anywhere.
+    FirstTrash { keep_ms: u64 },
+}
+
+/// A question about quotas or the trash. New variants go to the end.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SpaceQuery {
+    /// The payer of a file, or of what is made in a directory.
+    Payer(InodeId),
+    /// What `statfs(2)` shows of the quotas above an inode.
+    Room(InodeId),
+    Quota(Account),
+    Quotas {
+        after: Option<Account>,
+    },
+    /// What the caller may restore of the things that were removed below a directory.
+    Trash {
+        below: InodeId,
+        after: InodeId,
+    },
+    /// For how long a directory keeps what is removed.
+    Keep(InodeId),
+}
+
+impl SpaceQuery {
+    /// The inodes by which a confined key is judged. `None` if such a key may not ask.
+    #[must_use]
+    pub fn uses(&self) -> Option<Vec<(InodeId, Use<'static>)>> {
+        match *self {
+            Self::Payer(inode) | Self::Room(inode) => Some(vec![(inode, Use::Walk(&[]))]),
+            Self::Quota(Account::Dir(dir)) | Self::Trash { below: dir, .. } | Self::Keep(dir) => {
+                Some(vec![(dir, Use::Checked)])
+            }
+            Self::Quota(Account::User(_) | Account::Group(_)) | Self::Quotas { .. } => None,
+        }
+    }
+}
+
+/// The answer to the [`SpaceQuery`] of the same name.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SpaceAnswer {
+    /// The payer and the mode of the inode. `None` if the cluster has no quota at all.
+    Payer(Option<(Payer, u32)>),
+    Room(Room),
+    Quota(Quota),
+    Quotas {
+        quotas: Vec<Quota>,
+        next: Option<Account>,
+    },
+    /// The paths begin below the directory.
+    Trash {
+        items: Vec<Trashed>,
+        next: Option<InodeId>,
+    },
+    Keep {
+        keep_ms: u64,
+        totals: TrashTotals,
+    },
+}
+
+/// For bytes and for inodes: how many the nearest limited directory uses, and how many all quotas of
+/// directories leave.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Room {
+    pub bytes: Option<(u64, u64)>,
+    pub inodes: Option<(u64, u64)>,
+}

@@ -1,0 +1,211 @@
+//! `pohmelfs trash`: keeps removed files for a while, lists them, and brings them back.
+
+use std::io::Write;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+
+use super::connect::connect;
+use super::fs::shown::Owners;
+use super::text::{self, Out};
+use super::{Failure, Global, progress};
+use crate::client::{Client, ClientOptions, RestoreOptions};
+use crate::config::units;
+use crate::runtime;
+use crate::types::{FileKind, InodeId, Timestamp};
+use crate::wire::status::kind_word;
+
+#[derive(Clone, Debug, Args)]
+#[command(after_help = "\
+Examples:
+  pohmelfs trash set /home --keep 7d
+  pohmelfs trash ls /home/ann
+  pohmelfs trash restore /home/ann/thesis
+
+Paths are those in the cluster. Users see what they own or have removed.")]
+pub(super) struct TrashArgs {
+    #[command(subcommand)]
+    command: Command,
+    /// Print one JSON object per line
+    #[arg(long, global = true)]
+    json: bool,
+}
+
+#[derive(Clone, Debug, Subcommand)]
+enum Command {
+    /// Keep what is removed below a directory
+    #[command(after_help = "\
+Examples:
+  pohmelfs trash set / --keep 1d
+  pohmelfs trash set /scratch --keep off")]
+    Set {
+        /// The directory
+        path: PathBuf,
+        /// A time such as 7d, `off`, or `inherit`
+        #[arg(long, value_name = "TIME", value_parser = keep)]
+        keep: Keep,
+    },
+    /// List what was removed at a path or below it
+    #[command(
+        visible_alias = "list",
+        after_help = "\
+Examples:
+  pohmelfs trash ls /home/ann"
+    )]
+    Ls {
+        /// The path [default: /, or the key's directory]
+        path: Option<PathBuf>,
+    },
+    /// Bring back a removed file or tree; overwrites nothing
+    #[command(after_help = "\
+Examples:
+  pohmelfs trash restore /home/ann/thesis
+  pohmelfs trash restore /home/ann --since 2h
+  pohmelfs trash restore /notes --inode 4711 --to /notes.old
+
+By default the last removal comes back: everything after the last pause of a minute.")]
+    Restore {
+        /// The old path, or a directory above it
+        path: PathBuf,
+        /// Everything that was removed within this time
+        #[arg(long, value_name = "TIME", value_parser = text::period)]
+        since: Option<Duration>,
+        /// Only this item of `trash ls`
+        #[arg(long, conflicts_with = "since")]
+        inode: Option<u64>,
+        /// Another path for it
+        #[arg(long, value_name = "PATH")]
+        to: Option<PathBuf>,
+    },
+    /// Free for good what `trash ls` shows for a path
+    #[command(after_help = "\
+Examples:
+  pohmelfs trash empty /scratch
+  pohmelfs trash empty / --older-than 2d")]
+    Empty {
+        /// The path
+        path: PathBuf,
+        /// Only what was removed longer ago than this
+        #[arg(long, value_name = "TIME", value_parser = text::period)]
+        older_than: Option<Duration>,
+    },
+}
+
+/// A time to keep, or that of the directory above.
+#[derive(Clone, Copy, Debug)]
+struct Keep(Option<Duration>);
+
+fn keep(given: &str) -> Result<Keep, String> {
+    match &*given.to_lowercase() {
+        "off" | "none" | "0" => Ok(Keep(Some(Duration::ZERO))),
+        "inherit" => Ok(Keep(None)),
+        time => {
+            text::period(time).map(|keep| Keep(Some(keep))).map_err(|why| why + ", or `off` or `inherit`")
+        }
+    }
+}
+
+fn ago(span: Duration) -> Timestamp {
+    Timestamp(runtime::wall_clock().0.saturating_sub(i64::try_from(span.as_nanos()).unwrap_or(i64::MAX)))
+}
+
+pub(super) async fn run(global: &Global, args: &TrashArgs) -> Result<ExitCode, Failure> {
+    let client = connect(global, ClientOptions::default()).await?;
+    let done = Box::pin(dispatch(&client, args)).await;
+    client.close().await;
+    done
+}
+
+async fn dispatch(client: &Client, args: &TrashArgs) -> Result<ExitCode, Failure> {
+    let say = |object: Value, words: String, code| {
+        text::end(text::print(&(if args.json { object.to_string() } else { words } + "\n")), code)
+    };
+    match &args.command {
+        Command::Set { path, keep } => {
+            client.set_trash(path, keep.0).await?;
+            let (keep, words) = rule(client, path).await?;
+            say(json!({ "keep_seconds": keep.as_secs() }), words, ExitCode::SUCCESS)
+        }
+        Command::Ls { path } => {
+            let top = client.key().and_then(|key| key.info().path.clone()).unwrap_or_else(|| "/".into());
+            list(client, path.as_deref().unwrap_or(Path::new(&top)), args.json).await
+        }
+        Command::Restore { path, since, inode, to } => {
+            let mut options = RestoreOptions::default();
+            (options.since, options.inode, options.to) = (since.map(ago), inode.map(InodeId), to.clone());
+            let done = progress::waiting("restoring", Box::pin(client.restore_trash(path, &options))).await?;
+            let (restored, left_out, refused) = (done.restored, done.left_out, done.refused.len());
+            for error in &done.refused {
+                let advice = if error.is_exists() { "; --to gives it another path" } else { "" };
+                text::complain(&format!("{error}: it stays in the trash{advice}").replace('\n', "\\n"));
+            }
+            let mut words = format!("Restored {restored} files and directories.");
+            if left_out > 0 {
+                words += &format!(" {left_out} others stay in the trash: --since or --inode chooses them.");
+            } else if restored == 0 && refused == 0 {
+                let (_, rule) = rule(client, path).await?;
+                return Err(Failure::new(format!("the trash has nothing of yours from this path. {rule}")));
+            }
+            let code = if restored > 0 && refused == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+            say(json!({ "restored": restored, "left_out": left_out, "refused": refused }), words, code)
+        }
+        Command::Empty { path, older_than } => {
+            let (until, mut items) = (older_than.map(ago), client.trash(path).await?);
+            items.retain(|item| until.is_none_or(|until| item.removed < until));
+            progress::waiting("emptying", Box::pin(client.empty_trash(&items))).await?;
+            let bytes = items.iter().fold(0, |sum, item| item.used.saturating_add(sum));
+            let words = format!("Freed {} files and directories, {}.", items.len(), text::size(bytes, false));
+            say(json!({ "inodes": items.len(), "bytes": bytes }), words, ExitCode::SUCCESS)
+        }
+    }
+}
+
+/// The time to keep at `path`, and all that a user should know about the trash there.
+async fn rule(client: &Client, path: &Path) -> Result<(Duration, String), Failure> {
+    let ((keep, totals), path) = (client.trash_rule(path).await?, text::shown(path.as_os_str().as_bytes()));
+    let mut words = if keep.is_zero() {
+        format!("The trash is off at {path}.")
+    } else {
+        format!("What is removed at {path} is kept for {}.", units::period_text(keep))
+    };
+    if totals.is_bypassed {
+        words += " The disks of the metadata servers are full, so removals pass the trash by.";
+    }
+    if let Some(at) = totals.gave_way {
+        words += &format!(" Space was short at {}, and the trash gave way.", text::time(at));
+    }
+    Ok((keep, words))
+}
+
+async fn list(client: &Client, path: &Path, as_json: bool) -> Result<ExitCode, Failure> {
+    let (items, (_, rule)) = (client.trash(path).await?, rule(client, path).await?);
+    let (mut out, owners) = (Out::new(), Owners::default());
+    if !as_json {
+        text::note(&(rule + "\n"));
+        writeln!(out, "{:<25}  {:<8} {:>11} {:>8}  PATH", "REMOVED", "BY", "SIZE", "INODE")?;
+    }
+    for item in &items {
+        if as_json {
+            let mut object = json!({
+                "inode": item.inode.0,
+                "kind": kind_word(item.kind),
+                "used": item.used,
+                "by": item.by,
+                "removed": item.removed.to_string(),
+                "expires": item.expires.to_string(),
+            });
+            text::put_path(&mut object, &item.path);
+            out.json(&object)?;
+        } else {
+            let (by, size) = (owners.user(item.by), text::size(item.used, false));
+            write!(out, "{}  {by:<8} {size:>11} {:>8}  ", text::time(item.removed), item.inode)?;
+            out.name(&item.path)?;
+            writeln!(out, "{}", if item.kind == FileKind::Dir { "/" } else { "" })?;
+        }
+    }
+    text::end(out.end(), ExitCode::SUCCESS)
+}

@@ -1,0 +1,226 @@
+//! Keeps changes within the quotas: borrows room for those that return early, and lets the others wait while
+//! the room is lent.
+//!
+//! Holds: a loan is repaid only after the owner's log has brought all that was paid from it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::super::ClientError;
+use super::super::connection::{Boxed, unexpected};
+use super::super::loans::{Expense, Lack, Paid, Purse};
+use super::super::metadata::retry::Patience;
+use super::super::metadata::session::Session;
+use super::Core;
+use crate::runtime::{self, Instant, StopSignal};
+use crate::types::space::{Amount, Payer, ROOM_IS_LENT, SpaceAnswer, SpaceQuery, SpaceUpdate};
+use crate::types::{Cred, ExtentSource, FsError, InodeId, ROOT_INODE, Update, UpdateReply, UpdateResult};
+use crate::wire::message::{MetaReply, MetaRequest};
+
+/// Time between two repayments, and between two attempts of an update that waits for one.
+const PAUSE: Duration = Duration::from_millis(200);
+/// In a cluster that had no quotas, a write waits this long at most to hear whether it has some now.
+const OUTLOOK_MAX: Duration = Duration::from_secs(1);
+/// A change lacks at most the outlook, two payers and a loan. Further rounds are lost races.
+const ROUNDS_MAX: usize = 8;
+
+impl Core {
+    pub(crate) async fn ask_space(
+        &self,
+        cred: &Cred,
+        query: SpaceQuery,
+        deadline: Instant,
+    ) -> Result<SpaceAnswer, ClientError> {
+        let request = MetaRequest::Space { cred: cred.clone(), query };
+        match self.connection.request(&request, Patience::Short, deadline).await? {
+            MetaReply::Space(answer) => Ok(answer?),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Pays for an update and logs it, if both is possible without waiting for the cluster.
+    pub(crate) fn log_now(&self, session: &Session, cred: &Cred, update: &Update) -> Option<UpdateResult> {
+        is_loggable(update).then_some(())?;
+        let _loan = self.pay_now(session, Expense::Logged(cred, update), true).ok()?;
+        let result = self.owner.log_now(&self.connection, session, cred, update)?;
+        Some(result.inspect(|reply| self.follow_payer(update, reply)))
+    }
+
+    /// Prepares the payment for an update that is about to be logged. True if the quotas have too little room.
+    pub(super) async fn lacks_loan(
+        &self,
+        session: &Arc<Session>,
+        cred: &Cred,
+        update: &Update,
+    ) -> Result<bool, ClientError> {
+        let is_owned =
+            || crate::namespace::needed_by(update).inodes.first().is_some_and(|id| self.owner.has(*id));
+        let may_log = !self.has_no_quotas() && is_loggable(update) && is_owned();
+        Ok(may_log && self.pay(session, Expense::Logged(cred, update), false).await?.is_err())
+    }
+
+    pub(crate) fn has_no_quotas(&self) -> bool {
+        self.loans.is_free(self.connection.newest_epoch())
+    }
+
+    fn follow_payer(&self, update: &Update, reply: &UpdateReply) {
+        match (update, reply) {
+            _ if self.has_no_quotas() => {}
+            (
+                Update::Make(make) | Update::MakeClaimed { make, .. },
+                UpdateReply::Made { attr, created: true },
+            ) => {
+                self.loans.follow(make.parent, attr);
+            }
+            (Update::SetAttrs(_), UpdateReply::Attr(attr)) => self.loans.follow(attr.inode, attr),
+            _ => {}
+        }
+    }
+
+    fn pay_now(&self, session: &Session, expense: Expense<'_>, spends: bool) -> Paid {
+        self.loans.pay(self.connection.newest_epoch(), session.id(), expense, spends)
+    }
+
+    /// Gets from the cluster what is needed to pay for a change, and pays if `spends` is true.
+    pub(crate) fn pay<'a>(
+        &'a self,
+        session: &'a Arc<Session>,
+        expense: Expense<'a>,
+        spends: bool,
+    ) -> Boxed<'a, Result<Paid, ClientError>> {
+        Box::pin(async move {
+            let mut turn = None;
+            for _ in 0..ROUNDS_MAX {
+                let asked = match self.pay_now(session, expense, spends) {
+                    paid @ (Ok(_) | Err(Lack::Room)) => return Ok(paid),
+                    Err(_) if turn.is_none() => {
+                        turn = Some(self.loans.asking.lock().await);
+                        Ok(())
+                    }
+                    Err(Lack::Outlook) => self.learn_outlook().await,
+                    Err(Lack::Payer(inode)) => {
+                        // The inode may exist only in the log so far.
+                        self.owner.flush_log(Some(self.deadline())).await?;
+                        self.learn_payer(inode, self.deadline()).await
+                    }
+                    Err(Lack::Loan(payer, need)) => self.borrow(session, payer, need).await,
+                };
+                match asked {
+                    // The change is sent at once, and gets an answer of its own.
+                    Err(ClientError::Fs(_) | ClientError::SessionExpired { .. }) => break,
+                    Err(error) if error.is_about_key() => break,
+                    other => other?,
+                }
+            }
+            Ok(Err(Lack::Room))
+        })
+    }
+
+    async fn learn_outlook(&self) -> Result<(), ClientError> {
+        if !self.loans.was_free() {
+            return self.learn_payer(ROOT_INODE, self.deadline()).await;
+        }
+        if let Err(error) = self.learn_payer(ROOT_INODE, runtime::now() + OUTLOOK_MAX).await {
+            logs::debug!(%error, "cannot ask for new quotas: writes go on without them");
+            self.loans.stay_free();
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn learn_payer(&self, inode: InodeId, deadline: Instant) -> Result<(), ClientError> {
+        let epoch = self.connection.newest_epoch();
+        let payer = match self.ask_space(&Cred::root(), SpaceQuery::Payer(inode), deadline).await {
+            Ok(SpaceAnswer::Payer(payer)) => payer,
+            Ok(other) => return Err(unexpected(&other)),
+            Err(error) if error.is_unknown_to_servers() => None,
+            Err(error) => return Err(error),
+        };
+        self.loans.learn(epoch, inode, payer);
+        Ok(())
+    }
+
+    async fn borrow(&self, session: &Arc<Session>, payer: Payer, need: Amount) -> Result<(), ClientError> {
+        let loan = self.loans.begin(payer, session.id());
+        let update = Update::Space(SpaceUpdate::Borrow { number: loan.number, payer, need });
+        let purse = match self.updates.send(session, &Cred::root(), update, self.deadline()).await {
+            Ok(UpdateReply::Lent(amount)) => {
+                Some(amount.map_or(Purse::Unlimited, |amount| Purse::Lent(loan, amount)))
+            }
+            Ok(other) => return Err(unexpected(&other)),
+            Err(ClientError::Fs(FsError::Quota)) => None,
+            Err(error) => return Err(error),
+        };
+        self.loans.answered(payer, need, purse);
+        Ok(())
+    }
+
+    /// Sends an update, and repeats it while it needs room that is lent. Without a deadline, it is sent until
+    /// it has an answer.
+    pub(super) async fn send_within_quotas(
+        &self,
+        session: &Arc<Session>,
+        cred: &Cred,
+        update: Update,
+        deadline: Option<Instant>,
+    ) -> Result<UpdateReply, ClientError> {
+        // Half of the time is left for the last attempt.
+        let until = runtime::now() + self.connection.servers.patience() / 2;
+        let reply = loop {
+            let sent = match deadline {
+                Some(deadline) => self.updates.send(session, cred, update.clone(), deadline).await,
+                None => self.updates.send_for_sure(session, cred, update.clone()).await,
+            };
+            match sent {
+                Err(ClientError::Fs(ROOM_IS_LENT)) if runtime::now() < until => runtime::sleep(PAUSE).await,
+                Err(ClientError::Fs(ROOM_IS_LENT)) => return Err(FsError::Quota.into()),
+                other => break other?,
+            }
+        };
+        match &update {
+            Update::Rename(rename) if rename.from_parent != rename.to_parent => self.loans.forget_payers(),
+            _ => self.follow_payer(&update, &reply),
+        }
+        Ok(reply)
+    }
+
+    async fn repay(&self, numbers: &[u64]) -> Result<(), ClientError> {
+        self.owner.flush_log(Some(self.deadline())).await?;
+        // Loans end with their session. Numbers are never used twice, so a later session ignores them.
+        let Some(session) = self.connection.live_session() else { return Ok(()) };
+        for numbers in numbers.chunks(SpaceUpdate::LIST_MAX) {
+            let update = Update::Space(SpaceUpdate::Repay(numbers.to_vec()));
+            self.updates.send(&session, &Cred::root(), update, self.deadline()).await?;
+        }
+        Ok(())
+    }
+}
+
+/// A publish of blocks is never logged, so it must not use up a loan.
+fn is_loggable(update: &Update) -> bool {
+    let extents = update.describe().payload.extents();
+    update.can_be_logged()
+        && !extents.iter().any(|extent| matches!(extent.source, ExtentSource::Block { .. }))
+}
+
+/// Repays loans until the client closes.
+pub(crate) async fn repay(core: Arc<Core>, stop: StopSignal) {
+    let repaying = async {
+        core.loans.used.notified().await;
+        let mut due = Vec::new();
+        loop {
+            runtime::sleep(PAUSE).await;
+            due.extend(core.loans.tidy());
+            if !due.is_empty() {
+                match Box::pin(core.repay(&due)).await {
+                    Ok(()) => due.clear(),
+                    Err(error) => logs::debug!(%error, "loans are repaid later"),
+                }
+            }
+        }
+    };
+    // The session ends with the client, and its loans with it.
+    tokio::select! {
+        () = stop.stopped() => {}
+        () = repaying => {}
+    }
+}

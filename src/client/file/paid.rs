@@ -1,0 +1,41 @@
+//! Makes `write(2)` itself fail when a quota is full.
+//!
+//! Holds: under a quota, a mount buffers a write only if a loan pays for it. Any other write is published
+//! before it returns, and leaves nothing behind if it is refused.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::super::ClientError;
+use super::super::loans::Expense;
+use super::File;
+use super::unpublished::State;
+use crate::types::Cred;
+
+impl File {
+    /// True if a write of `len` bytes may be buffered.
+    pub(super) async fn pay(&self, state: &mut State, len: usize) -> Result<bool, ClientError> {
+        // Only a mount flushes in the background. Another program might keep a loan for ever.
+        if !self.0.shared || len == 0 || self.core().has_no_quotas() {
+            return Ok(true);
+        }
+        let expense = Expense::Write(self.inode(), len as u64);
+        let Ok(loan) = self.core().pay(&self.session(), expense, true).await? else { return Ok(false) };
+        let new = loan.filter(|loan| !state.loans.last().is_some_and(|last| Arc::ptr_eq(last, loan)));
+        state.loans.extend(new);
+        // The session may have ended during the wait.
+        self.writable(state).await.map(|()| true)
+    }
+
+    pub(super) async fn write_unpaid(
+        &self,
+        state: &mut State,
+        cred: &Cred,
+        offset: u64,
+        data: Bytes,
+    ) -> Result<(), ClientError> {
+        self.flush_locked(state).await?;
+        self.write_through(state, cred, Some(offset), data).await.map(drop)
+    }
+}

@@ -1,0 +1,234 @@
+//! The room in quotas that this client has borrowed, so that its calls may return before they are sent.
+//!
+//! Whoever spends from a [`Loan`] keeps the loan until the change is in the cluster or in the owner's log.
+//! The loan is repaid after its last holder has dropped it.
+//! Holds: in a cluster without quotas, a change costs one atomic read here. (Decision 0049.)
+//! Not here: the requests (`core/quotas`).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::runtime::{self, Instant};
+use crate::types::space::{Amount, Payer};
+use crate::types::{Attr, Cred, Epoch, InodeId, SessionId, Update};
+
+/// For how long a loan is spent, or its refusal remembered. Nobody recalls a loan, so an update that needs
+/// the room waits for this time and a flush.
+const TERM: Duration = Duration::from_secs(1);
+/// For how long payers are remembered. Another client may move a tree to another quota meanwhile.
+const PAYERS_TERM: Duration = Duration::from_secs(5);
+/// A directory with this bit in its mode gives its group to new inodes.
+const SETGID: u32 = 0o2000;
+
+/// A loan, granted or only asked for.
+#[derive(Debug)]
+pub(super) struct Loan {
+    pub(super) number: u64,
+    pub(super) session: SessionId,
+    due: Arc<Mutex<Vec<u64>>>,
+}
+
+impl Drop for Loan {
+    fn drop(&mut self) {
+        self.due.lock().push(self.number);
+    }
+}
+
+/// What the cluster has answered for a payer.
+#[derive(Debug)]
+pub(super) enum Purse {
+    Unlimited,
+    /// A loan, and what is left of it.
+    Lent(Arc<Loan>, Amount),
+}
+
+/// Why a change cannot be paid now.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Lack {
+    /// It is not known whether the cluster has quotas.
+    Outlook,
+    Payer(InodeId),
+    Loan(Payer, Amount),
+    /// Only the cluster can decide about the change.
+    Room,
+}
+
+/// The loan from which a change was paid, if it needed one.
+pub(super) type Paid = Result<Option<Arc<Loan>>, Lack>;
+
+/// A change that would return before the cluster has seen it.
+#[derive(Clone, Copy)]
+pub(super) enum Expense<'a> {
+    Write(InodeId, u64),
+    Logged(&'a Cred, &'a Update),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Loans {
+    /// An epoch in which the cluster has no quotas. Each change of a quota raises the epoch.
+    free_in: AtomicU64,
+    book: Mutex<Book>,
+    /// The numbers of the loans to repay.
+    due: Arc<Mutex<Vec<u64>>>,
+    /// Locked during a request, so that many writers make only one.
+    pub(super) asking: tokio::sync::Mutex<()>,
+    /// Notified when the cluster turns out to have quotas.
+    pub(super) used: Notify,
+}
+
+#[derive(Debug, Default)]
+struct Book {
+    /// The epoch for which the rest holds. `None` if the last answer was that there are no quotas.
+    epoch: Option<Epoch>,
+    /// Until then the client goes on without quotas, because the cluster has not answered.
+    unasked_until: Option<Instant>,
+    /// The payer and the mode of each inode, and when the cluster was asked.
+    payers: BTreeMap<InodeId, (Payer, u32, Instant)>,
+    purses: BTreeMap<Payer, (Purse, Instant)>,
+    /// When a loan was refused: one for inodes (true), or one for bytes alone.
+    refused: BTreeMap<(Payer, bool), Instant>,
+    last_number: u64,
+}
+
+impl Book {
+    fn payer(&self, inode: InodeId) -> Result<(Payer, u32), Lack> {
+        self.payers.get(&inode).map(|(payer, mode, _)| (*payer, *mode)).ok_or(Lack::Payer(inode))
+    }
+
+    /// Who pays for a change, and how much at most.
+    fn cost(&self, expense: Expense<'_>) -> Result<Option<(Payer, Amount)>, Lack> {
+        let of_file = |file, bytes| Ok(Some((self.payer(file)?.0, Amount { bytes, inodes: 0 })));
+        let free_if = |stays: bool| if stays { Ok(None) } else { Err(Lack::Room) };
+        let (cred, update) = match expense {
+            Expense::Write(file, len) => return of_file(file, len),
+            Expense::Logged(cred, update) => (cred, update),
+        };
+        match update {
+            Update::Make(make) | Update::MakeClaimed { make, .. } => {
+                let (Payer { dir, owner }, mode) = self.payer(make.parent)?;
+                let owner = owner.map(|(_, gid)| (cred.uid, if mode & SETGID == 0 { cred.gid } else { gid }));
+                Ok(Some((Payer { dir, owner }, Amount { bytes: make.content.len() as u64, inodes: 1 })))
+            }
+            Update::Publish(publish) => of_file(
+                publish.inode,
+                publish.extents.iter().fold(0, |sum, extent| extent.len.saturating_add(sum)),
+            ),
+            Update::Range(range) if update.grows() => of_file(range.inode, range.len),
+            Update::Rename(rename) if rename.from_parent != rename.to_parent => {
+                free_if(self.payer(rename.from_parent)?.0.dir == self.payer(rename.to_parent)?.0.dir)
+            }
+            Update::SetAttrs(attrs) if attrs.set.uid.or(attrs.set.gid).is_some() => {
+                let stays =
+                    |(uid, gid)| (attrs.set.uid.unwrap_or(uid), attrs.set.gid.unwrap_or(gid)) == (uid, gid);
+                free_if(self.payer(attrs.inode)?.0.owner.is_none_or(stays))
+            }
+            _ => Ok(None),
+        }
+    }
+}
+
+impl Loans {
+    pub(super) fn is_free(&self, epoch: Epoch) -> bool {
+        self.free_in.load(Ordering::Relaxed) == epoch.0
+    }
+
+    /// Pays for a change if `spends` is true. Otherwise only tells whether that would work.
+    pub(super) fn pay(&self, epoch: Epoch, session: SessionId, expense: Expense<'_>, spends: bool) -> Paid {
+        if self.is_free(epoch) {
+            return Ok(None);
+        }
+        let book = &mut *self.book.lock();
+        if book.epoch != Some(epoch) {
+            let goes_on = book.unasked_until.is_some_and(|until| runtime::now() < until);
+            return if goes_on { Ok(None) } else { Err(Lack::Outlook) };
+        }
+        let Some((payer, need)) = book.cost(expense)? else { return Ok(None) };
+        match book.purses.get_mut(&payer) {
+            Some((Purse::Unlimited, _)) => return Ok(None),
+            Some((Purse::Lent(loan, left), _)) if loan.session == session => {
+                if let Some(rest) = left.minus(need) {
+                    *left = if spends { rest } else { *left };
+                    return Ok(Some(loan.clone()));
+                }
+            }
+            Some(_) | None => {}
+        }
+        Err(if book.refused.contains_key(&(payer, need.inodes > 0)) {
+            Lack::Room
+        } else {
+            Lack::Loan(payer, need)
+        })
+    }
+
+    /// Notes what the cluster has said in `epoch` or later about an inode.
+    pub(super) fn learn(&self, epoch: Epoch, inode: InodeId, payer: Option<(Payer, u32)>) {
+        let book = &mut *self.book.lock();
+        if book.epoch != payer.and(Some(epoch)) {
+            *book = Book { epoch: payer.and(Some(epoch)), last_number: book.last_number, ..Book::default() };
+        }
+        match payer {
+            None => self.free_in.store(epoch.0, Ordering::Relaxed),
+            Some((payer, mode)) => {
+                book.payers.insert(inode, (payer, mode, runtime::now()));
+                self.used.notify_one();
+            }
+        }
+    }
+
+    /// True if the cluster had no quotas when it answered last.
+    pub(super) fn was_free(&self) -> bool {
+        self.free_in.load(Ordering::Relaxed) > 0 && self.book.lock().epoch.is_none()
+    }
+
+    /// Goes on without quotas for a while.
+    pub(super) fn stay_free(&self) {
+        self.book.lock().unasked_until = Some(runtime::now() + PAYERS_TERM);
+    }
+
+    /// Notes the attributes of an inode that is `like` itself, or was made in the directory `like`.
+    pub(super) fn follow(&self, like: InodeId, attr: &Attr) {
+        let payers = &mut self.book.lock().payers;
+        if let Some(&(Payer { dir, owner }, _, asked)) = payers.get(&like) {
+            payers.insert(
+                attr.inode,
+                (Payer { dir, owner: owner.and(Some((attr.uid, attr.gid))) }, attr.mode, asked),
+            );
+        }
+    }
+
+    pub(super) fn forget_payers(&self) {
+        self.book.lock().payers.clear();
+    }
+
+    /// A loan to ask for in place of the payer's last one. It is repaid even if the answer never arrives.
+    pub(super) fn begin(&self, payer: Payer, session: SessionId) -> Arc<Loan> {
+        let mut book = self.book.lock();
+        book.purses.remove(&payer);
+        book.last_number += 1;
+        Arc::new(Loan { number: book.last_number, session, due: self.due.clone() })
+    }
+
+    /// Notes the answer to a request for `need`; `None` is a refusal.
+    pub(super) fn answered(&self, payer: Payer, need: Amount, purse: Option<Purse>) {
+        let (mut book, now) = (self.book.lock(), runtime::now());
+        if let Some(purse) = purse {
+            book.purses.insert(payer, (purse, now));
+        } else {
+            book.refused.insert((payer, need.inodes > 0), now);
+        }
+    }
+
+    /// Forgets what is too old, and returns the numbers of the loans that nobody holds any more.
+    pub(super) fn tidy(&self) -> Vec<u64> {
+        let (mut book, now) = (self.book.lock(), runtime::now());
+        book.payers.retain(|_, (_, _, asked)| now < *asked + PAYERS_TERM);
+        book.purses.retain(|_, (_, asked)| now < *asked + TERM);
+        book.refused.retain(|_, asked| now < *asked + TERM);
+        std::mem::take(&mut *self.due.lock())
+    }
+}

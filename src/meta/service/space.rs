@@ -1,0 +1,36 @@
+//! Answers questions about quotas and the trash, on any server.
+
+use super::Service;
+use crate::namespace;
+use crate::net::PeerInfo;
+use crate::runtime::Instant;
+use crate::types::space::{ROOM_IS_LENT, SpaceQuery};
+use crate::types::{Cred, FsError, Level};
+use crate::wire::RpcError;
+use crate::wire::message::MetaReply;
+
+impl Service {
+    pub(super) async fn space(
+        &self,
+        cred: &Cred,
+        query: SpaceQuery,
+        deadline: Instant,
+    ) -> Result<MetaReply, RpcError> {
+        if cred.groups.len() > Cred::GROUPS_MAX {
+            return Err(RpcError::Refused { reason: format!("more than {} groups", Cred::GROUPS_MAX) });
+        }
+        self.linearize(deadline).await?;
+        self.read(|view, _| namespace::space::answer(view, cred, query)).map(MetaReply::Space)
+    }
+}
+
+/// An older client cannot wait for lent room, so for that client the quota is full.
+pub(super) fn as_known_to(caller: &PeerInfo, mut reply: MetaReply) -> MetaReply {
+    if let MetaReply::Updated { result, .. } | MetaReply::Changed { result, .. } = &mut reply
+        && matches!(result, Err(ROOM_IS_LENT))
+        && !caller.program.levels.has(Level::SAFEGUARDS)
+    {
+        *result = Err(FsError::Quota);
+    }
+    reply
+}

@@ -1,0 +1,205 @@
+//! Makes the reports on quotas, the trash and snapshots, for the page and the metrics.
+//!
+//! Holds: the state is read page by page, so no report keeps the log from being applied.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use super::Observed;
+use super::lookup::{lookup, unavailable};
+use super::reports::{entry, json};
+use crate::types::past::{PastAnswer, PastQuery};
+use crate::types::snapshots::{Snapshot, Which};
+use crate::types::space::{Quota, SpaceAnswer, SpaceQuery, Trashed};
+use crate::types::{Cookie, Cred, FsError, InodeId, Name, Query, QueryReply};
+use crate::wire::status::holdings::{Holdings, PastFiles, QuotaStatus, Removal, SnapshotStatus, TrashStatus};
+use crate::wire::status::{StatusError, percent_encode};
+use crate::wire::{PageTopic, RpcError};
+use crate::{namespace, runtime};
+
+/// Maximum number of rows in a table of the page.
+const ROWS_MAX: u16 = 1_000;
+/// How many pages of the trash one report reads: about 100,000 items.
+const TRASH_PAGES_MAX: usize = 100;
+
+pub(super) async fn report(parts: &Observed, topic: PageTopic) -> Result<String, StatusError> {
+    match topic {
+        PageTopic::Holdings => json(&holdings(parts).await?),
+        PageTopic::Trash { path } => json(&trash(parts, path).await?),
+        PageTopic::Snapshot { number, path, after } => json(&past_files(parts, number, &path, after).await?),
+    }
+}
+
+async fn ask_space(parts: &Observed, query: SpaceQuery) -> Result<SpaceAnswer, StatusError> {
+    runtime::yield_now().await;
+    Ok(parts
+        .reader
+        .read(|view, _| namespace::space::answer(view, &Cred::root(), query))
+        .map_err(unavailable)??)
+}
+
+async fn ask_past(parts: &Observed, query: PastQuery) -> Result<PastAnswer, StatusError> {
+    runtime::yield_now().await;
+    let answer = parts.reader.read(|view, _| namespace::snapshots::answer(view, None, &Cred::root(), &query));
+    Ok(answer.map_err(unavailable)??)
+}
+
+fn mismatch() -> StatusError {
+    unavailable(RpcError::Internal { reason: "an answer does not fit its question".into() })
+}
+
+async fn holdings(parts: &Observed) -> Result<Holdings, StatusError> {
+    let trash = parts.reader.read(|view, _| namespace::space::outlook(view)).map_err(unavailable)?.trash;
+    let (mut all, mut cursor) = (Vec::new(), Some(None));
+    while let Some(after) = cursor {
+        let answer = ask_space(parts, SpaceQuery::Quotas { after }).await?;
+        let SpaceAnswer::Quotas { quotas, next } = answer else { return Err(mismatch()) };
+        all.extend(quotas.iter().map(quota_status));
+        cursor = next.map(Some);
+    }
+    all.sort_by(|a, b| b.fill.total_cmp(&a.fill));
+    let snapshots = snapshots(parts, Which::All).await?;
+    let schedule_late = schedule_late(parts).await?;
+    let backups = snapshots.iter().rev().filter(|snapshot| snapshot.is_backup);
+    Ok(Holdings {
+        backups: BTreeMap::from_iter(backups.map(|newer| (newer.dir.0, newer.taken.secs())))
+            .into_iter()
+            .collect(),
+        quota_count: all.len() as u64,
+        quotas: all.into_iter().take(ROWS_MAX.into()).collect(),
+        trash_inodes: trash.inodes,
+        trash_bytes: trash.bytes,
+        trash_given_up: trash.given_up,
+        trash_gave_way: trash.gave_way.map(|at| at.secs()),
+        snapshot_count: snapshots.len() as u64,
+        snapshots: snapshots.iter().take(ROWS_MAX.into()).map(snapshot_status).collect(),
+        schedule_late,
+    })
+}
+
+fn quota_status(quota: &Quota) -> QuotaStatus {
+    let ((kind, id), usage) = (quota.account.kind_and_id(), quota.usage.unwrap_or_default());
+    QuotaStatus {
+        kind: kind.into(),
+        id,
+        path: percent_encode(&quota.path),
+        bytes: usage.used,
+        bytes_max: quota.limit.bytes,
+        inodes: usage.inodes(),
+        inodes_max: quota.limit.inodes,
+        fill: quota.fill().unwrap_or_default(),
+    }
+}
+
+fn snapshot_status(snapshot: &Snapshot) -> SnapshotStatus {
+    SnapshotStatus {
+        number: snapshot.number.into(),
+        path: percent_encode(snapshot.path.as_bytes()),
+        name: percent_encode(snapshot.name.as_bytes()),
+        at: snapshot.taken.secs(),
+        held: snapshot.is_held,
+        scheduled: snapshot.period_secs.is_some(),
+        kept_bytes: snapshot.kept_bytes,
+    }
+}
+
+/// The newest first.
+async fn snapshots(parts: &Observed, which: Which) -> Result<Vec<Snapshot>, StatusError> {
+    let (mut all, mut cursor) = (Vec::new(), Some(u32::MAX));
+    while let Some(upto) = cursor {
+        let answer = ask_past(parts, PastQuery::List { which, name: None, upto }).await?;
+        let PastAnswer::List(page, next) = answer else { return Err(mismatch()) };
+        all.extend(page);
+        cursor = next;
+    }
+    Ok(all)
+}
+
+async fn schedule_late(parts: &Observed) -> Result<u64, StatusError> {
+    let now = runtime::wall_clock();
+    let (mut oldest, mut cursor) = (now, Some(InodeId(0)));
+    while let Some(after) = cursor {
+        let answer = ask_past(parts, PastQuery::Schedules { after }).await?;
+        let PastAnswer::Schedules(page, next) = answer else { return Err(mismatch()) };
+        oldest = page
+            .iter()
+            .flat_map(|schedule| &schedule.periods)
+            .fold(oldest, |oldest, (_, due)| oldest.min(*due));
+        cursor = next;
+    }
+    Ok(now.secs().abs_diff(oldest.secs()))
+}
+
+async fn trash(parts: &Observed, path: Vec<u8>) -> Result<TrashStatus, StatusError> {
+    let dir = lookup(parts, path).await?;
+    let (mut all, mut cursor) = (Vec::new(), Some(InodeId(0)));
+    for _ in 0..TRASH_PAGES_MAX {
+        let Some(after) = cursor else { break };
+        let answer = ask_space(parts, SpaceQuery::Trash { below: InodeId(dir.attr.inode), after }).await?;
+        let SpaceAnswer::Trash { items, next } = answer else { return Err(mismatch()) };
+        all.extend(items);
+        cursor = next;
+    }
+    let mut removals =
+        runtime::blocking("trash", move || removals(dir.path.trim_end_matches('/'), all)).await;
+    let complete = cursor.is_none() && removals.len() <= usize::from(ROWS_MAX);
+    removals.truncate(ROWS_MAX.into());
+    Ok(TrashStatus { removals, complete })
+}
+
+/// Folds each removed tree into one row. The newest come first.
+fn removals(dir: &str, mut items: Vec<Trashed>) -> Vec<Removal> {
+    items.sort_by(|a, b| a.path().cmp(b.path()).then(b.removed.cmp(&a.removed)));
+    let mut rows: Vec<(&Path, Removal)> = Vec::new();
+    for item in &items {
+        if let Some((_, row)) = rows.last_mut().filter(|(top, _)| item.path().starts_with(top)) {
+            (row.inodes, row.bytes) = (row.inodes + 1, row.bytes.saturating_add(item.used));
+        } else {
+            let path = format!("{dir}/{}", percent_encode(&item.path));
+            let (removed, expires) = (item.removed.secs(), item.expires.secs());
+            rows.push((
+                item.path(),
+                Removal { path, inodes: 1, bytes: item.used, by: item.by, removed, expires },
+            ));
+        }
+    }
+    rows.sort_by_key(|(_, row)| Reverse(row.removed));
+    rows.into_iter().map(|(_, row)| row).collect()
+}
+
+async fn query_at(parts: &Observed, number: u32, query: Query) -> Result<QueryReply, StatusError> {
+    let mut skipped = 0;
+    loop {
+        match ask_past(parts, PastQuery::At { number, query: query.clone(), skipped }).await? {
+            PastAnswer::At(reply) => return Ok(reply),
+            PastAnswer::Skipped(more) => skipped = more,
+            _ => return Err(mismatch()),
+        }
+    }
+}
+
+async fn past_files(
+    parts: &Observed,
+    number: u64,
+    path: &[u8],
+    after: Cookie,
+) -> Result<PastFiles, StatusError> {
+    let number = u32::try_from(number).map_err(|_| FsError::NotFound)?;
+    let snapshot = snapshots(parts, Which::Number(number)).await?.pop().ok_or(FsError::NotFound)?;
+    let mut inode = snapshot.dir;
+    let names: Vec<_> =
+        path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()).map(Name::new).collect();
+    for name in names {
+        let query = Query::Steps { start: inode, names: vec![name.map_err(|_| FsError::Invalid)?] };
+        inode = query_at(parts, number, query).await?.attrs().first().ok_or_else(mismatch)?.inode;
+    }
+    let listed = query_at(parts, number, Query::List { inode, after, limit: ROWS_MAX.into() }).await?;
+    let QueryReply::Listed { entries, end } = listed else { return Err(mismatch()) };
+    Ok(PastFiles {
+        snapshot: snapshot_status(&snapshot),
+        path: percent_encode(path),
+        next: entries.last().filter(|_| !end).map(|last| last.cookie.0.to_string()),
+        entries: entries.iter().map(entry).collect(),
+    })
+}
