@@ -1,5 +1,5 @@
-//! Backup of the metadata with real processes: dumps are taken under load, and lost clusters are restored
-//! from them.
+//! Backups with real processes: dumps are taken under load, lost clusters are restored from them, and
+//! snapshots are sent and received.
 
 mod disaster;
 mod grace;
@@ -7,6 +7,9 @@ mod interrupted;
 mod leftovers;
 mod refusals;
 mod retention;
+mod rounds;
+mod snapshots;
+mod streams;
 mod under_load;
 
 use std::path::Path;

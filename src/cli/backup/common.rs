@@ -1,0 +1,92 @@
+//! What these commands share: `DIR@NAME`, the line of progress, and the summary.
+
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::builder::{OsStringValueParser, TypedValueParser};
+use serde_json::Value;
+
+use super::super::{Failure, progress, text};
+use crate::client::backup::Progress;
+use crate::client::{Client, ClientError};
+use crate::runtime;
+use crate::types::snapshots::Snapshot;
+
+/// A snapshot, as people name it.
+#[derive(Clone, Debug)]
+pub(in super::super) struct SnapshotPath {
+    pub(in super::super) dir: PathBuf,
+    pub(in super::super) name: String,
+}
+
+impl SnapshotPath {
+    pub(in super::super) fn parse(text: &OsStr) -> Result<Self, &'static str> {
+        let mut parts = text.as_bytes().rsplitn(2, |byte| *byte == b'@');
+        let (Some(Ok(name)), Some(dir @ [_, ..])) = (parts.next().map(str::from_utf8), parts.next()) else {
+            return Err(
+                "give DIR@NAME, for instance /home@monday; `pohmelfs snapshot ls` lists the snapshots",
+            );
+        };
+        Snapshot::flaw_of_name(name)
+            .map_or_else(|| Ok(Self { dir: OsStr::from_bytes(dir).into(), name: name.into() }), Err)
+    }
+
+    pub(in super::super) fn parser() -> impl TypedValueParser<Value = Self> {
+        OsStringValueParser::new().try_map(|text: OsString| Self::parse(&text))
+    }
+
+    pub(super) async fn find(&self, client: &Client) -> Result<Snapshot, ClientError> {
+        client.snapshot(&self.dir, &self.name).await
+    }
+
+    /// A second snapshot, given as `NAME`, `@NAME` or `DIR@NAME`.
+    pub(super) async fn find_other(
+        &self,
+        client: &Client,
+        text: Option<&str>,
+    ) -> Result<Option<Snapshot>, ClientError> {
+        let Some(text) = text else { return Ok(None) };
+        let beside = |_| Self { dir: self.dir.clone(), name: text.strip_prefix('@').unwrap_or(text).into() };
+        Self::parse(text.as_ref()).unwrap_or_else(beside).find(client).await.map(Some)
+    }
+}
+
+/// Shows `progress` while `work` runs.
+pub(super) async fn showing<T>(progress: &Progress, work: impl Future<Output = T>) -> T {
+    let (bytes, inodes) = (progress::bytes(None), progress::things(None, "inodes"));
+    let mut work = Box::pin(work);
+    loop {
+        if let Ok(done) = runtime::timeout(Duration::from_millis(200), &mut work).await {
+            return done;
+        }
+        bytes.set_position(progress.totals().bytes);
+        inodes.set_position(progress.totals().inodes);
+    }
+}
+
+/// The last line of a command: `json` with the totals, or `words` with them. Warns of what was left out.
+pub(super) fn summary(json: Option<Value>, words: &str, progress: &Progress) -> String {
+    let totals = progress.totals();
+    if totals.left_out > 0 {
+        text::complain(&format!(
+            "{} owners or extended attributes were left out: they need root, and a filesystem that stores them",
+            totals.left_out
+        ));
+    }
+    let Some(mut json) = json else {
+        let (words, size) = (text::shown(words.as_bytes()), text::size(totals.bytes, false));
+        return format!("{words}: {} inodes, {size}\n", totals.inodes);
+    };
+    for (key, count) in [("inodes", totals.inodes), ("bytes", totals.bytes), ("left_out", totals.left_out)] {
+        json[key] = count.into();
+    }
+    format!("{json}\n")
+}
+
+/// Ends a command that has succeeded with its [`summary`].
+pub(super) fn done(json: Option<Value>, words: &str, progress: &Progress) -> Result<ExitCode, Failure> {
+    text::end(text::print(&summary(json, words, progress)), ExitCode::SUCCESS)
+}

@@ -1,0 +1,131 @@
+//! `pohmelfs receive`: applies, verifies or unpacks streams.
+
+use std::io::{self, IsTerminal};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use clap::Args;
+use serde_json::json;
+use tokio::fs::File;
+
+use super::super::connect::connect;
+use super::super::interrupt::unless_interrupted;
+use super::super::{Failure, Global, text};
+use super::common::{done, showing};
+use crate::client::backup::{self, IfChanged, Progress, Unpacker};
+use crate::client::{Client, ClientOptions};
+
+#[derive(Clone, Debug, Args)]
+#[command(after_help = "\
+Examples:
+  pohmelfs send /home@mon | ssh far pohmelfs receive /home
+  pohmelfs receive /home mon.stream tue.stream
+  pohmelfs receive --verify mon.stream
+  pohmelfs receive --unpack ./home mon.stream tue.stream")]
+pub(in super::super) struct ReceiveArgs {
+    /// The target: a new or empty directory, or one that has the base of the stream
+    #[arg(value_name = "DIR", required_unless_present = "verify")]
+    target: Option<PathBuf>,
+    /// Streams, the oldest first [default: standard input]
+    #[arg(value_name = "FILE", conflicts_with_all = ["token", "abort"])]
+    files: Vec<PathBuf>,
+    /// If the target has changed since the base, roll it back first. A new snapshot keeps those changes
+    #[arg(long, group = "mode")]
+    force: bool,
+    /// Only check these streams; needs no cluster
+    #[arg(long, group = "mode", value_name = "FILE", num_args = 0.., conflicts_with = "target")]
+    verify: Option<Vec<PathBuf>>,
+    /// DIR is a local directory; needs no cluster. The first stream must be a full one
+    #[arg(long, group = "mode")]
+    unpack: bool,
+    /// Print how far an interrupted stream has arrived, for `pohmelfs send --resume`
+    #[arg(long, group = "mode")]
+    token: bool,
+    /// Free what an interrupted receive has stored
+    #[arg(long, group = "mode")]
+    abort: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+pub(in super::super) async fn run(global: &Global, args: &ReceiveArgs) -> Result<ExitCode, Failure> {
+    let given = args.verify.as_ref().unwrap_or(&args.files);
+    let files: &[PathBuf] = if given.is_empty() { &["-".into()] } else { &given[..] };
+    let Some(target) = &args.target else { return verify(files, args.json).await };
+    if args.unpack {
+        return unless_interrupted(Box::pin(unpack(files, target, args.json))).await?;
+    }
+    let client = connect(global, ClientOptions::default()).await?;
+    let received = unless_interrupted(Box::pin(receive(&client, files, target, args))).await;
+    client.close().await;
+    received?
+}
+
+async fn receive(
+    client: &Client,
+    files: &[PathBuf],
+    target: &Path,
+    args: &ReceiveArgs,
+) -> Result<ExitCode, Failure> {
+    if args.token {
+        let token = client.receive_position(target).await?.to_string();
+        text::print(&format!("{}\n", if args.json { json!({ "token": token }).to_string() } else { token }))?;
+    } else if args.abort {
+        client.abort_receive(target).await?;
+        text::print(if args.json { "{\"aborted\":true}\n" } else { "" })?;
+    } else {
+        let if_changed = if args.force { IfChanged::RollBack } else { IfChanged::Refuse };
+        for file in files {
+            let (mut input, progress) = (open(file).await?, Progress::default());
+            let work = Box::pin(client.receive_snapshot(&mut input, target, if_changed, &progress));
+            let name = showing(&progress, work).await.map_err(|e| about(file, e))?.name;
+            done(args.json.then(|| json!({ "snapshot": name })), &format!("received {name}"), &progress)?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn verify(files: &[PathBuf], json: bool) -> Result<ExitCode, Failure> {
+    for file in files {
+        let (mut input, progress) = (open(file).await?, Progress::default());
+        let header =
+            showing(&progress, backup::verify(&mut input, &progress)).await.map_err(|e| about(file, e))?;
+        let (name, taken, base) =
+            (header.snapshot.name, header.snapshot.at, header.base.map(|base| base.name));
+        let json =
+            json.then(|| json!({ "snapshot": name, "taken": text::local(taken).to_rfc3339(), "base": base }));
+        let kind = base.map_or("full".into(), |base| format!("since {base}"));
+        done(json, &format!("{name} of {}, {kind}, is whole", text::time(taken)), &progress)?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn unpack(files: &[PathBuf], target: &Path, json: bool) -> Result<ExitCode, Failure> {
+    let progress = Progress::default();
+    let mut unpacker = Unpacker::new(target, &progress).map_err(|e| about(target, e))?;
+    for file in files {
+        unpacker =
+            showing(&progress, unpacker.unpack(&mut open(file).await?)).await.map_err(|e| about(file, e))?;
+    }
+    let name = unpacker.finish().await.map_err(|e| about(target, e))?.name;
+    done(json.then(|| json!({ "snapshot": name })), &format!("unpacked {name}"), &progress)
+}
+
+async fn open(file: &Path) -> Result<File, Failure> {
+    if file != Path::new("-") {
+        File::open(file).await.map_err(|e| about(file, e))
+    } else if io::stdin().is_terminal() {
+        Err(Failure::usage("no stream: pipe `pohmelfs send` into this command, or name a file"))
+    } else {
+        Ok(text::stdin()?)
+    }
+}
+
+fn about(file: &Path, error: impl std::fmt::Display) -> Failure {
+    if file == Path::new("-") {
+        Failure::new(error)
+    } else {
+        Failure::new(format!("{}: {error}", file.display()))
+    }
+}

@@ -1,0 +1,138 @@
+//! `pohmelfs snapshot diff`, `snapshot rollback` and `fs clone`.
+
+use std::io::Write;
+use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use clap::Args;
+use serde_json::json;
+
+use super::super::interrupt::unless_interrupted;
+use super::super::{Failure, progress, text};
+use super::common::{SnapshotPath, done, showing};
+use crate::client::backup::{Change, Progress};
+use crate::client::{Client, ClientError};
+use crate::types::FileKind;
+
+#[derive(Clone, Debug, Args)]
+#[command(after_help = "\
+Examples:
+  pohmelfs snapshot diff /home@monday tuesday
+  pohmelfs snapshot diff /home@monday            compares with the present
+
+Lines begin with + (added), - (removed), M (modified) or R (renamed).")]
+pub(in super::super) struct DiffArgs {
+    /// The first snapshot
+    #[arg(value_name = "DIR@NAME", value_parser = SnapshotPath::parser())]
+    first: SnapshotPath,
+    /// The second snapshot of that directory [default: the present]
+    #[arg(value_name = "NAME")]
+    second: Option<String>,
+    /// Print one line of JSON for each difference
+    #[arg(long)]
+    json: bool,
+}
+
+pub(in super::super) async fn diff(client: &Client, args: &DiffArgs) -> Result<ExitCode, Failure> {
+    let first = args.first.find(client).await?;
+    let second = args.first.find_other(client, args.second.as_deref()).await?;
+    let work = progress::waiting("comparing", Box::pin(client.diff_snapshots(&first, second.as_ref())));
+    let all = if second.is_some() { work.await? } else { tidily(&Progress::default(), work).await? };
+    let mut out = text::Out::new();
+    for one in all {
+        let (sign, word, from) = match &one.change {
+            Change::Added => ('+', "added", None),
+            Change::Removed => ('-', "removed", None),
+            Change::Renamed(from) => ('R', "renamed", Some(from.as_os_str().as_bytes())),
+            _ => ('M', "modified", None),
+        };
+        let (path, is_dir) = (one.path.as_os_str().as_bytes(), one.kind == FileKind::Dir);
+        if args.json {
+            let mut line = json!({ "change": word, "directory": is_dir });
+            text::put_path(&mut line, path);
+            if let Some(from) = from {
+                line["from"] = json!({});
+                text::put_path(&mut line["from"], from);
+            }
+            out.json(&line)?;
+        } else {
+            let from = from.map(|from| format!("{} -> ", text::shown(from))).unwrap_or_default();
+            writeln!(out, "{sign} {from}{}{}", text::shown(path), if is_dir { "/" } else { "" })?;
+        }
+    }
+    out.end().map(|()| ExitCode::SUCCESS)
+}
+
+#[derive(Clone, Debug, Args)]
+#[command(after_help = "\
+Examples:
+  pohmelfs snapshot rollback /home@monday
+
+Stop the programs that write there first. The present is kept in a new snapshot, and no snapshot is removed.")]
+pub(in super::super) struct RollbackArgs {
+    /// The snapshot to go back to
+    #[arg(value_name = "DIR@NAME", value_parser = SnapshotPath::parser())]
+    to: SnapshotPath,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+pub(in super::super) async fn rollback(client: &Client, args: &RollbackArgs) -> Result<ExitCode, Failure> {
+    let (to, progress) = (args.to.find(client).await?, Progress::default());
+    match client.stat(&args.to.dir).await {
+        Ok(dir) if dir.inode == to.dir => {}
+        Err(error) if !error.is_not_found() => return Err(error.into()),
+        _ => {
+            return Err(Failure::new(
+                "the snapshot's directory was removed or renamed: `pohmelfs fs clone` brings it back",
+            ));
+        }
+    }
+    let before = tidily(&progress, showing(&progress, Box::pin(client.roll_back(&to, &progress)))).await?;
+    let json = args.json.then(|| json!({ "snapshot": to.name, "before": before.name }));
+    done(json, &format!("took the snapshot {}, and rolled back to {}", before.name, to.name), &progress)
+}
+
+#[derive(Clone, Debug, Args)]
+#[command(after_help = "\
+Examples:
+  pohmelfs fs clone /datasets/images /experiments/one
+  pohmelfs fs clone /home@monday /home-of-monday")]
+pub(in super::super) struct CloneArgs {
+    /// A directory, or a snapshot as DIR@NAME. End a directory with / if its name contains @
+    source: PathBuf,
+    /// The new directory
+    target: PathBuf,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+pub(in super::super) async fn clone(client: &Client, args: &CloneArgs) -> Result<ExitCode, Failure> {
+    let progress = Progress::default();
+    let work = Box::pin(async {
+        match SnapshotPath::parse(args.source.as_os_str()) {
+            Ok(source) => client.clone_snapshot(&source.find(client).await?, &args.target, &progress).await,
+            Err(_) => client.clone_tree(&args.source, &args.target, &progress).await,
+        }
+    });
+    tidily(&progress, showing(&progress, work)).await?;
+    done(args.json.then(|| json!({})), "cloned", &progress)
+}
+
+/// After a first Ctrl-C, `work` may still remove its temporary snapshot and directory.
+async fn tidily<T>(
+    progress: &Progress,
+    work: impl Future<Output = Result<T, ClientError>>,
+) -> Result<T, Failure> {
+    let mut work = Box::pin(work);
+    let signal = match unless_interrupted(&mut work).await {
+        Ok(result) => return Ok(result?),
+        Err(signal) => signal,
+    };
+    text::complain("stopping; a second signal ends the command at once");
+    progress.cancel();
+    unless_interrupted(work).await?.map_err(|error| Failure { message: error.to_string(), ..signal })
+}

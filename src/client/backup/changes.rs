@@ -1,0 +1,89 @@
+//! Which names and inodes differ between two snapshots of a directory, in either direction.
+//!
+//! The cluster names the records that may have changed; this module looks each of them up in both snapshots.
+//! Holds: time and memory grow with the change, not with the tree. A tree that was moved in or out counts as
+//! one name.
+
+use std::collections::BTreeMap;
+
+use futures::future::{try_join, try_join_all};
+
+use super::frozen::{Frozen, QUERIES_IN_FLIGHT, is_staging};
+use super::step::{Names, child};
+use crate::ClientError;
+use crate::types::{InodeId, Name, Seen};
+
+/// The differences between an old and a new tree.
+#[derive(Debug, Default)]
+pub(super) struct Changes {
+    /// Names that only the old tree has, by their old paths.
+    pub(super) lost: BTreeMap<Names, Seen>,
+    /// Names that directories of both trees have only in the new tree, by their new paths.
+    pub(super) gained: BTreeMap<Names, Seen>,
+    /// Inodes of both trees that have changed or lost a name. The top is always among them.
+    pub(super) kept: BTreeMap<InodeId, Kept>,
+}
+
+/// An inode that both trees have.
+#[derive(Clone, Debug)]
+pub(super) struct Kept {
+    /// One of its new paths.
+    pub(super) path: Names,
+    pub(super) old: Seen,
+    pub(super) new: Seen,
+}
+
+/// One old and one new path of inodes that both trees have.
+type Places = BTreeMap<InodeId, (Names, Names)>;
+
+impl Changes {
+    pub(super) async fn between(old: &Frozen, new: &Frozen) -> Result<Self, ClientError> {
+        // Every change of a name also changes its directory and its inode.
+        let (mut inodes, names) = old.touched_until(new).await?;
+        inodes.insert(new.top());
+        let inodes = Vec::from_iter(inodes);
+        let (was, is) = try_join(old.paths(&inodes), new.paths(&inodes)).await?;
+        let first = was.into_iter().zip(is).map(|(was, is)| was.into_iter().min().zip(is.into_iter().min()));
+        let places: Places =
+            inodes.into_iter().zip(first).filter_map(|(id, paths)| Some((id, paths?))).collect();
+        let mut changes = Self::default();
+        let names: Vec<_> = names.into_iter().filter(|(dir, _)| places.contains_key(dir)).collect();
+        for names in names.chunks(QUERIES_IN_FLIGHT) {
+            let found = try_join_all(
+                names.iter().map(|(dir, name)| try_join(old.child(*dir, name), new.child(*dir, name))),
+            )
+            .await?;
+            for ((dir, name), (was, is)) in names.iter().zip(found) {
+                let (old_path, new_path) = (child(&places[dir].0, name), child(&places[dir].1, name));
+                let inode = |seen: &Option<Seen>| seen.as_ref().map(|seen| seen.attr.inode);
+                if inode(&was) != inode(&is) && !is_staging(&new_path) {
+                    changes.lost.extend(was.map(|was| (old_path, was)));
+                    changes.gained.extend(is.map(|is| (new_path, is)));
+                }
+            }
+        }
+        let mut parents_first = Vec::from_iter(places);
+        parents_first.sort_unstable_by(|a, b| a.1.cmp(&b.1));
+        for inodes in parents_first.chunks(QUERIES_IN_FLIGHT) {
+            let found =
+                try_join_all(inodes.iter().map(|(id, _)| try_join(old.seen(*id), new.seen(*id)))).await?;
+            for ((_, (old_path, path)), (old, new)) in inodes.iter().zip(found) {
+                changes.keep(old_path, Kept { path: path.clone(), old, new });
+            }
+        }
+        Ok(changes)
+    }
+
+    /// Notes an inode of both trees, after those above it in the old tree.
+    fn keep(&mut self, old_path: &[Name], kept: Kept) {
+        let nearest = (1..=old_path.len()).rev().find_map(|len| self.lost.get(&old_path[..len]));
+        if nearest.is_some_and(|lost| !self.kept.contains_key(&lost.attr.inode)) {
+            // The name is lost, by itself or with a directory that only the old tree has.
+            self.lost.insert(old_path.to_vec(), kept.old.clone());
+        } else if kept.old.attr.version == kept.new.attr.version && !old_path.is_empty() {
+            // The file was only rewritten.
+            return;
+        }
+        self.kept.insert(kept.old.attr.inode, kept);
+    }
+}

@@ -1,0 +1,126 @@
+//! The differences between two snapshots, for people.
+
+use std::collections::{BTreeMap, HashMap};
+use std::path::PathBuf;
+
+use futures::future::try_join_all;
+
+use super::changes::{Changes, Kept};
+use super::frozen::{Frozen, QUERIES_IN_FLIGHT};
+use super::plan::Plan;
+use super::step::{Attributes, Names, relative};
+use super::walk::{Visit, Walk};
+use crate::ClientError;
+use crate::types::{Attr, FileKind, Seen};
+
+/// One difference between two snapshots.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Difference {
+    /// The path below the directory of the snapshots: the old one if it was removed, otherwise the new one.
+    pub path: PathBuf,
+    /// The kind of the inode.
+    pub kind: FileKind,
+    /// What has happened.
+    pub change: Change,
+}
+
+/// What has happened to a path.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Change {
+    /// Only the second snapshot has it.
+    Added,
+    /// Only the first snapshot has it.
+    Removed,
+    /// It had this path before. The entries of a renamed directory are not listed.
+    Renamed(PathBuf),
+    /// Its contents or attributes differ. The entries and times of a directory do not count.
+    Modified,
+}
+
+/// The differences, sorted by path. A file that was replaced by an equal clone, as in a rollback, is none.
+pub(super) async fn diff(old: &Frozen, new: &Frozen) -> Result<Vec<Difference>, ClientError> {
+    let Changes { lost, gained, kept } = Changes::between(old, new).await?;
+    let (mut removed, mut moved, mut all) = (BTreeMap::new(), HashMap::new(), Vec::new());
+    let mut note = |path: &Names, seen: &Seen, change| {
+        all.push(Difference { path: relative(path), kind: seen.attr.kind, change });
+    };
+    for (path, seen) in lost {
+        let mut walk = Walk::new(old, path, seen);
+        while let Some(visit) = walk.next().await? {
+            let Visit::Entry(path, seen) = visit else { continue };
+            removed.insert(path.clone(), seen.clone());
+            if kept.contains_key(&seen.attr.inode) {
+                moved.insert(seen.attr.inode, path);
+            } else if seen.attr.kind == FileKind::Dir {
+                walk.enter(path, seen).await?;
+            }
+        }
+    }
+    let mut added = Vec::new();
+    for (path, seen) in gained {
+        let mut walk = Walk::new(new, path, seen);
+        while let Some(visit) = walk.next().await? {
+            let Visit::Entry(path, seen) = visit else { continue };
+            let inode = seen.attr.inode;
+            if kept.contains_key(&inode) && removed.get(&path).is_some_and(|old| old.attr.inode == inode) {
+                removed.remove(&path);
+            } else if let Some(from) = moved.remove(&inode)
+                && removed.remove(&from).is_some()
+            {
+                note(&path, &seen, Change::Renamed(relative(&from)));
+            } else {
+                added.push((path.clone(), seen.clone()));
+                if seen.attr.kind == FileKind::Dir {
+                    walk.enter(path, seen).await?;
+                }
+            }
+        }
+    }
+    let mut pairs = Vec::from_iter(kept.into_values());
+    for (path, new) in added {
+        match removed.remove(&path) {
+            Some(old) => pairs.push(Kept { path, old, new }),
+            None => note(&path, &new, Change::Added),
+        }
+    }
+    removed.iter().for_each(|(path, old)| note(path, old, Change::Removed));
+    for pairs in pairs.chunks(QUERIES_IN_FLIGHT) {
+        let verdicts = try_join_all(pairs.iter().map(|pair| is_modified(old, new, pair))).await?;
+        for (pair, _) in pairs.iter().zip(verdicts).filter(|(_, is_modified)| *is_modified) {
+            note(&pair.path, &pair.new, Change::Modified);
+        }
+    }
+    all.sort_by(|a, b| a.path.cmp(&b.path));
+    all.dedup();
+    Ok(all)
+}
+
+async fn is_modified(old: &Frozen, new: &Frozen, pair: &Kept) -> Result<bool, ClientError> {
+    let (was, is) = (&pair.old.attr, &pair.new.attr);
+    let facts = |attr: &Attr| {
+        let links = (was.inode != is.inode).then_some(attr.nlink);
+        (attr.kind != FileKind::Dir).then_some((attr.kind, attr.rdev, attr.size, attr.mtime, links))
+    };
+    let rights = |set: Attributes| (set.mode, set.uid, set.gid, set.xattrs);
+    if facts(was) != facts(is)
+        || rights(old.attributes(&pair.old).await?) != rights(new.attributes(&pair.new).await?)
+    {
+        return Ok(true);
+    }
+    if is.kind == FileKind::Symlink {
+        return Ok(old.read_link(was.inode).await? != new.read_link(is.inode).await?);
+    }
+    // A program may have set the old time again after a write.
+    let (plan, mut next) =
+        (Plan { old: Some(old.clone()), new: new.clone(), write_len_max: u64::MAX }, Some(0));
+    while let Some(from) = next {
+        let (actions, later) = plan.window(Some(was), is, from).await?;
+        if !actions.is_empty() {
+            return Ok(true);
+        }
+        next = later;
+    }
+    Ok(false)
+}

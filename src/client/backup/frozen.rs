@@ -1,0 +1,105 @@
+//! The whole tree of a snapshot, as a source of copies.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::ops::Deref;
+
+use super::step::{Attributes, Names};
+use super::stream::Origin;
+use super::view::SnapshotView;
+use crate::types::snapshots::{Snapshot, Touch};
+use crate::types::{Access, Attr, FileKind, FsError, InodeId, Name, Query, Seen};
+use crate::{Client, ClientError};
+
+/// Queries that wait together share the round in which a server makes sure that it is up to date.
+pub(super) const QUERIES_IN_FLIGHT: usize = 128;
+/// The name under which a stream waits inside its target. It is no part of the tree.
+pub(super) const STAGING: &str = ".pohmelfs-receive";
+
+pub(super) fn is_staging(path: &[Name]) -> bool {
+    path.first().is_some_and(|name| name.as_bytes() == STAGING.as_bytes())
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Frozen {
+    view: SnapshotView,
+    top: InodeId,
+    origin: Origin,
+}
+
+impl Deref for Frozen {
+    type Target = SnapshotView;
+
+    fn deref(&self) -> &SnapshotView {
+        &self.view
+    }
+}
+
+impl Frozen {
+    pub(super) fn new(client: &Client, snapshot: &Snapshot) -> Self {
+        let origin = Origin { id: snapshot.id, name: snapshot.name.clone(), at: snapshot.taken };
+        Self { view: client.view_of(snapshot.number), top: snapshot.dir, origin }
+    }
+
+    pub(super) const fn top(&self) -> InodeId {
+        self.top
+    }
+
+    pub(super) const fn origin(&self) -> &Origin {
+        &self.origin
+    }
+
+    /// The inodes and the names that may differ in `other`.
+    pub(super) async fn touched_until(
+        &self,
+        other: &Self,
+    ) -> Result<(BTreeSet<InodeId>, BTreeSet<(InodeId, Name)>), ClientError> {
+        if self.top != other.top {
+            let text = format!(
+                "{} and {} are snapshots of different directories",
+                self.origin.name, other.origin.name
+            );
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, text).into());
+        }
+        let (mut inodes, mut names) = (BTreeSet::new(), BTreeSet::new());
+        for touch in Box::pin(self.client.touched_between(self.number, other.number)).await? {
+            match touch {
+                Touch::Inode(inode) => inodes.insert(inode),
+                Touch::Name(dir, name) => names.insert((dir, name)),
+            };
+        }
+        Ok((inodes, names))
+    }
+
+    /// The paths of each inode; none if the tree lacks it.
+    pub(super) async fn paths(&self, inodes: &[InodeId]) -> Result<Vec<Vec<Names>>, ClientError> {
+        let mut all = Box::pin(self.client.paths_at(self.number, inodes)).await?;
+        all.iter_mut().for_each(|paths| paths.retain(|path| !is_staging(path)));
+        Ok(all)
+    }
+
+    /// Checks what an open would check.
+    pub(super) async fn may_read(&self, attr: &Attr) -> Result<(), ClientError> {
+        let cred = self.client.cred();
+        let (access, bits) = match attr.kind {
+            FileKind::Dir if !cred.is_root() => (Access::READ.and(Access::EXEC), 0o500),
+            FileKind::File if !cred.is_root() => (Access::READ, 0o400),
+            _ => return Ok(()),
+        };
+        if attr.uid == cred.uid {
+            return if attr.mode & bits == bits { Ok(()) } else { Err(FsError::Denied.into()) };
+        }
+        self.ask(Query::Access { inode: attr.inode, access }).await.map(drop)
+    }
+
+    pub(super) async fn attributes(&self, seen: &Seen) -> Result<Attributes, ClientError> {
+        let Attr { inode, mode, uid, gid, atime, mtime, .. } = seen.attr;
+        let mut names = if seen.bare { Vec::new() } else { self.xattr_names(inode).await? };
+        names.sort_by_key(|name| (name.starts_with(b"system."), name.clone()));
+        let mut xattrs = Vec::new();
+        for name in names {
+            xattrs.push((name.clone(), self.xattr(inode, name).await?));
+        }
+        Ok(Attributes { mode, uid, gid, atime, mtime, xattrs })
+    }
+}

@@ -1,0 +1,41 @@
+//! Copies of snapshots: backup streams, clones, rollbacks, and the differences between two snapshots.
+//!
+//! The calls are [`send_snapshot`](crate::Client::send_snapshot),
+//! [`receive_snapshot`](crate::Client::receive_snapshot), [`clone_snapshot`](crate::Client::clone_snapshot),
+//! [`roll_back`](crate::Client::roll_back) and [`diff_snapshots`](crate::Client::diff_snapshots). [`verify`]
+//! and [`Unpacker`] need no cluster. All of them share one plan (decision 0050):
+//!
+//! ```text
+//! changes -> arrange -> plan -> steps -+-------------------------------> target    clone, rollback
+//!                                      +-> send -> stream -> staging --> target    receive
+//!                                                     +----> offline --> local     unpack
+//! ```
+
+mod arrange;
+mod changes;
+mod diff;
+mod frozen;
+mod local;
+mod offline;
+mod plan;
+mod progress;
+mod ranges;
+mod receive;
+#[doc(hidden)]
+pub mod samples;
+mod send;
+mod staging;
+mod step;
+mod stream;
+mod target;
+mod trees;
+mod view;
+mod walk;
+
+pub use self::diff::{Change, Difference};
+pub use self::offline::{Unpacker, good_part, verify};
+pub use self::progress::{Progress, Totals};
+pub use self::receive::IfChanged;
+pub use self::send::{Output, Sending};
+pub use self::stream::{Header, Input, Origin, Position};
+pub use self::view::SnapshotView;

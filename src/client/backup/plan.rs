@@ -1,0 +1,150 @@
+//! All steps that turn one snapshot into another. `send`, `clone` and `rollback` differ only in what they do
+//! with the steps.
+//!
+//! Holds: the plan reads no block; it ends with an error unless it is whole.
+
+use bytes::Bytes;
+use futures::channel::mpsc::{Sender, channel};
+use futures::future::{ready, try_join};
+use futures::stream::BoxStream;
+use futures::{FutureExt, SinkExt, StreamExt};
+
+use super::arrange::{Job, arrange};
+use super::frozen::{Frozen, QUERIES_IN_FLIGHT};
+use super::ranges;
+use super::step::{Action, Names, Step, relative};
+use crate::error::At;
+use crate::types::{Attr, Extent, ExtentSource, FileKind, InodeId, Seen};
+use crate::{ClientError, runtime};
+
+/// Files are compared in windows of this length, which bounds the extents in memory.
+const WINDOW_LEN: u64 = 1 << 30;
+/// The plan runs this many steps ahead of their use.
+pub(super) const STEPS_AHEAD: usize = 2048;
+
+/// Where the bytes of a write are: a file of the new snapshot, and its extents in the written ranges.
+pub(super) type Written = Option<(InodeId, Vec<Extent>)>;
+/// A step of a plan.
+pub(super) type Planned = Result<(Step, Written), ClientError>;
+
+/// Two trees to compare. Without `old`, the first one is an empty directory.
+#[derive(Clone)]
+pub(super) struct Plan {
+    pub(super) old: Option<Frozen>,
+    pub(super) new: Frozen,
+    /// Most bytes of one write.
+    pub(super) write_len_max: u64,
+}
+
+/// An inode whose steps are not all planned.
+struct Rest {
+    path: Names,
+    old: Option<Attr>,
+    new: Seen,
+    /// Where the next window begins.
+    from: u64,
+    /// The size after the steps so far.
+    size: u64,
+}
+
+type Part = (Vec<(Step, Written)>, Option<Rest>);
+
+impl Plan {
+    /// The steps. A task of their own plans them, so that no query times out behind a slow consumer.
+    pub(super) fn steps(&self) -> BoxStream<'static, Planned> {
+        let (plan, (sender, steps)) = (self.clone(), channel(STEPS_AHEAD));
+        let task = runtime::spawn("backup-plan", async move { Box::pin(plan.run(sender)).await });
+        let failure =
+            |ended: Option<Result<(), ClientError>>| ended.unwrap_or(Err(ClientError::Closed)).err();
+        steps.chain(task.into_stream().filter_map(move |ended| ready(failure(ended).map(Err)))).boxed()
+    }
+
+    async fn run(&self, mut steps: Sender<Planned>) -> Result<(), ClientError> {
+        let (sender, jobs) = channel(STEPS_AHEAD);
+        let expand = async {
+            // Whole batches: a query that nobody polls while the consumer is slow would miss its deadline.
+            let mut batches = jobs.ready_chunks(QUERIES_IN_FLIGHT);
+            while let Some(batch) = batches.next().await {
+                let begun =
+                    futures::future::try_join_all(batch.into_iter().map(|job| self.begin(job))).await?;
+                for mut part in begun {
+                    loop {
+                        for step in part.0 {
+                            steps.send(Ok(step)).await.map_err(|_| ClientError::Closed)?;
+                        }
+                        let Some(rest) = part.1 else { break };
+                        part = self.go_on(rest).await?;
+                    }
+                }
+            }
+            Ok(())
+        };
+        try_join(Box::pin(arrange(self.old.as_ref(), &self.new, sender)), expand).await.map(drop)
+    }
+
+    async fn begin(&self, job: Job) -> Result<Part, ClientError> {
+        let (path, old, new) = match job {
+            Job::Step(step) => return Ok((vec![(step, None)], None)),
+            Job::New(path, new) => (path, None, new),
+            Job::Kept(kept) => (kept.path, Some(kept.old.attr), kept.new),
+        };
+        let (shown, size) = (relative(&path), old.as_ref().map_or(0, |old| old.size));
+        self.new.may_read(&new.attr).await.at(&shown)?;
+        self.go_on(Rest { path, old, new, from: 0, size }).await.at(shown)
+    }
+
+    /// The steps for the next window of an inode.
+    async fn go_on(&self, mut rest: Rest) -> Result<Part, ClientError> {
+        let Attr { inode, kind, rdev, size, .. } = rest.new.attr;
+        let (mut actions, next) = self.window(rest.old.as_ref(), &rest.new.attr, rest.from).await?;
+        for (_, extents) in &actions {
+            rest.size = rest.size.max(extents.last().map_or(0, Extent::end));
+        }
+        if rest.from == 0 && rest.old.is_none() && kind != FileKind::Dir {
+            let content = match kind {
+                FileKind::Symlink => self.new.read_link(inode).await?,
+                _ => take_inline(&mut actions).unwrap_or_default(),
+            };
+            actions.insert(0, (Action::Make { kind, rdev, content }, Vec::new()));
+        }
+        if next.is_none() {
+            if kind == FileKind::File && rest.size != size {
+                actions.push((Action::Resize(size), Vec::new()));
+            }
+            actions.push((Action::Set(self.new.attributes(&rest.new).await?), Vec::new()));
+        }
+        let step = |(action, extents)| (Step { path: rest.path.clone(), action }, Some((inode, extents)));
+        Ok((actions.into_iter().map(step).collect(), next.map(|from| Rest { from, ..rest })))
+    }
+
+    /// The changes of a file in the window at `from`, and the next window that has extents.
+    pub(super) async fn window(
+        &self,
+        old: Option<&Attr>,
+        new: &Attr,
+        from: u64,
+    ) -> Result<(Vec<(Action, Vec<Extent>)>, Option<u64>), ClientError> {
+        let (mut sides, mut next) = ([Vec::new(), Vec::new()], u64::MAX);
+        for (extents, side) in sides.iter_mut().zip([self.old.as_ref().zip(old), Some((&self.new, new))]) {
+            if let Some((tree, attr)) = side
+                && attr.used > 0
+            {
+                let size = attr.size.min(new.size);
+                let (within, later) =
+                    tree.extents(attr.inode, from..size.min(from + WINDOW_LEN), size).await?;
+                (*extents, next) = (within, next.min(later.unwrap_or(u64::MAX)));
+            }
+        }
+        let next = (next < u64::MAX).then_some(next - next % WINDOW_LEN);
+        Ok((ranges::actions(&sides[0], &sides[1], self.write_len_max), next))
+    }
+}
+
+/// Takes the only write of a small file, whose bytes can be part of the step that makes the file.
+fn take_inline(actions: &mut Vec<(Action, Vec<Extent>)>) -> Option<Bytes> {
+    let [(_, extents)] = &actions[..] else { return None };
+    let [Extent { offset: 0, source: ExtentSource::Inline(bytes), .. }] = &extents[..] else { return None };
+    let bytes = bytes.clone();
+    actions.clear();
+    Some(bytes)
+}

@@ -1,0 +1,70 @@
+//! How much of a tree was copied so far.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+
+use super::step::{Action, Step};
+use crate::types::FileKind;
+
+/// What a copy has done.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Totals {
+    /// Files, directories and other inodes that were made or changed.
+    pub inodes: u64,
+    /// Bytes of files that were sent, received or shared.
+    pub bytes: u64,
+    /// Owners and extended attributes that the caller may not set, or that the target cannot store.
+    pub left_out: u64,
+}
+
+/// The totals of one copy, which another task may read meanwhile. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub struct Progress {
+    totals: Arc<Mutex<Totals>>,
+    is_cancelled: Arc<AtomicBool>,
+}
+
+impl Progress {
+    /// The totals so far.
+    #[must_use]
+    pub fn totals(&self) -> Totals {
+        *self.totals.lock()
+    }
+
+    /// Makes a clone or a rollback fail soon. Unlike a future that is dropped, a clone then removes its parts.
+    pub fn cancel(&self) {
+        self.is_cancelled.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn go_on(&self) -> io::Result<()> {
+        if self.is_cancelled.load(Ordering::Relaxed) {
+            Err(io::ErrorKind::Interrupted.into())
+        } else {
+            Ok(())
+        }
+    }
+
+    pub(super) fn count_bytes(&self, step: &Step) {
+        self.totals.lock().bytes += match &step.action {
+            Action::Make { kind: FileKind::File, content, .. } => content.len() as u64,
+            _ => step.data_len(),
+        };
+    }
+
+    pub(super) fn count_inode(&self, step: &Step) {
+        self.totals.lock().inodes += u64::from(matches!(step.action, Action::Set(_)));
+    }
+
+    pub(super) fn count(&self, step: &Step) {
+        self.count_bytes(step);
+        self.count_inode(step);
+    }
+
+    pub(super) fn leave_out(&self) {
+        self.totals.lock().left_out += 1;
+    }
+}

@@ -1,0 +1,149 @@
+//! Steps: the changes that turn one tree into another, and which of them may run at the same time.
+//!
+//! `plan` makes them; `stream` carries them; `target` and `unpack` do them.
+//! Holds: a path is a list of valid names below the top of the tree, so no step can spell `..` or `/`.
+
+use std::collections::HashMap;
+use std::ffi::OsStr;
+use std::ops::Range;
+use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::types::{FileKind, INLINE_LEN_MAX, MODE_BITS, Name, Timestamp};
+
+/// Maximum number of names in a path: twice as many as the longest path of Linux has.
+pub(super) const DEPTH_MAX: usize = 4096;
+/// Maximum number of ranges in one step of a stream.
+pub(super) const RANGES_MAX: usize = 1024;
+/// The setuid and setgid bits. A copy that cannot have the owner of its original loses them.
+pub(super) const SET_IDS: u32 = 0o6000;
+
+/// A path below the top of a tree. The top itself has no names.
+pub(super) type Names = Vec<Name>;
+
+/// One change of a tree.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Step {
+    pub(super) path: Names,
+    pub(super) action: Action,
+}
+
+/// What happens at the path of a step. Streams are kept in files, so the positions are frozen.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Action {
+    /// A new inode that only its maker may use. `content` is a symlink's target, or a small file.
+    Make {
+        kind: FileKind,
+        rdev: u64,
+        content: Bytes,
+    },
+    /// The name at the other path moves here.
+    MoveFrom(Names),
+    /// The inode at the other path gets this name too.
+    LinkFrom(Names),
+    /// The name goes, with everything below it.
+    Remove,
+    /// The ranges get the bytes that come with the step.
+    Write(Vec<Range<u64>>),
+    /// The range becomes a hole.
+    Punch(Range<u64>),
+    /// The range becomes reserved zeros.
+    Reserve(Range<u64>),
+    Resize(u64),
+    /// The last step for each inode that has changed.
+    Set(Attributes),
+}
+
+/// All attributes that a copy keeps.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Attributes {
+    pub(super) mode: u32,
+    pub(super) uid: u32,
+    pub(super) gid: u32,
+    pub(super) atime: Timestamp,
+    pub(super) mtime: Timestamp,
+    /// Names and values. Access lists come last, because they may take away the permission to set the others.
+    pub(super) xattrs: Vec<(Bytes, Bytes)>,
+}
+
+impl Step {
+    /// The number of bytes that come with a valid step.
+    pub(super) fn data_len(&self) -> u64 {
+        let Action::Write(ranges) = &self.action else { return 0 };
+        ranges.iter().map(|range| range.end - range.start).sum()
+    }
+
+    /// False for a step that no sender makes.
+    pub(super) fn is_valid(&self) -> bool {
+        let is_offset = |offset: u64| i64::try_from(offset).is_ok();
+        let is_range = |range: &Range<u64>| !range.is_empty() && is_offset(range.end);
+        let depth_min = usize::from(!matches!(self.action, Action::Set(_)));
+        self.paths().all(|path| (depth_min..=DEPTH_MAX).contains(&path.len()))
+            && match &self.action {
+                Action::Make { content, .. } => content.len() <= INLINE_LEN_MAX,
+                Action::Write(ranges) => {
+                    ranges.len() <= RANGES_MAX
+                        && ranges.iter().all(is_range)
+                        && ranges.is_sorted_by(|a, b| a.end <= b.start)
+                }
+                Action::Punch(range) | Action::Reserve(range) => is_range(range),
+                Action::Resize(size) => is_offset(*size),
+                Action::Set(set) => set.mode <= MODE_BITS && set.uid.max(set.gid) < u32::MAX,
+                Action::MoveFrom(_) | Action::LinkFrom(_) | Action::Remove => true,
+            }
+    }
+
+    pub(super) fn paths(&self) -> impl Iterator<Item = &Names> {
+        let other = match &self.action {
+            Action::MoveFrom(from) | Action::LinkFrom(from) => Some(from),
+            _ => None,
+        };
+        std::iter::once(&self.path).chain(other)
+    }
+}
+
+/// Sorts steps into waves. The steps of one wave may run in any order, because none of their paths begins
+/// with another one.
+pub(super) fn waves<T>(steps: Vec<(Step, T)>) -> Vec<Vec<(Step, T)>> {
+    // The first wave that is free of steps at a path, and of steps at or below a path.
+    let (mut at, mut below) = (HashMap::<&[Name], usize>::new(), HashMap::<&[Name], usize>::new());
+    let mut numbers = Vec::with_capacity(steps.len());
+    for (step, _) in &steps {
+        let ways = || step.paths().flat_map(|path| (0..=path.len()).map(|len| &path[..len]));
+        let busy = step.paths().filter_map(|path| below.get(&path[..]));
+        let wave = ways().filter_map(|way| at.get(way)).chain(busy).max().copied().unwrap_or(0);
+        at.extend(step.paths().map(|path| (&path[..], wave + 1)));
+        for way in ways() {
+            let free = below.entry(way).or_default();
+            *free = (wave + 1).max(*free);
+        }
+        numbers.push(wave);
+    }
+    let mut waves = Vec::new();
+    for (wave, step) in numbers.into_iter().zip(steps) {
+        waves.resize_with(waves.len().max(wave + 1), Vec::new);
+        waves[wave].push(step);
+    }
+    waves
+}
+
+/// The path of `name` in the directory `dir`.
+pub(super) fn child(dir: &[Name], name: &Name) -> Names {
+    dir.iter().chain([name]).cloned().collect()
+}
+
+/// The same path as a relative one; the top is `.`.
+pub(super) fn relative(path: &[Name]) -> PathBuf {
+    if path.is_empty() {
+        return ".".into();
+    }
+    path.iter().map(|name| OsStr::from_bytes(name.as_bytes())).collect()
+}
+
+/// The mode of a new inode until its last step.
+pub(super) fn private_mode(kind: FileKind) -> u32 {
+    if kind == FileKind::Dir { 0o700 } else { 0o600 }
+}

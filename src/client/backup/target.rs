@@ -1,0 +1,292 @@
+//! Does steps in a directory of the cluster, many at a time, with ordinary updates.
+//!
+//! Holds: paths are resolved name by name from the top, and no symlink is followed. No byte of a block is
+//! copied. When a call returns, none of its updates is still being sent, unless the cluster does not answer.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use futures::future::join_all;
+use parking_lot::Mutex;
+
+use super::frozen::Frozen;
+use super::progress::Progress;
+use super::step::{Action, Attributes, Names, SET_IDS, Step, private_mode, relative, waves};
+use super::stream::bad;
+use crate::connection::unexpected;
+use crate::error::At;
+use crate::types::{
+    Access, CloneRange, Extent, FallocateMode, FileKind, FsError, InodeId, MakeNode, Name, Publish,
+    RangeChange, Rename, RenameMode, Seen, SetAttr, SetTime, Update, UpdateReply, XattrMode,
+};
+use crate::{Client, ClientError, Spot};
+
+/// Updates that are sent together share a commit.
+const UPDATES_IN_FLIGHT: usize = 128;
+/// Maximum number of resolved paths that are kept: some tens of MB.
+const KNOWN_MAX: usize = 50_000;
+/// Maximum number of extents in one update: 512 KiB if all are inline.
+const SHARED_MAX: usize = 128;
+
+/// Where the bytes of a write are.
+pub(super) enum Source<'a> {
+    None,
+    /// In these extents of a file of a snapshot.
+    Snapshot(&'a Frozen, InodeId, Vec<Extent>),
+    /// In a live file, from this offset on.
+    File(InodeId, u64),
+}
+
+/// A directory that is being changed.
+pub(super) struct Target<'a> {
+    client: &'a Client,
+    top: InodeId,
+    progress: &'a Progress,
+    known: Mutex<BTreeMap<Names, Seen>>,
+}
+
+impl<'a> Target<'a> {
+    pub(super) fn new(client: &'a Client, top: InodeId, progress: &'a Progress) -> Self {
+        Self { client, top, progress, known: Mutex::default() }
+    }
+
+    pub(super) async fn run(&self, steps: Vec<(Step, Source<'_>)>) -> Result<(), ClientError> {
+        if self.known.lock().len() > KNOWN_MAX {
+            self.known.lock().clear();
+        }
+        for wave in waves(steps) {
+            for steps in wave.chunks(UPDATES_IN_FLIGHT) {
+                self.progress.go_on()?;
+                let results = join_all(steps.iter().map(|(step, source)| self.step(step, source))).await;
+                for ((step, _), result) in steps.iter().zip(results) {
+                    result.at(relative(&step.path))?;
+                    self.progress.count_inode(step);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn step(&self, Step { path, action }: &Step, source: &Source<'_>) -> Result<(), ClientError> {
+        let client = self.client;
+        match action {
+            Action::Make { kind, rdev, content } => {
+                let (dir, name) = self.spot(path).await?;
+                let (parent, kind, rdev, content) = (dir.attr.inode, *kind, *rdev, content.clone());
+                let mode = private_mode(kind);
+                let make = MakeNode { parent, name, kind, mode, umask: 0, rdev, content, exclusive: true };
+                let (attr, _) = client.make(make).await?;
+                // Only a directory with extended attributes can pass on an access list.
+                self.known.lock().insert(path.clone(), Seen { attr, ..dir });
+            }
+            Action::MoveFrom(from) => {
+                let ((from_dir, from_name), (to_dir, to_name)) =
+                    (self.spot(from).await?, self.spot(path).await?);
+                let (from_parent, to_parent) = (from_dir.attr.inode, to_dir.attr.inode);
+                self.unlocked(from).await?;
+                let mode = RenameMode::NoReplace;
+                client.rename_at(Rename { from_parent, from_name, to_parent, to_name, mode }).await?;
+                self.forget(from);
+            }
+            Action::LinkFrom(from) => {
+                let (dir, name) = self.spot(path).await?;
+                client.link_at(self.find(from).await?.attr.inode, dir.attr.inode, name).await?;
+            }
+            Action::Remove => {
+                let (dir, name) = self.spot(path).await?;
+                remove(client, dir.attr.inode, name).await?;
+                self.forget(path);
+            }
+            Action::Write(ranges) => self.write(self.file(path).await?, ranges, source).await?,
+            Action::Punch(range) | Action::Reserve(range) => {
+                let is_hole = matches!(action, Action::Punch(_));
+                let mode = if is_hole { FallocateMode::Punch } else { FallocateMode::ZeroKeepSize };
+                let (inode, offset, len) = (self.file(path).await?, range.start, range.end - range.start);
+                client.change_range(RangeChange { inode, offset, len, mode }).await?;
+            }
+            Action::Resize(size) => {
+                let set = SetAttr { size: Some(*size), ..SetAttr::default() };
+                client.setattr_at(self.file(path).await?, set, true).await?;
+            }
+            Action::Set(set) => {
+                self.set(&self.unlocked(path).await?, set).await?;
+                self.known.lock().remove(path);
+            }
+        }
+        Ok(())
+    }
+
+    async fn write(
+        &self,
+        to: InodeId,
+        ranges: &[Range<u64>],
+        source: &Source<'_>,
+    ) -> Result<(), ClientError> {
+        match *source {
+            Source::None => Err(FsError::Invalid.into()),
+            Source::Snapshot(tree, file, ref extents) => match self.publish(to, extents).await {
+                // A rewrite has replaced a block since the plan was made, or the block's token has expired.
+                Err(error) if error.fs() == Some(FsError::BadExtent) || error.is_about_key() => {
+                    for range in ranges {
+                        self.publish(to, &tree.extents(file, range.clone(), range.end).await?.0).await?;
+                    }
+                    Ok(())
+                }
+                published => published,
+            },
+            Source::File(from, mut from_offset) => {
+                for ranges in ranges.chunks(UPDATES_IN_FLIGHT / 8) {
+                    let mut clones = Vec::new();
+                    for range in ranges {
+                        let (to_offset, len) = (range.start, range.end - range.start);
+                        clones.push(self.clone_range(CloneRange { from, from_offset, to, to_offset, len }));
+                        from_offset += len;
+                    }
+                    join_all(clones).await.into_iter().collect::<Result<(), _>>()?;
+                }
+                Ok(())
+            }
+        }
+    }
+
+    async fn publish(&self, inode: InodeId, extents: &[Extent]) -> Result<(), ClientError> {
+        for extents in extents.chunks(SHARED_MAX) {
+            let publish =
+                Publish { inode, extents: extents.to_vec(), grow_to: None, append: false, mtime: None };
+            self.client.core.update(&self.client.cred, Update::Publish(publish)).await?;
+        }
+        Ok(())
+    }
+
+    async fn clone_range(&self, mut range: CloneRange) -> Result<(), ClientError> {
+        loop {
+            match self.client.core.update(&self.client.cred, Update::Clone(range)).await? {
+                UpdateReply::Cloned { rest: 0, .. } => return Ok(()),
+                UpdateReply::Cloned { len, rest, .. } if len > 0 => {
+                    let (from_offset, to_offset) = (range.from_offset + len, range.to_offset + len);
+                    range = CloneRange { from_offset, to_offset, len: rest, ..range };
+                }
+                other => return Err(unexpected(&other)),
+            }
+        }
+    }
+
+    /// The owner comes first, because a new owner costs the file its capabilities and its setuid bit.
+    async fn set(&self, Seen { attr, bare, .. }: &Seen, set: &Attributes) -> Result<(), ClientError> {
+        let (client, inode, mut mode) = (self.client, attr.inode, set.mode);
+        let owner = SetAttr { uid: Some(set.uid), gid: Some(set.gid), ..SetAttr::default() };
+        if (attr.uid, attr.gid) != (set.uid, set.gid)
+            && !self.if_permitted(client.setattr_at(inode, owner, false).await)?
+        {
+            mode &= !SET_IDS;
+        }
+        if !bare {
+            for old in client.listxattr_at(inode).await? {
+                if set.xattrs.iter().all(|(name, _)| *name != old) {
+                    self.if_permitted(client.removexattr_at(inode, old).await)?;
+                }
+            }
+        }
+        for (name, value) in &set.xattrs {
+            self.if_permitted(client.setxattr_at(inode, name.clone(), value.clone(), XattrMode::Any).await)?;
+        }
+        let (atime, mtime) = (Some(SetTime::At(set.atime)), Some(SetTime::At(set.mtime)));
+        let mode = (attr.kind != FileKind::Symlink).then_some(mode);
+        client.setattr_at(inode, SetAttr { mode, atime, mtime, ..SetAttr::default() }, false).await.map(drop)
+    }
+
+    fn if_permitted<T>(&self, result: Result<T, ClientError>) -> Result<bool, ClientError> {
+        match result {
+            Err(error) if error.fs() == Some(FsError::NotOwner) => {
+                self.progress.leave_out();
+                Ok(false)
+            }
+            other => other.map(|_| true),
+        }
+    }
+
+    /// A file that the caller may write. The updates that write check no permission themselves.
+    async fn file(&self, path: &[Name]) -> Result<InodeId, ClientError> {
+        let attr = self.unlocked(path).await?.attr;
+        if !self.client.cred.is_root() && attr.uid != self.client.cred.uid {
+            self.client.access(attr.inode, Access::WRITE).await?;
+        }
+        Ok(attr.inode)
+    }
+
+    /// The directory of the last name of a path, and that name.
+    async fn spot(&self, path: &[Name]) -> Result<(Seen, Name), ClientError> {
+        let (name, way) = path.split_last().ok_or(FsError::Invalid)?;
+        let dir = self.unlocked(way).await?;
+        require_dir(&dir)?;
+        Ok((dir, name.clone()))
+    }
+
+    /// Finds an inode, and lets its owner change it. A later step sets the mode again.
+    async fn unlocked(&self, path: &[Name]) -> Result<Seen, ClientError> {
+        let mut seen = self.find(path).await?;
+        let mode = seen.attr.mode | 0o200;
+        if mode != seen.attr.mode && !self.client.cred.is_root() && seen.attr.uid == self.client.cred.uid {
+            let set = SetAttr { mode: Some(mode), ..SetAttr::default() };
+            seen.attr = self.client.setattr_at(seen.attr.inode, set, false).await?;
+            self.known.lock().insert(path.to_vec(), seen.clone());
+        }
+        Ok(seen)
+    }
+
+    async fn find(&self, path: &[Name]) -> Result<Seen, ClientError> {
+        loop {
+            let nearest = {
+                let known = self.known.lock();
+                (0..=path.len()).rev().find_map(|len| Some((known.get(&path[..len])?.clone(), len)))
+            };
+            let (mut found, len) = match nearest {
+                Some((seen, len)) if len == path.len() => return Ok(seen),
+                Some((dir, len)) => {
+                    require_dir(&dir)?;
+                    (self.client.steps_at(dir.attr.inode, vec![path[len].clone()], None).await?.0, len + 1)
+                }
+                None => (self.client.here_at(self.top, Vec::new()).await?.0, 0),
+            };
+            let seen = found.pop().ok_or(FsError::NotFound)?;
+            self.known.lock().insert(path[..len].to_vec(), seen);
+        }
+    }
+
+    fn forget(&self, path: &Names) {
+        let mut known = self.known.lock();
+        let below =
+            known.range(path.clone()..).map(|(known, _)| known).take_while(|known| known.starts_with(path));
+        for path in below.cloned().collect::<Vec<_>>() {
+            known.remove(&path);
+        }
+    }
+}
+
+fn require_dir(seen: &Seen) -> Result<(), ClientError> {
+    match seen.attr.kind {
+        FileKind::Dir => Ok(()),
+        _ => Err(bad("the path leads through a file or a symlink").into()),
+    }
+}
+
+/// Removes a name with everything below it, also the caller's own read-only directories.
+pub(super) async fn remove(client: &Client, parent: InodeId, name: Name) -> Result<(), ClientError> {
+    let (shown, spot) = (relative(std::slice::from_ref(&name)), Spot { parent, name, must_be_dir: false });
+    match Box::pin(client.remove_tree_at(spot.clone(), &shown, || {})).await {
+        Err(error) if error.fs() == Some(FsError::Denied) => {}
+        removed => return removed.map(drop),
+    }
+    let mut left = vec![client.lookup(parent, &spot.name).await?.attr];
+    while let Some(attr) = left.pop() {
+        if attr.kind == FileKind::Dir {
+            let set = SetAttr { mode: Some(attr.mode | 0o700), ..SetAttr::default() };
+            client.setattr_at(attr.inode, set, false).await?;
+            let mut entries = client.readdir_at(attr.inode, true);
+            while let Some((_, attr)) = entries.next_with_attr().await? {
+                left.extend((attr.kind == FileKind::Dir).then_some(attr));
+            }
+        }
+    }
+    Box::pin(client.remove_tree_at(spot, &shown, || {})).await.map(drop)
+}

@@ -1,0 +1,221 @@
+//! Reads names, attributes and bytes of a snapshot, by inode. Nothing is cached.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::try_join_all;
+
+use super::ranges::part;
+use crate::connection::unexpected;
+use crate::types::{
+    Attr, Cookie, Extent, ExtentSource, FsError, InodeId, Listed, Name, Query, QueryReply, Seen,
+};
+use crate::{Client, ClientError, SeekFor, runtime};
+
+/// One read asks for this many pieces of blocks at a time.
+const PIECES_IN_FLIGHT: usize = 32;
+/// Pause before another attempt to read a block whose servers did not answer.
+const AGAIN_PAUSE: Duration = Duration::from_millis(200);
+
+/// A snapshot, with the rights of a client. Every call fails with ESTALE once the snapshot is removed.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct SnapshotView {
+    pub(super) client: Client,
+    pub(super) number: u32,
+}
+
+impl Client {
+    /// The snapshot with this number.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn view_of(&self, number: u32) -> SnapshotView {
+        SnapshotView { client: self.clone(), number }
+    }
+}
+
+#[doc(hidden)]
+impl SnapshotView {
+    pub(super) async fn ask(&self, query: Query) -> Result<QueryReply, ClientError> {
+        let asked: crate::connection::Boxed<'_, _> = Box::pin(self.client.query_at(self.number, query));
+        asked.await
+    }
+
+    async fn one(&self, query: Query) -> Result<Seen, ClientError> {
+        match self.ask(query).await? {
+            QueryReply::Steps(mut steps) if steps.len() == 1 => Ok(steps.remove(0)),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    pub async fn seen(&self, inode: InodeId) -> Result<Seen, ClientError> {
+        self.one(Query::Here { start: inode, names: Vec::new() }).await
+    }
+
+    pub async fn child(&self, dir: InodeId, name: &Name) -> Result<Option<Seen>, ClientError> {
+        match self.one(Query::Steps { start: dir, names: vec![name.clone()] }).await {
+            Err(error) if error.is_not_found() => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
+    pub async fn parent(&self, inode: InodeId) -> Result<InodeId, ClientError> {
+        let reply = self.ask(Query::Parent { inode }).await?;
+        if let QueryReply::Found(found) = reply { Ok(found.attr.inode) } else { Err(unexpected(&reply)) }
+    }
+
+    /// A page of a directory, and whether it is the last one.
+    pub async fn list(
+        &self,
+        inode: InodeId,
+        after: Cookie,
+        limit: u32,
+    ) -> Result<(Vec<Listed>, bool), ClientError> {
+        match self.ask(Query::List { inode, after, limit }).await? {
+            QueryReply::Listed { entries, end } if end || !entries.is_empty() => Ok((entries, end)),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    pub async fn read_link(&self, inode: InodeId) -> Result<Bytes, ClientError> {
+        let reply = self.ask(Query::ReadLink { inode }).await?;
+        if let QueryReply::Target(target) = reply { Ok(target) } else { Err(unexpected(&reply)) }
+    }
+
+    pub async fn xattr(&self, inode: InodeId, name: Bytes) -> Result<Bytes, ClientError> {
+        let reply = self.ask(Query::GetXattr { inode, name }).await?;
+        if let QueryReply::Xattr(value) = reply { Ok(value) } else { Err(unexpected(&reply)) }
+    }
+
+    pub async fn xattr_names(&self, inode: InodeId) -> Result<Vec<Bytes>, ClientError> {
+        let reply = self.ask(Query::ListXattr { inode }).await?;
+        if let QueryReply::Xattrs(names) = reply { Ok(names) } else { Err(unexpected(&reply)) }
+    }
+
+    /// The file's attributes, the first extents within `range`, and where the next page begins.
+    async fn page(&self, inode: InodeId, range: Range<u64>) -> Result<(Attr, Vec<Extent>, u64), ClientError> {
+        match self
+            .ask(Query::Extents { inode, offset: range.start, len: range.end - range.start, limit: 1000 })
+            .await?
+        {
+            QueryReply::Extents { attr, extents, end } if end || !extents.is_empty() => {
+                let next = extents.last().filter(|_| !end).map_or(range.end, Extent::end);
+                let range = range.start..range.end.min(attr.size);
+                Ok((attr, extents.iter().filter_map(|extent| part(extent, &range)).collect(), next))
+            }
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// All extents within `range`, and the first later byte before `horizon` that an extent covers.
+    pub(super) async fn extents(
+        &self,
+        inode: InodeId,
+        range: Range<u64>,
+        horizon: u64,
+    ) -> Result<(Vec<Extent>, Option<u64>), ClientError> {
+        let (mut within, mut at) = (Vec::new(), range.start);
+        while at < horizon {
+            let (_, page, next) = self.page(inode, at..horizon).await?;
+            within.extend(page.iter().filter_map(|extent| part(extent, &range)));
+            if let Some(later) = page.iter().find(|extent| extent.end() > range.end) {
+                return Ok((within, Some(later.offset.max(range.end))));
+            }
+            at = next;
+        }
+        Ok((within, None))
+    }
+
+    /// Consecutive pieces of `len` bytes in all, or of fewer at the end of the file.
+    pub async fn read(&self, inode: InodeId, offset: u64, len: u32) -> Result<Vec<Bytes>, ClientError> {
+        let (mut pieces, mut at, mut end) = (Vec::new(), offset, offset.saturating_add(len.into()));
+        while at < end {
+            let (attr, extents, next) = self.page(inode, at..end).await?;
+            end = end.min(attr.size);
+            let mut all = Vec::new();
+            let hole = |offset: u64, to: u64| {
+                (offset < to).then(|| Extent { offset, len: to - offset, source: ExtentSource::Zero })
+            };
+            for extent in extents {
+                all.extend(hole(at, extent.offset));
+                at = extent.end();
+                all.push(extent);
+            }
+            all.extend(hole(at, next.min(end)));
+            pieces.extend(self.read_extents(inode, &all).await?);
+            at = next;
+        }
+        Ok(pieces)
+    }
+
+    pub(super) async fn read_extents(
+        &self,
+        inode: InodeId,
+        extents: &[Extent],
+    ) -> Result<Vec<Bytes>, ClientError> {
+        let mut pieces = Vec::new();
+        for extents in extents.chunks(PIECES_IN_FLIGHT) {
+            let read =
+                try_join_all(extents.iter().map(|extent| self.read_extent(inode, extent.clone()))).await?;
+            pieces.extend(read.into_iter().flatten());
+        }
+        Ok(pieces)
+    }
+
+    async fn read_extent(&self, inode: InodeId, extent: Extent) -> Result<Vec<Bytes>, ClientError> {
+        let core = &self.client.core;
+        let (mut pieces, mut left, mut patience) = (Vec::new(), vec![extent], None);
+        while let Some(extent) = left.pop() {
+            let len = u32::try_from(extent.len).map_err(|_| unexpected(&extent))?;
+            match &extent.source {
+                ExtentSource::Zero => pieces.push(vec![0; len as usize].into()),
+                ExtentSource::Inline(bytes) if bytes.len() == len as usize => pieces.push(bytes.clone()),
+                ExtentSource::Inline(_) => return Err(unexpected(&extent)),
+                ExtentSource::Block { block, block_offset } => {
+                    match Box::pin(core.transfers.read_block(block, *block_offset, len, core.deadline()))
+                        .await
+                    {
+                        Ok(bytes) => pieces.push(bytes),
+                        Err(unread) => {
+                            // A rewrite may have moved the bytes. The answer also brings new tokens.
+                            let (now, _) =
+                                self.extents(inode, extent.offset..extent.end(), extent.end()).await?;
+                            let is_hopeless = !unread.transient && now == [extent.clone()];
+                            if patience.is_some_and(|until| is_hopeless || runtime::now() > until) {
+                                return Err(ClientError::BlockLost { block: block.id, tried: unread.tried });
+                            }
+                            if now.iter().map(|extent| extent.len).sum::<u64>() != extent.len {
+                                return Err(unexpected(&now));
+                            }
+                            patience = patience.or(Some(core.deadline()));
+                            left.extend(now.into_iter().rev());
+                            runtime::sleep(AGAIN_PAUSE).await;
+                        }
+                    }
+                }
+            }
+        }
+        Ok(pieces)
+    }
+
+    /// As [`Client::seek_at`].
+    pub async fn seek(&self, inode: InodeId, offset: u64, what: SeekFor) -> Result<u64, ClientError> {
+        let (mut at, mut data_end) = (offset, offset);
+        loop {
+            let (attr, extents, next) = self.page(inode, at..u64::MAX).await?;
+            for extent in extents.iter().filter(|extent| extent.source != ExtentSource::Zero) {
+                match what {
+                    SeekFor::Data => return Ok(extent.offset),
+                    SeekFor::Hole if extent.offset > data_end => return Ok(data_end),
+                    SeekFor::Hole => data_end = extent.end(),
+                }
+            }
+            if next >= attr.size {
+                let is_found = what == SeekFor::Hole && offset < attr.size;
+                return if is_found { Ok(data_end) } else { Err(FsError::NoSuchRange.into()) };
+            }
+            at = next;
+        }
+    }
+}

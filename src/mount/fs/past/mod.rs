@@ -1,0 +1,309 @@
+//! Snapshots on a mount: the unlisted directory `.snapshot`, and `mount --snapshot`.
+//!
+//! Holds: nothing here changes, so requests pass leases and `kernel` by, the kernel keeps pages, and an open
+//! file has no state. Every lock is granted, because there is no writer to keep out.
+
+mod numbers;
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use self::numbers::{Node, Numbers, Tree, is_tagged};
+use super::super::fuse::{
+    Answer, Attr as KernelAttr, DirPage, Entry, Errno, Interrupt, Lock, LockKind, Op, OpenFlags, Opened,
+    Request, Seek,
+};
+use super::convert::{IO_LEN, errno};
+use super::opening::flag;
+use super::{MountFs, caller, name};
+use crate::client::{ClientError, SeekFor};
+use crate::types::snapshots::Which;
+use crate::types::{Attr, Cookie, FileKind, InodeId};
+
+const NAME: &[u8] = b".snapshot";
+/// How long the kernel keeps names and attributes within a snapshot. Only its removal outdates them.
+const TTL: Duration = Duration::from_secs(10);
+/// The place in a directory after `.` and `..`.
+const DOTS: u64 = 2;
+
+/// All that a mount keeps about snapshots.
+#[derive(Debug, Default)]
+pub(super) struct Past {
+    numbers: Mutex<Numbers>,
+    /// True for `mount --snapshot`. Requests for live files read it without a lock.
+    is_everything: AtomicBool,
+}
+
+impl Past {
+    fn has(&self, number: u64) -> bool {
+        is_tagged(number) || self.is_everything.load(Ordering::Relaxed)
+    }
+
+    /// True if a request goes to [`MountFs::answer_from_past`] first.
+    pub(super) fn concerns(&self, request: &Request) -> bool {
+        self.has(request.inode)
+            || match &request.op {
+                Op::Lookup { name } => name == NAME,
+                Op::Link { target: other, .. } | Op::Rename { new_parent: other, .. } => is_tagged(*other),
+                _ => false,
+            }
+    }
+
+    pub(super) fn forget(&self, number: u64, count: u64) {
+        if is_tagged(number) {
+            self.numbers.lock().forget(number, count);
+        }
+    }
+
+    fn shown(&self, node: Node) -> Result<u64, Errno> {
+        self.numbers.lock().shown(node)
+    }
+
+    fn attr(&self, tree: Option<Tree>, attr: &Attr) -> Result<KernelAttr, Errno> {
+        let Attr { kind, mode, nlink, uid, gid, rdev, size, atime, mtime, ctime, btime, .. } = *attr;
+        let (inode, blocks) = (self.shown((tree, attr.inode))?, attr.used.div_ceil(512));
+        let block_size = if kind == FileKind::File { IO_LEN } else { 4096 };
+        // One link tells `find` that the number of subdirectories is unknown.
+        let (mode, nlink, size) = if tree.is_some() { (mode, nlink, size) } else { (0o555, 1, 0) };
+        Ok(KernelAttr {
+            inode,
+            kind,
+            mode,
+            nlink,
+            uid,
+            gid,
+            rdev,
+            size,
+            blocks,
+            block_size,
+            atime,
+            mtime,
+            ctime,
+            btime,
+        })
+    }
+
+    fn entry(&self, tree: Option<Tree>, attr: &Attr) -> Result<Entry, Errno> {
+        let inode = self.numbers.lock().give((tree, attr.inode))?;
+        // Snapshots come and go without a recall, so their names are not kept.
+        let entry_ttl = if tree.is_some_and(|tree| tree.top != attr.inode) { TTL } else { Duration::ZERO };
+        let generation = tree.filter(|_| is_tagged(inode)).map_or(0, |tree| tree.snapshot.into());
+        Ok(Entry { inode, generation, attr: self.attr(tree, attr)?, entry_ttl, attr_ttl: TTL })
+    }
+}
+
+impl MountFs {
+    /// Makes the whole filesystem show its root directory as a snapshot has it.
+    pub(crate) fn show_snapshot(&self, snapshot: u32) {
+        self.shared.past.numbers.lock().mounted = Some(Tree { snapshot, top: self.shared.options.root });
+        self.shared.past.is_everything.store(true, Ordering::Relaxed);
+    }
+
+    /// The number of the snapshot that the whole filesystem shows.
+    pub(crate) fn shown_snapshot(&self) -> Option<u32> {
+        self.shared.past.numbers.lock().mounted.map(|tree| tree.snapshot)
+    }
+
+    /// `None` for a lookup that finds a real entry called `.snapshot`.
+    pub(super) async fn answer_from_past(
+        &self,
+        request: &Request,
+        interrupt: &Interrupt,
+    ) -> Option<Result<Answer, Errno>> {
+        let acting = self.acting_for(request);
+        let killed = async {
+            interrupt.interrupted().await;
+            caller::dying(request.caller.pid, || interrupt.is_unmounted()).await;
+        };
+        // Only queries are dropped.
+        tokio::select! {
+            biased;
+            answer = Box::pin(acting.as_ref().unwrap_or(self).in_past(request)) => answer.transpose(),
+            () = self.out_of_time(matches!(request.op, Op::Read { .. })) => Some(Err(Errno::TIMEDOUT)),
+            () = killed => Some(Err(Errno::INTR)),
+        }
+    }
+
+    async fn in_past(&self, request: &Request) -> Result<Option<Answer>, Errno> {
+        let past = &self.shared.past;
+        Ok(Some(match &request.op {
+            Op::Lookup { .. } if !past.has(request.inode) => {
+                let dir = self.inode(request.inode);
+                if told(self.client().child(dir, &name(NAME)?).await)?.is_some() {
+                    return Ok(None);
+                }
+                if self.snapshots_in(dir, None).await?.is_empty() {
+                    return Err(Errno::NOENT);
+                }
+                self.entry_in_past((None, dir)).await?
+            }
+            Op::Open { flags, .. } if flags & (flag::ACCESS_MODE | flag::TRUNCATE) != 0 => {
+                return Err(Errno::ROFS);
+            }
+            Op::Open { .. } | Op::Opendir { .. } => {
+                let keep_cache = matches!(request.op, Op::Open { .. });
+                Answer::Open(Opened {
+                    handle: 0,
+                    flags: OpenFlags { keep_cache, no_flush: true, ..OpenFlags::default() },
+                })
+            }
+            Op::Release { .. }
+            | Op::Releasedir { .. }
+            | Op::Flush { .. }
+            | Op::Fsync { .. }
+            | Op::Fsyncdir { .. }
+            | Op::Setlk(_)
+            | Op::SetlkWait(_)
+            | Op::Syncfs
+            | Op::Destroy => Answer::Done,
+            Op::Getlk(call) => Answer::Lock(Lock { kind: LockKind::Unlock, ..call.lock }),
+            Op::Statfs if super::storing::is_umount(&request.caller) => return Err(Errno::NOTSUP),
+            Op::Statfs => self.statfs(self.shared.options.root).await?,
+            // As between two filesystems: the kernel or the program then copies the bytes.
+            Op::CopyFileRange { .. } => return Err(Errno::XDEV),
+            Op::Link { .. } if !past.has(request.inode) => return Err(Errno::XDEV),
+            Op::Rename { .. } => return Err(Errno::ROFS),
+            _ => {
+                let node = past.numbers.lock().node(request.inode)?;
+                match node {
+                    (Some(tree), inode) => self.in_tree(tree, inode, request).await?,
+                    (None, dir) => self.in_list(dir, &request.op).await?,
+                }
+            }
+        }))
+    }
+
+    /// Answers for the `.snapshot` of `dir`.
+    async fn in_list(&self, dir: InodeId, op: &Op) -> Result<Answer, Errno> {
+        match op {
+            Op::Lookup { name } if name == "." => self.entry_in_past((None, dir)).await,
+            Op::Lookup { name } if name == ".." => self.lookup(dir, ".".into()).await,
+            Op::Lookup { name } => {
+                let stem = str::from_utf8(name).map_err(|_| Errno::NOENT)?.split('@').next();
+                let found = self.snapshots_in(dir, stem).await?.into_iter().find(|(_, shown)| name == shown);
+                self.entry_in_past((Some(found.ok_or(Errno::NOENT)?.0), dir)).await
+            }
+            Op::Getattr { .. } => self.stat_in_past((None, dir)).await,
+            &Op::Readdir { offset, room, plus, .. } => {
+                let mut page = DirPage::new(room, plus);
+                let mut has_room =
+                    dots(&mut page, offset, [self.shared.past.shown((None, dir))?, self.number(dir)]);
+                for (tree, name) in self.snapshots_in(dir, None).await? {
+                    let (number, place) =
+                        (self.shared.past.shown((Some(tree), dir))?, DOTS + 1 + u64::from(tree.snapshot));
+                    has_room = has_room
+                        && (place <= offset || page.push(number, place, FileKind::Dir, name.as_bytes()));
+                }
+                Ok(Answer::Directory(page))
+            }
+            Op::GetXattr { .. } => Err(Errno::NODATA),
+            Op::ListXattr { .. } => Ok(Answer::Xattr(bytes::Bytes::new())),
+            _ => Err(Errno::ROFS),
+        }
+    }
+
+    async fn in_tree(&self, tree: Tree, inode: InodeId, request: &Request) -> Result<Answer, Errno> {
+        let view = self.client().view_of(tree.snapshot);
+        match &request.op {
+            Op::Lookup { name } if name == "." => self.entry_in_past((Some(tree), inode)).await,
+            Op::Lookup { name } if name == ".." => self.entry_in_past(self.above(tree, inode).await?).await,
+            Op::Lookup { name: of } => {
+                let seen = told(view.child(inode, &name(of)?).await)?.ok_or(Errno::NOENT)?;
+                self.shared.past.entry(Some(tree), &seen.attr).map(Answer::Entry)
+            }
+            Op::Getattr { .. } => self.stat_in_past((Some(tree), inode)).await,
+            Op::Readlink => told(view.read_link(inode).await).map(Answer::data),
+            &Op::Read { offset, len, .. } => told(view.read(inode, offset, len).await).map(Answer::Data),
+            &Op::Lseek { offset, seek, .. } => {
+                let what = if seek == Seek::Data { SeekFor::Data } else { SeekFor::Hole };
+                told(view.seek(inode, offset, what).await).map(Answer::Position)
+            }
+            Op::GetXattr { name, .. } => told(view.xattr(inode, name.clone()).await).map(Answer::Xattr),
+            Op::ListXattr { .. } => {
+                let view = self.client().with_cred(caller::lister(&request.caller)).view_of(tree.snapshot);
+                let names = told(view.xattr_names(inode).await)?;
+                Ok(Answer::Xattr(names.into_iter().flat_map(|name| name.into_iter().chain([0])).collect()))
+            }
+            &Op::Readdir { offset, room, plus, .. } => {
+                let (past, mut page) = (&self.shared.past, DirPage::new(room, plus));
+                if offset < DOTS {
+                    let above = self.above(tree, inode).await?;
+                    if !dots(&mut page, offset, [past.shown((Some(tree), inode))?, past.shown(above)?]) {
+                        return Ok(Answer::Directory(page));
+                    }
+                }
+                // As many entries as fit if their names are short.
+                let limit = 1 + room / if plus { 160 } else { 32 };
+                for entry in told(view.list(inode, Cookie(offset.max(DOTS)), limit).await)?.0 {
+                    let (attr, place, name) = (&entry.seen.attr, entry.cookie.0, entry.name.as_bytes());
+                    let has_room = if plus {
+                        page.fits(name) && page.push_plus(&past.entry(Some(tree), attr)?, place, name)
+                    } else {
+                        page.push(past.shown((Some(tree), attr.inode))?, place, attr.kind, name)
+                    };
+                    if !has_room {
+                        break;
+                    }
+                }
+                Ok(Answer::Directory(page))
+            }
+            _ => Err(Errno::ROFS),
+        }
+    }
+
+    /// The snapshots that show `dir`, the oldest first, each with its name in `.snapshot`. If a snapshot of
+    /// `dir` itself or an older one has the same name, the number is appended.
+    async fn snapshots_in(&self, dir: InodeId, name: Option<&str>) -> Result<Vec<(Tree, String)>, Errno> {
+        let mut all = match self.client().list_snapshots(Which::Showing(dir), name).await {
+            Err(error) if error.is_unknown_to_servers() => Vec::new(),
+            listed => told(listed)?,
+        };
+        all.sort_by_key(|snapshot| (snapshot.dir != dir, snapshot.number));
+        let (mut taken, mut named) = (BTreeSet::new(), Vec::new());
+        for one in &all {
+            let name = if taken.insert(&one.name) {
+                one.name.clone()
+            } else {
+                format!("{}@{}", one.name, one.number)
+            };
+            named.push((Tree { snapshot: one.number, top: dir }, name));
+        }
+        named.sort_by_key(|(tree, _)| tree.snapshot);
+        Ok(named)
+    }
+
+    async fn above(&self, tree: Tree, dir: InodeId) -> Result<Node, Errno> {
+        if dir == tree.top {
+            return Ok((self.shown_snapshot().and(Some(tree)), dir));
+        }
+        Ok((Some(tree), told(self.shared.client.view_of(tree.snapshot).parent(dir).await)?))
+    }
+
+    async fn attr_in_past(&self, (tree, inode): Node) -> Result<Attr, Errno> {
+        told(match tree {
+            Some(tree) => self.shared.client.view_of(tree.snapshot).seen(inode).await.map(|seen| seen.attr),
+            None => self.shared.client.getattr(inode).await,
+        })
+    }
+
+    async fn stat_in_past(&self, node: Node) -> Result<Answer, Errno> {
+        Ok(Answer::Attr { attr: self.shared.past.attr(node.0, &self.attr_in_past(node).await?)?, ttl: TTL })
+    }
+
+    async fn entry_in_past(&self, node: Node) -> Result<Answer, Errno> {
+        self.shared.past.entry(node.0, &self.attr_in_past(node).await?).map(Answer::Entry)
+    }
+}
+
+/// Adds those of `.` and `..` that come after `offset`. False if the page is full.
+fn dots(page: &mut DirPage, offset: u64, [own, above]: [u64; 2]) -> bool {
+    (offset >= 1 || page.push(own, 1, FileKind::Dir, b"."))
+        && (offset >= DOTS || page.push(above, DOTS, FileKind::Dir, b".."))
+}
+
+fn told<T>(result: Result<T, ClientError>) -> Result<T, Errno> {
+    result.map_err(|e| errno(&e))
+}

@@ -1,0 +1,36 @@
+//! A snapshot keeps its bytes through erasure coding, an overwrite, and the restore of a dump.
+
+use pohmelfs_kit::{Cluster, Shape, content_of, until};
+use serde_json::Value;
+
+use super::{dump, lose_all_metadata, restore, run};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_shares_coded_blocks_and_survives_a_restore() {
+    let mut cluster =
+        Cluster::of(Shape { meta: 1, meta_timers: "rewrite_ms = 300".into(), ..Shape::default() }).await;
+    cluster.at_newest_level().await;
+    let (client, old) = (cluster.client().await, content_of("old", 2 << 20));
+    client.mkdir("/d", 0o755).await.unwrap();
+    client.write("/d/f", old.clone()).await.unwrap();
+    client.create_snapshot("/d", "s").await.unwrap();
+    let place = || run(&cluster, &["locate", "--json", "/d/f"]).unwrap();
+    let before = place();
+    run(&cluster, &["policy", "set", "/d", "--erasure", "2+1", "--cold-after", "0"]).unwrap();
+    until("a coded block", async || if place() == before { Err(before.clone()) } else { Ok(()) }).await;
+    let report: Value =
+        serde_json::from_str(&until("a clean check", async || run(&cluster, &["check", "--json"])).await)
+            .unwrap();
+    assert!(report["blocks"] == 1 && report["snapshots"]["kept_records"] == 0, "{report}");
+    client.write("/d/f", content_of("new", 9_000)).await.unwrap();
+    client.close().await;
+
+    let file = cluster.root().join("dump");
+    dump(&cluster, &file);
+    lose_all_metadata(&mut cluster).await;
+    restore(&cluster, &file);
+    cluster.ready().await;
+    run(&cluster, &["fs", "clone", "/d@s", "/then"]).unwrap();
+    assert!(cluster.client().await.read("/then/f").await.unwrap() == old);
+    assert_eq!(cluster.check().await, [""; 0]);
+}
